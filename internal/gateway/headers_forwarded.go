@@ -114,10 +114,12 @@ func setByProxies(name string) bool {
 		strings.HasPrefix(name, "X-Forwarded-") || strings.HasPrefix(name, reservedPrefix)
 }
 
-// hyphenate replaces the underscores in a field name, because CGI and WSGI do not distinguish them from hyphens.
+var hyphenator = strings.NewReplacer("_", "-", ".", "-")
+
+// hyphenate replaces the underscores and dots in a field name, because CGI, WSGI or PHP do not distinguish them from hyphens.
 func hyphenate(name string) string {
-	if strings.Contains(name, "_") {
-		return http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-"))
+	if strings.Contains(name, "_") || strings.Contains(name, ".") {
+		return http.CanonicalHeaderKey(hyphenator.Replace(name))
 	}
 	return name
 }

@@ -227,10 +227,10 @@ func TestForwardAuth(t *testing.T) {
 	})
 
 	resp, _ = r.ask("app.example.com", "/", "Cookie", "session=ann", "Connection", "Remote-Email, X-Forwarded-User",
-		"X-Forwarded-User", "root", "Remote-Groups", "admins", "Remote_Groups", "admins", "remote_email", "root@example.com")
+		"X-Forwarded-User", "root", "Remote-Groups", "admins", "Remote_Groups", "admins", "remote.email", "root@example.com")
 	wantFields(t, resp, map[string]string{
 		"Echo-Name": "hello", "Echo-X-Forwarded-User": "ann", "Echo-Remote-Email": "a@example.com", "Set-Cookie": "session=new",
-		"Echo-Remote-Groups": "", "Echo-Remote_Groups": "", "Echo-Remote_email": "", "Echo-Other": "", "Echo-X-Forwarded-Uri": "",
+		"Echo-Remote-Groups": "", "Echo-Remote_Groups": "", "Echo-Remote.email": "", "Echo-Other": "", "Echo-X-Forwarded-Uri": "",
 	})
 
 	open := route("hello", 1)
