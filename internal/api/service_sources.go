@@ -103,6 +103,9 @@ type storedSources struct {
 	move                        rollout.Move
 	sourcesVersion, moveVersion uint64
 	serving                     bool // some source serves; set by sourceHealth
+	// doubtful has the sources with traffic and with unhealthy instances, which may serve although their health check
+	// is wrong: not every client reports its outcomes. It is set by sourceHealth.
+	doubtful []string
 }
 
 // readSources returns a service's sources and latest move. A corrupt move counts as none.
@@ -188,8 +191,11 @@ func (d *deps) settledSourceHealth(service string) map[string]policy.SourceHealt
 // whichever name.
 func (d *deps) sourceHealth(old *storedSources, next policy.Sources, owner string) map[string]policy.SourceHealth {
 	current := d.settledSourceHealth(old.service)
-	for _, h := range current {
+	for name, h := range current {
 		old.serving = old.serving || h.Serves()
+		if x, _ := old.sources.Get(name); h.Unhealthy > 0 && (x.Percent > 0 || !old.sources.Weighted) {
+			old.doubtful = append(old.doubtful, name)
+		}
 	}
 	before := old.sources.List
 	for _, t := range map[string][]policy.SourceType{
@@ -246,10 +252,16 @@ func checkTraffic(old storedSources, next policy.Sources, health map[string]poli
 		return (x.Percent > 0 || !next.Weighted) && (h.Serves() || !known && x.Type == policy.StaticSource)
 	}
 	desired := next.DesiredPercents()
+	dropsDoubtful := slices.ContainsFunc(old.doubtful, func(name string) bool {
+		_, listed := next.Get(name)
+		return name != "" && !listed
+	})
 	for _, x := range next.List {
 		before, listed := old.sources.Get(x.Name)
-		if h, known := health[x.Name]; old.serving && (known && listed && !h.Serves() && desired[x.Name] > max(before.Percent, wanted[x.Name]) ||
-			(x.Percent > 0 || !next.Weighted) && !slices.ContainsFunc(next.List, serves)) {
+		h, known := health[x.Name]
+		grows := known && listed && !h.Serves() && desired[x.Name] > max(before.Percent, wanted[x.Name])
+		stranded := (x.Percent > 0 || !next.Weighted) && !slices.ContainsFunc(next.List, serves)
+		if grows && (old.serving || len(old.doubtful) > 0) || stranded && (old.serving || dropsDoubtful) {
 			return errcode.New(errcode.Invalid, "add it with the weight 0, and wait until `fairlead status "+old.service+"` shows it healthy"+anyway,
 				"cannot send traffic to source %s: it has no healthy instance", x.Name).WithReason("NoHealthyInstances")
 		}

@@ -220,9 +220,13 @@ func TestSources_WrongHealthCheckExcusesNoMove(t *testing.T) {
 	w := newSourcesFixture(t)
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))), "a=100 b=0")
 	dead, answering := policy.SourceHealth{Instances: 1, Unhealthy: 1}, policy.SourceHealth{Instances: 1, Unhealthy: 1, Answering: 1}
-	w.health["a"], w.health["b"] = answering, dead
-	if err := w.move("b", 100); !errcode.HasReason(err, "NoHealthyInstances") {
-		t.Errorf("moving to a dead source: %v", err)
+	for _, current := range []policy.SourceHealth{answering, dead} { // DNS clients do not report that it answers
+		w.health["a"], w.health["b"] = current, dead
+		for _, err := range []error{w.move("b", 100), w.declare("hello", listing(vm("b", 1)))} {
+			if !errcode.HasReason(err, "NoHealthyInstances") {
+				t.Errorf("moving from %+v to a dead source: %v", current, err)
+			}
+		}
 	}
 	force := &pb.SetTrafficRequest{Service: "hello", Force: true, Traffic: []*pb.TrafficTarget{{Revision: "b", Percent: 100}}}
 	for _, tc := range []struct {

@@ -147,7 +147,7 @@ func (j *judge) judgeStep(elapsed time.Duration, requests uint64) (_ service.Rol
 	case a.Undecided:
 		lack, timeout = j.doubt(), max(timeout, st.WarmUp+afterWarmUp)
 	case requests < uint64(st.MinRequests):
-		lack = fmt.Sprintf("only %d of the %d requests that this step needs have arrived", requests, st.MinRequests)
+		lack = fmt.Sprintf("only %d of the %d requests that this step needs could be compared", requests, st.MinRequests)
 	case j.crashes.exits > 0 && j.baselineCrashes.exits == 0 && j.crashes.recovering(st.StepDuration):
 		lack = "one of its instances exited during this step"
 	}
