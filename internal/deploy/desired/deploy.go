@@ -1,6 +1,7 @@
 package desired
 
 import (
+	"slices"
 	"cmp"
 	"context"
 	"fmt"
@@ -214,6 +215,12 @@ func deployNotes(d service.Desired, catalog service.Catalog, revisions []service
 			notes = append(notes, fmt.Sprintf("warning: %s keeps running as the user %s, "+
 				"because a tag or the traffic split names it; to change that, use `fairlead traffic %s`",
 				r.Name, account, d.Service))
+		}
+		for _, old := range r.Template.AllVolumes() {
+			if r.Name == catalog.Latest && !old.ReadOnly && !slices.Contains(d.Template.VolumeNames(), old.Name) {
+				notes = append(notes, fmt.Sprintf("warning: volume %s is no longer mounted at %s, and its data is kept but not copied; "+
+					"to use it again, run `fairlead rollback %s`", old.Name, old.Path, d.Service))
+			}
 		}
 	}
 	if d.Template.SingleWriter() && d.Template.Handover == "" && catalog.Latest != "" {

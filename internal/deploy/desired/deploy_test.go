@@ -15,3 +15,15 @@ func TestDeployNotes_WarnOfAnAccountThatATagKeeps(t *testing.T) {
 		}
 	}
 }
+
+func TestDeployNotes_VolumeLeftBehind(t *testing.T) {
+	mounting := func(name string) service.Template {
+		return service.Template{Volumes: []service.VolumeMount{{Name: name, Path: "/data", Shared: true}}}
+	}
+	revisions := []service.Revision{{Name: "db-1", Template: mounting("first")}, {Name: "db-2", Template: mounting("data")}}
+	for name, want := range map[string]int{"data": 0, "renamed": 1} {
+		if notes := deployNotes(service.Desired{Template: mounting(name)}, service.Catalog{Latest: "db-2"}, revisions); len(notes) != want {
+			t.Errorf("with volume %s: %q, want %d notes", name, notes, want)
+		}
+	}
+}
