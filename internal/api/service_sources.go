@@ -329,7 +329,9 @@ func (h *serviceSettings) removeSources(ctx context.Context, c *settingsChange, 
 	dropped, drops := old.sources.Find(func(x policy.Source) bool {
 		return (x.Percent > 0 || !old.sources.Weighted) && health[x.Name].Serves() && !slices.Contains(types, x.Type)
 	})
-	if drops && !c.Force && !old.sources.OnlyEndpoints() && (!deleting || heir != "" || dropped.Type != policy.StaticSource) {
+	// Like a deployment, a service that is only a list of addresses is meant to end with its manifest.
+	_, mixed := old.sources.Find(func(x policy.Source) bool { return x.Type != policy.StaticSource })
+	if drops && !c.Force && !old.sources.OnlyEndpoints() && (!deleting || mixed) {
 		return errcode.New(errcode.Conflict, "first move its traffic, with `fairlead traffic "+c.Name+" SOURCE=100`; to do it anyway, add --force",
 			"cannot remove source %s: it has healthy instances, and receives traffic", dropped.Name).WithReason("SourceInUse")
 	}

@@ -157,6 +157,15 @@ func TestSources_DeploymentJoinsOnlyIfListed(t *testing.T) {
 	w.wantShares("delete the deployment", errorOf(w.delete("hello")), "a=100 hosts=0")
 }
 
+func TestSources_DeleteKeepsServingAddressesOfAMixedService(t *testing.T) {
+	w := newSourcesFixture(t)
+	w.wantShares("create", w.declare("hello", listing(vm("a", 1), `{"name": "agents", "weight": 0, "registered": {}}`)), "a=100 agents=0")
+	w.healthy("a")
+	if err := w.remove("service/hello"); !errcode.HasReason(err, "SourceInUse") {
+		t.Errorf("deleting the service: %v", err)
+	}
+}
+
 func TestSources_ListingChangesNoAccessUnasked(t *testing.T) {
 	w, deployed := newSourcesFixture(t), `{"name": "hosts", "weight": 1, "deployed": {}}`
 	w.mustDeploy(&pb.DeployRequest{Service: "hello"})
