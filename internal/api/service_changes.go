@@ -238,13 +238,13 @@ func (a *serviceAPI) DeleteRevision(ctx context.Context, req *fairleadv1.DeleteR
 
 // observedTraffic describes a traffic split, and which of its revisions have no live instance.
 func (a *serviceAPI) observedTraffic(ctx context.Context, name string, traffic []service.TrafficShare) string {
-	cluster, err := a.state.ClusterState(ctx)
+	s, cluster, err := a.state.Snapshot(ctx, name)
 	if err != nil {
 		return "" // the result matters more than this note
 	}
-	available := map[string]bool{}
+	available, slots := map[string]bool{}, s.SlotFinder()
 	for _, i := range cluster.InstancesOf(name) {
-		if (i.State == fleet.InstanceLive || i.Sleep.Asleep()) && !cluster.Lost(i.Host) {
+		if (i.State == fleet.InstanceLive || i.Sleep.Asleep()) && !cluster.Lost(i.Host) && slots.IsCurrent(i) {
 			available[i.Revision] = true
 		}
 	}

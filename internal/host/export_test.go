@@ -198,3 +198,13 @@ func ShimOf(pid int) int {
 	p, _ := process.Stat(pid)
 	return p.Parent
 }
+
+// SimulateReadOnlyDisk makes record writes fail while readOnly is set. Call it before Run.
+func (h *Host) SimulateReadOnlyDisk(readOnly *atomic.Bool) {
+	h.dir.WriteFile = func(path string, b []byte) error {
+		if readOnly.Load() {
+			return &os.PathError{Op: "write", Path: path, Err: syscall.EROFS}
+		}
+		return fsutil.WriteFile(path, b)
+	}
+}

@@ -3,6 +3,8 @@
 package statedir
 
 import (
+	"maps"
+	"sync"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -31,6 +33,9 @@ type Dir struct {
 
 	lock     *os.File
 	writeErr atomic.Pointer[error] // why the disk refuses writes although it is not full, or nil
+
+	mu       sync.Mutex
+	obsolete map[string]bool // records to remove once the disk accepts writes again
 }
 
 // Open creates and locks root, creates its subdirectories and removes temporary files left by a
@@ -77,11 +82,26 @@ func (d *Dir) Write(name string, v any) error {
 	if err != nil {
 		return fmt.Errorf("cannot write %s: %w", name, err)
 	}
+	obsolete := d.setObsolete(name, false)
 	if err := d.Ballast.retryWhileFull(func() error { return d.WriteFile(d.Path(name), addChecksum(b)) }); err != nil {
+		d.setObsolete(name, obsolete)
 		d.noteWrite(err)
 		return errcode.Wrap(errcode.Exhausted, "", err)
 	}
 	return nil
+}
+
+func (d *Dir) setObsolete(name string, obsolete bool) (was bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if was = d.obsolete[name]; !obsolete {
+		delete(d.obsolete, name)
+	} else if d.obsolete != nil {
+		d.obsolete[name] = true
+	} else {
+		d.obsolete = map[string]bool{name: true}
+	}
+	return was
 }
 
 func (d *Dir) noteWrite(err error) {
@@ -98,6 +118,11 @@ func (d *Dir) CheckDisk() {
 	d.Ballast.Refill()
 	if d.writeErr.Load() != nil || errors.Is(unix.Access(d.Root, unix.W_OK), unix.EROFS) {
 		d.noteWrite(d.WriteFile(d.Path("probe"), []byte("\n")))
+	}
+	if d.Writable() == nil {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		maps.DeleteFunc(d.obsolete, func(name string, _ bool) bool { return d.remove(name) == nil })
 	}
 }
 
@@ -124,8 +149,14 @@ func (d *Dir) WriteUnsynced(name string, v any) error {
 	return os.WriteFile(d.Path(name), addChecksum(b), 0o600)
 }
 
-// Remove deletes a record if it exists.
+// Remove deletes a record if it exists. After an error, [Dir.CheckDisk] tries again, unless the record is written first.
 func (d *Dir) Remove(name string) error {
+	err := d.remove(name)
+	d.setObsolete(name, err != nil)
+	return err
+}
+
+func (d *Dir) remove(name string) error {
 	if err := os.Remove(d.Path(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("cannot remove %s: %w", name, err)
 	}

@@ -1,6 +1,8 @@
 package statedir_test
 
 import (
+	"path/filepath"
+	"os"
 	"errors"
 	"log/slog"
 	"testing"
@@ -25,5 +27,26 @@ func TestHealth_FailsUntilTheDiskAcceptsWrites(t *testing.T) {
 	d.WriteFile = fsutil.WriteFile
 	if d.CheckDisk(); d.Health() != nil {
 		t.Errorf("Health = %v after the repair", d.Health())
+	}
+}
+
+func TestCheckDisk_RepeatsFailedRemovals(t *testing.T) {
+	d, err := statedir.Open(t.TempDir(), slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	for name, rewritten := range map[string]bool{"a": false, "b": true} {
+		obstacle := filepath.Join(d.Path(name), "file")
+		if err := errors.Join(os.Mkdir(d.Path(name), 0o700), os.WriteFile(obstacle, nil, 0o600)); err != nil || d.Remove(name) == nil {
+			t.Fatalf("the removal did not fail: %v", err)
+		}
+		if err = os.Remove(obstacle); rewritten {
+			err = errors.Join(err, os.Remove(d.Path(name)), d.Write(name, struct{ N int }{1}))
+		}
+		d.CheckDisk()
+		if _, statErr := os.Stat(d.Path(name)); err != nil || (statErr == nil) != rewritten {
+			t.Errorf("rewritten = %v: %v, %v", rewritten, err, statErr)
+		}
 	}
 }
