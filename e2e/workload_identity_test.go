@@ -47,7 +47,7 @@ func newAttestCluster(t *testing.T) *attestCluster {
 	shared := t.TempDir()
 	args := []string{
 		"control", "--store", postgrestest.Start(t).URL, "--ca-dir", filepath.Join(shared, "ca"),
-		"--bucket", filepath.Join(shared, "bucket"), "--secret-key-file", filepath.Join(shared, "secret.key"),
+		"--bucket", filepath.Join(shared, "bucket"), "--secret-key-file", filepath.Join(shared, "secret.key"), "--relay-host", "127.0.0.2",
 	}
 	c.leader = c.start(slices.Concat(args, []string{"--api", c.api, "--ops", c.ops})...)
 	c.leader.waitFor("this replica is now the leader")
@@ -244,7 +244,7 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 	xds, admin := porttest.Free(t), porttest.Free(t)
 	c.must("set", "binding/relays", "kubernetes={source: prod, namespace: default, serviceAccount: relay}", "role=relay")
 	relay := c.podConfig(k.AddPod(kubetest.PodSpec{Name: "relay-1", ServiceAccount: "relay", NoServer: true}))
-	c.start(withAttest(relay, "relay", "--listen", porttest.Free(t), "--xds", xds, "--ops", porttest.Free(t))...).waitFor("added the advertised host to the certificate")
+	c.start(withAttest(relay, "relay", "--listen", porttest.Free(t), "--advertise", "127.0.0.2:7710", "--xds", xds, "--ops", porttest.Free(t))...).waitFor("added the advertised host to the certificate")
 	config := c.must("discovery", "bootstrap", "envoy", "--xds", xds, "--identity", dir, "--service", "payments", "--listen", porttest.Free(t), "--admin", admin).stdout
 	c.startCommand(exec.Command("envoy", "-c", c.file("envoy.yaml", config), "--concurrency", "1", "--disable-hot-restart"))
 	awaitEnvoy := func(state string) {

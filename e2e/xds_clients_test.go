@@ -82,9 +82,9 @@ func (c *xdsCluster) startAgent(address string, flags ...string) *process {
 // startRelay starts a relay, and makes later clients use it. They need the returned identity directory.
 func (c *xdsCluster) startRelay() (relay *process, identity string) {
 	c.t.Helper()
-	c.xds, identity = porttest.Free(c.t), filepath.Join(c.data, "batch")
+	c.xds, identity = freeRelayAddress(c.t), filepath.Join(c.data, "batch")
 	c.must("identity", "caller", "batch", "--out", identity)
-	return (&smallCluster{fixture: c.fixture}).startRelay("r-1", porttest.Free(c.t), "--token", c.token("relay"), "--xds", c.xds), identity
+	return (&smallCluster{fixture: c.fixture}).startRelay("r-1", freeRelayAddress(c.t), "--token", c.token("relay"), "--xds", c.xds), identity
 }
 
 // xdsClient is Envoy, or a gRPC client behind an HTTP listener (see testxds).

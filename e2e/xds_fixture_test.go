@@ -27,9 +27,17 @@ type xdsCluster struct {
 	xds    string
 }
 
+// relayIP is an address that no replica has in its certificate.
+const relayIP = "127.0.0.2"
+
+// freeRelayAddress returns an unused port on relayIP.
+func freeRelayAddress(t *testing.T) string {
+	return strings.Replace(porttest.Free(t), "127.0.0.1", relayIP, 1)
+}
+
 func newXDSCluster(t *testing.T, flags ...string) *xdsCluster {
 	w, xds := newFixture(t), porttest.Free(t)
-	return &xdsCluster{w, w.up(append(flags, "--xds", xds, "--min-ready", "200ms")...), xds}
+	return &xdsCluster{w, w.up(append(flags, "--xds", xds, "--min-ready", "200ms", "--relay-host", relayIP)...), xds}
 }
 
 // query runs a command and returns its JSON output.

@@ -155,6 +155,8 @@ type Config struct {
 	AllowLoopback bool
 	// IsOwnAddress reports whether this process listens on an address. It may be nil.
 	IsOwnAddress func(netip.AddrPort) bool
+	// IsRelayHost, if set, reports whether relays may have this host name in their certificates.
+	IsRelayHost func(host string) bool
 	// IsControlPlaneHost, if set, reports whether clients verify the control plane by this host name.
 	IsControlPlaneHost func(ctx context.Context, host string) (bool, error)
 	// Version is the program's version and Region is the cluster's region. GetInfo reports both.
@@ -316,7 +318,7 @@ func newDeps(c Config) *deps {
 	d.authorizer.artifacts = d.artifacts
 	d.enrollment = &enrollment.Service{
 		Store: c.Store, CA: c.CA, Revocations: c.Revocations, Now: time.Now, Log: c.Log,
-		IsControlPlaneHost: c.IsControlPlaneHost,
+		IsRelayHost: c.IsRelayHost, IsControlPlaneHost: c.IsControlPlaneHost,
 		CheckAssigned: func(ctx context.Context, host, workload, revisionUID string) error {
 			err := d.state.CheckAssigned(ctx, host, workload, revisionUID)
 			if err != nil && c.Sessions != nil && c.Sessions.RunsOneOff(host, workload, revisionUID) {

@@ -184,6 +184,7 @@ func TestIssueService_DeletionRevokesOnlyThatWorkload(t *testing.T) {
 func TestRenew_HostName(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.configure(func(c *Config) {
+			c.IsRelayHost = func(host string) bool { return host != "control-9.example" }
 			c.IsControlPlaneHost = func(_ context.Context, host string) (bool, error) {
 				return host == "10.0.0.5" || host == "127.0.0.1" || host == "localhost", nil
 			}
@@ -199,8 +200,9 @@ func TestRenew_HostName(t *testing.T) {
 		}{
 			{identity.Relay, "r1.example", nil},
 			{identity.Relay, "2001:db8::1", nil},
-			{identity.Relay, "127.0.0.1", nil},
-			{identity.Relay, "localhost", nil},
+			{identity.Relay, "127.0.0.1", errcode.Forbidden},
+			{identity.Relay, "localhost", errcode.Forbidden},
+			{identity.Relay, "control-9.example", errcode.Forbidden},
 			{identity.Relay, "10.0.0.5", errcode.Forbidden},
 			{identity.Relay, "::ffff:10.0.0.5", errcode.Invalid},
 			{identity.Relay, "*.example", errcode.Invalid},

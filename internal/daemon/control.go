@@ -345,6 +345,12 @@ func (c *controlRole) refreshCredentials(apiAddr string) error {
 	if err != nil {
 		return errcode.New(errcode.Invalid, "set --api to HOST:PORT", "invalid listen address %q: %w", apiAddr, err)
 	}
+	for _, own := range []string{host, "localhost", "127.0.0.1", "::1"} {
+		if c.opts.RelayHosts.Contains(own) {
+			return errcode.New(errcode.Invalid, "list only names that no replica will have; for a relay on this machine, use 127.0.0.2",
+				"--relay-host includes %s, which is a name of this replica", own)
+		}
+	}
 	if err := c.ca.EnsureControlPlaneCert(c.keys, host); err != nil {
 		return err
 	}

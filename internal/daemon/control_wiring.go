@@ -244,7 +244,8 @@ func (c *controlRole) wireComponents() {
 		CA:            c.ca, MaxArtifactsTotal: int64(c.opts.MaxArtifacts) << 20, Version: c.p.Version, Region: c.region, Log: c.p.log.With("component", "api"),
 		OnDenied: func(error) { deniedQueries.Inc() }, Revocations: c.revoked, Credential: c.keys,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
-		IsControlPlaneHost: c.certificateCovers, SourceSpec: orchestrator.Records{Store: c.db, Keyring: c.keyring}.Get,
+		IsRelayHost: c.opts.RelayHosts.Contains, IsControlPlaneHost: c.certificateCovers,
+		SourceSpec: orchestrator.Records{Store: c.db, Keyring: c.keyring}.Get,
 	})
 	c.p.ops.Registry().MustRegister(telemetry.GaugeFunc(prometheus.GaugeOpts{
 		Name: "fairlead_port_forward_connections", Help: "Open connections that this replica forwards to instances for `fairlead port-forward`.",

@@ -78,8 +78,9 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	if err := r.openOutputs(o); err != nil {
 		return nil, errors.Join(err, r.stop())
 	}
-	// Ordinary TLS clients, such as gRPC's xDS client, verify the host name.
-	cfg.HostName, _, _ = net.SplitHostPort(strings.ToLower(advertiseAddr(o.Advertise, r.listener.Addr().String())))
+	if len(o.XDS) > 0 { // gRPC's xDS client verifies the host name
+		cfg.HostName, _, _ = net.SplitHostPort(strings.ToLower(advertiseAddr(o.Advertise, r.listener.Addr().String())))
+	}
 	r.enroller = enroll.New(cfg, r.keys, r.relay.Connected, p.log, p.ops)
 	p.ops.Registry().MustRegister(relay.NewMetrics(r.relay))
 	p.ops.AddCheck("endpoints of relay "+cfg.Name, r.checkReady)

@@ -175,3 +175,12 @@ func TestGateway_RejoinsAfterCAChange(t *testing.T) {
 		t.Errorf("/readyz = %d, want 200: %s", code, body)
 	}
 }
+
+func TestRelayHost_CannotCoverAReplica(t *testing.T) {
+	for _, entry := range []string{"localhost", "127.0.0.0/8", "::1"} {
+		err := run(t, controlRunner(options.ControlPlane{RelayHosts: options.HostList{entry}}), t.TempDir()).wait()
+		if errcode.CodeOf(err) != errcode.Invalid {
+			t.Errorf("with --relay-host %s, the replica ended with %v", entry, err)
+		}
+	}
+}

@@ -54,6 +54,8 @@ type Service struct {
 	Subscribed func(role identity.Role, name string) bool
 	// CheckAssigned returns an error unless the host runs that revision of the service.
 	CheckAssigned func(ctx context.Context, host, service, revisionUID string) error
+	// IsRelayHost reports whether an admin has set a host name aside for relays. If it is nil, none is.
+	IsRelayHost func(host string) bool
 	// IsControlPlaneHost, if set, reports whether clients verify the control plane by this host name.
 	IsControlPlaneHost func(ctx context.Context, host string) (bool, error)
 	Now                func() time.Time
@@ -119,8 +121,7 @@ func (s *Service) IssueAgentWorkload(ctx context.Context, workload string, csr [
 }
 
 // signForHost is like sign, and adds host to the certificate if it is set and the role may have it. Clients
-// such as curl check only the host name, so the control plane's names are refused. Loopback names are
-// allowed, because the roles on a single machine share them.
+// such as curl check only the host name, so a relay must not get one that a replica has or may get later.
 func (s *Service) signForHost(ctx context.Context, csr []byte, id identity.ID, host string, opts ...identity.SignOption) ([]byte, *x509.Certificate, error) {
 	switch ip := net.ParseIP(host); {
 	case host == "":
@@ -129,7 +130,10 @@ func (s *Service) signForHost(ctx context.Context, csr []byte, id identity.ID, h
 		return nil, nil, errcode.New(errcode.Forbidden, "", "only relays can request a host name")
 	case validate.Address(net.JoinHostPort(host, "1")) != nil || ip.IsUnspecified() || ip.IsMulticast():
 		return nil, nil, errcode.New(errcode.Invalid, "check the relay's --advertise", "%q is not the DNS name or IP address of a machine", host)
-	case host != "localhost" && !ip.IsLoopback() && s.IsControlPlaneHost != nil:
+	case s.IsRelayHost == nil || !s.IsRelayHost(host):
+		return nil, nil, errcode.New(errcode.Forbidden, "give the relay a name or address that no replica will have, and start every replica "+
+			"with --relay-host for it; only gRPC's xDS clients need this", "%s is not a name for relays", host)
+	case s.IsControlPlaneHost != nil: // a replica may have been started with another list
 		if taken, err := s.IsControlPlaneHost(ctx, host); err != nil {
 			return nil, nil, err
 		} else if taken {

@@ -77,6 +77,8 @@ type ControlPlane struct {
 	Region     RegionName `placeholder:"NAME" help:"Region of this cluster, such as eu-west. It is stored at the first start and cannot be changed."`
 	ConsoleURL string     `name:"console-url" placeholder:"URL" help:"HTTPS proxy that forwards /console/ to --ops. Default: a loopback-only console."`
 
+	RelayHosts HostList `name:"relay-host" placeholder:"NAME|CIDR" help:"Host name, *.DOMAIN, IP address or network that relays may have in their certificates, as gRPC's xDS clients need. Use the same on all replicas. Repeatable."`
+
 	// Only `fairlead control` has flags for these.
 	CADir, Advertise, GatewayURL string `kong:"-"`
 	ReplaceCA                    bool   `kong:"-"`

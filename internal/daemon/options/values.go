@@ -2,10 +2,14 @@ package options
 
 import (
 	"fmt"
+	"net"
+	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -73,4 +77,32 @@ func (m *Bytes) UnmarshalText(text []byte) error {
 	bytes, err := manifest.ParseMemory(string(text))
 	*m = Bytes(bytes)
 	return err
+}
+
+// HostList has DNS names, wildcards for the names below a domain, IP addresses and networks.
+type HostList []string
+
+// Validate rejects any other entry.
+func (l HostList) Validate() error {
+	for _, entry := range l {
+		_, err := netip.ParsePrefix(entry)
+		if err != nil && validate.Address(net.JoinHostPort(strings.ToLower(strings.TrimPrefix(entry, "*.")), "1")) != nil {
+			return fmt.Errorf("%q is not a DNS name, *.DOMAIN, an IP address or a network such as 10.0.8.0/24", entry)
+		}
+	}
+	return nil
+}
+
+// Contains reports whether an entry covers a DNS name or IP address.
+func (l HostList) Contains(host string) bool {
+	ip, err := netip.ParseAddr(host)
+	isIP, host := err == nil, strings.ToLower(host)
+	return slices.ContainsFunc(l, func(entry string) bool {
+		if entry = strings.ToLower(entry); !isIP {
+			return entry == host || strings.HasPrefix(entry, "*.") && strings.HasSuffix(host, entry[1:])
+		}
+		network, _ := netip.ParsePrefix(entry) // the zero values match nothing
+		address, _ := netip.ParseAddr(entry)
+		return network.Contains(ip.Unmap()) || address == ip.Unmap()
+	})
 }
