@@ -170,8 +170,19 @@ func TestAudit_DenialsAreMeaningful(t *testing.T) {
 	_ = stream.Send(&fairleadv1.ExecRequest{Service: "web"})
 	_, _ = stream.Receive()
 	_ = stream.CloseRequest()
+	forward, err := fairleadv1connect.NewServiceAPIServiceClient(w.serverFor(rbac.Grant{Role: rbac.Viewer})).PortForward(w.ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = forward.Send(&fairleadv1.PortForwardRequest{Service: "db"})
+	_, _ = forward.Receive()
+	_ = forward.CloseRequest()
 	page, err := fairleadv1connect.NewAuditAPIServiceClient(http.DefaultClient, w.url).ListAuditRecords(w.ctx, &fairleadv1.ListAuditRecordsRequest{})
-	if r := page.GetRecords(); err != nil || len(r) != 1 || r[0].GetAction() != "Exec" || r[0].GetService() != "web" || r[0].GetResult() != "forbidden" {
-		t.Errorf("records = %v, %v; want only the denied Exec, with its service", r, err)
+	var got []string
+	for _, r := range page.GetRecords() {
+		got = append(got, r.GetAction()+" "+r.GetService()+" "+r.GetResult())
+	}
+	if slices.Sort(got); err != nil || !slices.Equal(got, []string{"Exec web forbidden", "PortForward db forbidden"}) {
+		t.Errorf("records = %q, %v; want only the denied sessions, with their services", got, err)
 	}
 }

@@ -67,8 +67,8 @@ func (a authorizer) WrapStreamingHandler(next connect.StreamingHandlerFunc) conn
 			return next(ctx, conn)
 		}
 		if err := a.permissions(ctx).checkRole(rule.Permission); err != nil {
-			if conn.Spec().Procedure == fairleadv1connect.ExecAPIServiceExecProcedure {
-				_ = conn.Receive(&fairleadv1.ExecRequest{}) // for the audit record
+			if request := sessionRequest(conn.Spec().Procedure); request != nil {
+				_ = conn.Receive(request) // for the audit record
 			}
 			return err
 		}
@@ -76,6 +76,17 @@ func (a authorizer) WrapStreamingHandler(next connect.StreamingHandlerFunc) conn
 			return a.permissions(ctx).authorize(ctx, rule, request)
 		}})
 	}
+}
+
+// sessionRequest returns an empty request if the procedure opens a session with an instance, and otherwise nil.
+func sessionRequest(procedure string) proto.Message {
+	switch procedure {
+	case fairleadv1connect.ExecAPIServiceExecProcedure:
+		return &fairleadv1.ExecRequest{}
+	case fairleadv1connect.ServiceAPIServicePortForwardProcedure:
+		return &fairleadv1.PortForwardRequest{}
+	}
+	return nil
 }
 
 // scopeArtifacts hides the uploaded programs and images of the workloads that the user in ctx may not deploy.

@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -57,7 +56,7 @@ func (g gate) admit(ctx context.Context, spec connect.Spec, _ connect.Peer, _ ht
 			Message: "too many calls without a valid credential have come from this address",
 		}
 	case !isUser, rule.Audit == rpcauth.AuditAttempts: // the record of such a denial includes the request
-	case spec.Procedure == fairleadv1connect.ExecAPIServiceExecProcedure: // and this one names the workload
+	case sessionRequest(spec.Procedure) != nil: // and this one names the workload
 	case rule.Scope == rpcauth.ClusterScope && !p.Grants().Allow(rule.Permission, rbac.Object{}):
 		err = authorizer{}.permissions(ctx).denied(rule.Permission, "for the whole cluster")
 	default:

@@ -520,7 +520,7 @@ func TestResources_RolesOfEveryKind(t *testing.T) {
 				}
 				expect := func(call string, lowest rbac.Role, named bool, err error) {
 					allowed := i >= slices.Index(rbac.Roles(), lowest) && (scope == nil || want.scoped && (!named || scope[0] == "default"))
-					allowed = allowed || call == "get" && k.GetName() == "DefaultRuntime"
+					allowed = allowed || lowest == rbac.Viewer && k.GetName() == "DefaultRuntime"
 					if errcode.HasReason(errcode.FromConnect(err), errcode.ReasonPermissionDenied) == allowed {
 						t.Errorf("%s: %s %s: %v, want allowed = %t", grant, call, k, err, allowed)
 					}

@@ -165,7 +165,7 @@ func TestAuthorization_EveryKindAndUserRole(t *testing.T) {
 		named := fmt.Sprintf(`%s, "name": %q`, kind, name)
 		get := one
 		if k.GetName() == "DefaultRuntime" { // it applies to every user's new workloads
-			get = "any"
+			get, all = "any", "any"
 		}
 		checks = append(checks,
 			check{"GetResource", "{" + named + "}", access.read, get},
