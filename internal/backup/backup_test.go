@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"compress/gzip"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -14,12 +15,15 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 
 	"github.com/fairlead-platform/fairlead/internal/access/carotation"
+	"github.com/fairlead-platform/fairlead/internal/access/users"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
@@ -367,4 +371,105 @@ func TestRestore_RemovesTemporaryKeyFiles(t *testing.T) {
 			t.Errorf("Stat(%s) = %v", name, err)
 		}
 	}
+}
+
+func TestRestore_KeepsLaterFactsAndListsTheRest(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		survivor         string
+		revoked, trusted string
+	}{
+		{"nothing", "", "token a1, token a2, token a3, token b1, peer ap, peer us, root"},
+		{"disk", "a1", "token a2, token a3, token b1, peer ap, peer us, root"},
+		{"bucket", "a1 a2 b1", "token a3, peer ap, retired root"},
+		{"store", "a1 a2 b1", ""},
+	} {
+		ctx, old, d := t.Context(), dataDir(t.TempDir()), dataDir(t.TempDir())
+		s, stop := old.open(t, "eu")
+		for name, ids := range map[string][]string{"ann": {"a1", "a2", "a3"}, "bob": {"b1"}} {
+			u := users.User{Name: name, Tokens: []users.Token{{ID: "expired"}}}
+			for _, id := range ids {
+				u.Tokens = append(u.Tokens, users.Token{ID: id, ExpiresAt: time.Now().Add(time.Hour)})
+			}
+			write(t, s.Store, "account", name, u)
+		}
+		write(t, s.Store, "peer", "ap", struct{}{})
+		write(t, s.Store, "peer", "us", struct{}{})
+		file := create(t, s)
+		later := time.Now().Add(time.Second)
+		log := []audit.Record{
+			{Action: "RemovePeer", Object: "ap", Time: later.Add(-time.Hour), Committed: true},
+			{Action: "RevokeUserToken", Object: "a3", Time: later},
+		}
+		for _, r := range []audit.Record{
+			{Action: "RevokeUserToken", Object: "a1"},
+			{Action: "Logout", Credential: "a2"},
+			{Action: "DeleteResource", Object: "user/bob"},
+			{Action: "RemovePeer", Object: "us"},
+			{Action: "RetireCA"},
+			{Action: "Join", Actor: "host/new"},
+			{Action: "Join", Actor: "host/gone"},
+			{Action: "RetireHost", Object: "gone"},
+		} {
+			r.Time, r.Committed = later, true
+			log = append(log, r)
+		}
+		switch tc.survivor {
+		case "disk":
+			check(fsutil.WriteJSON(d.path("ended"), map[string]time.Time{"a1": later}))
+		case "bucket":
+			putSegment(t, d, log)
+		case "store":
+			for i, r := range log {
+				write(t, s.Store, audit.Kind.Name, fmt.Sprint(i), r)
+			}
+			d = old
+		}
+		stop()
+
+		r, restorer, b := must(Verify(ctx, file)), must(sqlite.OpenRestorer(ctx, d.path("store.db"))), must(dir.Open(d.path("bucket")))
+		check(r.Apply(ctx, Target{
+			Store: restorer, CADir: d.path("ca"), SecretKeyFile: d.path("key"), MarkerFile: d.path("marker"), EndedTokensFile: d.path("ended"),
+		}, b))
+		check(errors.Join(restorer.Close(), b.Close()))
+		s, _ = d.open(t, "eu")
+		var revoked, trusted []string
+		for _, u := range must(records.List(ctx, s.Store, kind.Of[users.User]{Name: "account"}, "")) {
+			for _, token := range u.Tokens {
+				if token.Revoked {
+					revoked = append(revoked, token.ID)
+				}
+			}
+		}
+		for _, x := range r.Trusted {
+			text := strings.TrimSuffix(x.Kind+" "+x.Name, " "+r.CA)
+			if x.Retired {
+				text = "retired " + text
+			}
+			trusted = append(trusted, text)
+		}
+		if strings.Join(revoked, " ") != tc.revoked || strings.Join(trusted, ", ") != tc.trusted {
+			t.Errorf("with %s, the restore revoked %q and lists %q", tc.survivor, revoked, trusted)
+		}
+		_, peerErr := s.Store.Get(ctx, store.Key{Kind: "peer", Name: "us"})
+		hosts := must(records.List(ctx, s.Store, service.KindHost, ""))
+		if hasLog := tc.survivor == "bucket" || tc.survivor == "store"; (peerErr != nil) != hasLog || (len(hosts) == 1) != hasLog {
+			t.Errorf("with %s, the removed peer gives %v, and the hosts are %v", tc.survivor, peerErr, hosts)
+		}
+	}
+}
+
+// putSegment seals records in d's bucket.
+func putSegment(t *testing.T, d dataDir, log []audit.Record) {
+	var content bytes.Buffer
+	w := gzip.NewWriter(&content)
+	check(json.NewEncoder(w).Encode(struct{}{}))
+	for _, r := range log {
+		check(json.NewEncoder(w).Encode(r))
+	}
+	check(w.Close())
+	b, id := must(dir.Open(d.path("bucket"))), strings.Repeat("7", 26)
+	name := fmt.Sprintf("audit/%09d/%012d-%s-%[3]s-%x.jsonl.gz.until-2999-01-01", 0, 1, id, sha256.Sum256(content.Bytes()))
+	must(b.Put(t.Context(), name, &content, true))
+	check(b.Close())
 }

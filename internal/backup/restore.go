@@ -19,6 +19,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/access/carotation"
+	"github.com/fairlead-platform/fairlead/internal/access/users"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
@@ -62,6 +63,8 @@ type Target struct {
 	// Shared means that Store is PostgreSQL, which several replicas may use.
 	Shared               bool
 	CADir, SecretKeyFile string
+	// EndedTokensFile is that of this replica's [users.EndedTokens]. It need not exist.
+	EndedTokensFile string
 	// MarkerFile exists from the first change to the last. See [CheckFinished].
 	MarkerFile string
 	// Region, if set, must be the backup's region.
@@ -89,12 +92,20 @@ type Restore struct {
 	peerRemovals map[string]bool  // the names of its documents of kind peering.KindRemoval
 	removedPeers peering.Removals // since the backup
 
+	accounts  []store.Document
+	peers     []store.Key
+	hostNames map[string]bool
+	amended   []store.Document // by keepLaterFacts, and restored like the suspended ones
+
 	highestSecretVersion int
 }
 
 // Verify reads a whole backup. It changes nothing.
 func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) {
-	r := &Restore{file: file, Staged: memory.Open(memory.Options{}), numbers: map[string][sha256.Size]byte{}, peerRemovals: map[string]bool{}}
+	r := &Restore{
+		file: file, Staged: memory.Open(memory.Options{}),
+		numbers: map[string][sha256.Size]byte{}, peerRemovals: map[string]bool{}, hostNames: map[string]bool{},
+	}
 	stagedBytes, work := 0, suspender{statuses: map[string]job.Status{}, jobNames: map[string]bool{}}
 	r.Summary, err = file.Read(ctx, backupfile.Visitor{
 		Document: func(d backupfile.Document) error {
@@ -102,8 +113,15 @@ func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) 
 			if d.Kind == service.KindUserNumber.Name && len(r.numbers) <= service.UserNumbers {
 				r.numbers[d.Name] = sha256.Sum256(body)
 			}
-			if d.Kind == peering.KindRemoval.Name {
+			switch {
+			case d.Kind == peering.KindRemoval.Name:
 				r.peerRemovals[d.Name] = true
+			case d.Kind == service.KindHost.Name:
+				r.hostNames[d.Name] = true
+			case peering.IsPeer(key):
+				r.peers = append(r.peers, key)
+			case users.IsAccount(key):
+				r.accounts = append(r.accounts, store.Document{Key: key, Body: body})
 			}
 			if key.Validate() != nil || len(body) > store.MaxBodyBytes {
 				return backupfile.Corrupt(fmt.Errorf("document %.100q has an invalid name or is too large", key))
@@ -218,6 +236,9 @@ func (r *Restore) apply(ctx context.Context, t Target, b bucket.Bucket) error {
 		return err
 	}
 	if err := r.stage(ctx, t, attempt); err != nil {
+		return err
+	}
+	if err := r.keepLaterFacts(ctx, t, b); err != nil {
 		return err
 	}
 	// The incarnation and the versions are kept, because gateways compare their route tables with them.
@@ -355,7 +376,7 @@ func (r *Restore) copyDocuments(ctx context.Context, put func(store.Document) er
 		return err
 	}
 	replaced := map[store.Key]bool{}
-	for _, d := range append(staged, r.suspended...) {
+	for _, d := range slices.Concat(staged, r.suspended, r.amended) {
 		// They count as part of the backup's last commit. A later number may be one that a gateway has seen.
 		replaced[d.Key], d.Version = true, r.Sequence
 		if err := put(d); err != nil {

@@ -186,8 +186,7 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 	if cmd.DryRun {
 		return printBackup(c, summary, cmd.File+" is intact. Nothing was changed.", "")
 	}
-	return printBackup(c, summary, "Restored "+cmd.File+".",
-		"Start the control plane with the same flags. Then revoke again the user tokens that were revoked after the backup.")
+	return printBackup(c, summary, "Restored "+cmd.File+".", "Start the control plane with the same flags.")
 }
 
 func (cmd *restoreCmd) identities() ([]age.Identity, error) {
@@ -224,10 +223,14 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 	for _, w := range s.Suspended {
 		suspended = append(suspended, &fairleadv1.SuspendedWork{Kind: w.Kind, Name: w.Name, Count: int64(w.Count)})
 	}
+	var trusted []*fairleadv1.RestoredTrust
+	for _, t := range s.Trusted {
+		trusted = append(trusted, &fairleadv1.RestoredTrust{Kind: t.Kind, Name: t.Name, User: t.User, Retired: t.Retired})
+	}
 	return printMessage(c.out, &fairleadv1.BackupSummary{
 		Id: s.ID, Region: s.Region, Time: timestamppb.New(s.Time), Version: s.Version, DataFormat: int32(s.DataFormat), Engine: s.Engine,
 		Ca: s.Roots[0], SecretKey: s.HasSecretKey, Documents: s.Documents, Artifacts: s.Artifacts, AuditSegments: s.AuditSegments,
-		MissingArtifacts: s.MissingArtifacts, BucketOmitted: s.BucketOmitted, SizeBytes: s.SizeBytes, Suspended: suspended,
+		MissingArtifacts: s.MissingArtifacts, BucketOmitted: s.BucketOmitted, SizeBytes: s.SizeBytes, Suspended: suspended, Trusted: trusted,
 	}, func(m *fairleadv1.BackupSummary) {
 		var documents int64
 		for _, n := range m.GetDocuments() {
@@ -251,6 +254,7 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 			c.out.line("  %-12s%s", row[0]+":", row[1])
 		}
 		printSuspendedWork(c, s.Suspended)
+		printRestoredTrust(c, s.Trusted)
 		printIfSet(c.out, "%s", next)
 	})
 }
@@ -276,4 +280,32 @@ func printSuspendedWork(c *invocation, work []backupfile.SuspendedWork) {
 	}
 	c.out.line("A restore suspends this work, because it may have been done since the backup. A resumed schedule skips past times.")
 	c.out.printTable("KIND NAME WOULD-REPEAT TO-RESUME OTHERWISE", rows)
+}
+
+// printRestoredTrust lists the credentials that a restore may have brought back, with the commands that revoke them.
+func printRestoredTrust(c *invocation, trusted []backupfile.Trust) {
+	if len(trusted) == 0 {
+		return
+	}
+	var rows [][]string
+	for _, t := range trusted {
+		name, revoke := t.Name, "fairlead cluster ca rotate, then fairlead cluster ca retire"
+		switch t.Kind {
+		case backupfile.TrustedToken:
+			name, revoke = t.Name+" of "+t.User, "fairlead auth token revoke "+t.User+" "+t.Name
+		case backupfile.TrustedPeer:
+			revoke = "fairlead region peer remove " + t.Name
+		}
+		rows = append(rows, []string{t.Kind, name, revoke})
+	}
+	c.out.line("These are trusted as in the backup. If you have revoked one since, do so again once the control plane runs.")
+	c.out.printTable("KIND NAME TO-REVOKE", rows)
+	for _, t := range trusted {
+		if t.Retired {
+			c.out.line("Root %s was retired after the backup, and is trusted again. Roles with certificates of a newer root must rejoin.", t.Name)
+		}
+	}
+	if trusted[len(trusted)-1].Kind == backupfile.TrustedRoot { // listed last, and only if the replaced store is lost
+		c.out.line("If a host joined after the backup and is now unreachable, shut it down first: an exclusive service could run twice.")
+	}
 }

@@ -17,6 +17,10 @@ import (
 // restoreMarker returns the file that exists while a restore is unfinished.
 func restoreMarker(dataDir string) string { return filepath.Join(dataDir, dirControl, "restoring") }
 
+func endedTokensFile(dataDir string) string {
+	return filepath.Join(dataDir, dirControl, "revoked-tokens.json")
+}
+
 // newBackupSource creates the component that makes backups, and registers its metric.
 func (c *controlRole) newBackupSource() *backup.Source {
 	source := &backup.Source{
@@ -62,6 +66,7 @@ func (c *controlRole) restore(ctx context.Context, r *backup.Restore, replace bo
 	target := backup.Target{
 		Store: restorer, Shared: c.hasSharedStore(), CADir: c.caDir(), SecretKeyFile: c.secretKeyFile(),
 		MarkerFile: restoreMarker(c.p.Data), Region: c.region, Replace: replace, Operator: operatorName(),
+		EndedTokensFile: endedTokensFile(c.p.Data),
 	}
 	if err := r.Check(ctx, target); err != nil {
 		return err

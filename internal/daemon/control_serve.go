@@ -55,7 +55,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	if err != nil && !errors.Is(err, enrollment.ErrRevocationsNotSaved) {
 		return errors.Join(fmt.Errorf("cannot load the revocation list: %w", err), ln.Close(), c.socket.Close())
 	}
-	if c.endedTokens, err = c.api.Users.OpenEndedTokens(filepath.Join(c.p.Data, dirControl, "revoked-tokens.json")); err != nil {
+	if c.endedTokens, err = c.api.Users.OpenEndedTokens(endedTokensFile(c.p.Data)); err != nil {
 		return errors.Join(err, ln.Close(), c.socket.Close())
 	}
 	_ = c.endedTokens.Sync(ctx) // syncRevocations reports and retries a failure

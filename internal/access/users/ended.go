@@ -8,11 +8,15 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // EndedTokens is a replica's own record of the tokens that were revoked, or whose users were removed. It
@@ -93,4 +97,54 @@ func (s *Service) Alerts() (out alert.List) {
 		}
 	}
 	return out
+}
+
+// Endings has what is known of the tokens that have ended since a backup, for a restore.
+type Endings struct {
+	tokens map[string]time.Time // as in [EndedTokens]
+	users  map[string]bool      // removed
+}
+
+// ReadEndings starts with the file of an [EndedTokens], if that is readable.
+func ReadEndings(path string) Endings {
+	e := Endings{users: map[string]bool{}}
+	if content, err := os.ReadFile(path); err != nil || json.Unmarshal(content, &e.tokens) != nil || e.tokens == nil {
+		e.tokens = map[string]time.Time{}
+	}
+	return e
+}
+
+// Add notes the audit record of a change that was made after the backup.
+func (e Endings) Add(r audit.Record) {
+	switch name, isUser := strings.CutPrefix(r.Object, "user/"); {
+	case r.Action == "RevokeUserToken":
+		e.tokens[r.Object] = r.Time
+	case r.Action == "Logout":
+		e.tokens[r.Credential] = r.Time
+	case r.Action == "DeleteResource" && isUser:
+		e.users[name] = true
+	}
+}
+
+// IsAccount reports whether a document is the record of a user.
+func IsAccount(key store.Key) bool { return key.Kind == kindUser.Name }
+
+// Apply returns a user's record from the backup with the ended tokens revoked, and the IDs of the other active ones
+// that the store that is being replaced does not confirm.
+func (e Endings) Apply(ctx context.Context, d store.Document, replaced store.Getter) (_ store.Document, unconfirmed []string) {
+	u, err := kindUser.Decode(d.Body)
+	if err != nil || u == nil {
+		return d, nil // it grants nothing
+	}
+	later, _, _, _ := records.Get(ctx, replaced, kindUser, d.Name) // a damaged store must not prevent its restore
+	for _, t := range u.activeTokens(time.Now()) {
+		_, ended := e.tokens[t.ID]
+		if current := cmp.Or(later, &User{}).token(t.ID); ended || e.users[d.Name] || current != nil && current.Revoked {
+			t.Revoked = true
+			d.Body, _ = json.Marshal(u) // it has just been decoded
+		} else if current == nil {
+			unconfirmed = append(unconfirmed, t.ID)
+		}
+	}
+	return d, unconfirmed
 }

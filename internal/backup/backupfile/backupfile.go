@@ -90,6 +90,22 @@ type Summary struct {
 	SizeBytes                int64
 	// Suspended is what a restore of the backup suspends. Reading a file does not set it.
 	Suspended []SuspendedWork
+	// Trusted is set by a restore.
+	Trusted []Trust
+}
+
+// Kinds of [Trust].
+const (
+	TrustedToken = "token"
+	TrustedPeer  = "peer"
+	TrustedRoot  = "root"
+)
+
+// Trust is a credential that a restore makes valid, although it may have been revoked since the backup.
+type Trust struct {
+	Kind, Name string // Name is the token's ID, the peer's region or the root's fingerprint
+	User       string // of a token
+	Retired    bool   // the audit log shows that the root was retired
 }
 
 // Kinds of [SuspendedWork].

@@ -163,3 +163,21 @@ func listNames(ctx context.Context, b bucket.Bucket, prefix, after string) ([]se
 	}
 	return names, err
 }
+
+// ReadSealed passes to visit the records in b that were made at or after t. It needs no store, so it does not verify the
+// chain. It skips the segments that it cannot read.
+func ReadSealed(ctx context.Context, b bucket.Bucket, t time.Time, visit func(audit.Record)) error {
+	names, err := listNames(ctx, b, Prefix, "")
+	for _, n := range names {
+		if n.number == 0 || n.newest < firstID(t) {
+			continue
+		}
+		found, _ := readSegment(ctx, b, n)
+		for _, r := range found.records {
+			if !r.Time.Before(t) {
+				visit(r)
+			}
+		}
+	}
+	return err
+}

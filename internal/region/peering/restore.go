@@ -25,6 +25,9 @@ func (r Removals) Add(ctx context.Context, replaced store.Getter, name string, t
 	}
 }
 
+// IsPeer reports whether a document is the record of a peer, which has the name of its region.
+func IsPeer(key store.Key) bool { return key.Kind == kindPeer.Name }
+
 // Apply returns a backup's document as [Manager.RemovePeer] would have left it, or false if that deletes it.
 func (r Removals) Apply(d store.Document) (_ store.Document, keep bool) {
 	switch d.Kind {
