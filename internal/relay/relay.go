@@ -35,6 +35,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/stream/ingest"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewstream"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Config configures a Relay. Name, Dir, Servers and Peer are required.
@@ -173,6 +174,7 @@ func (r *Relay) Server() *viewstream.Server { return r.server }
 const (
 	reportInterval = 200 * time.Millisecond // between subscriber reports to the control plane
 	idleTTL        = time.Hour              // how long a view stays cached after its last subscriber leaves
+	claimsInterval = 5 * time.Second        // between checks of the cached views that subscribers claim
 	evictInterval  = time.Minute            // between scans for cached views that have no subscriber
 )
 
@@ -188,7 +190,8 @@ func (r *Relay) Run(ctx context.Context) error {
 // runBackgroundTasks syncs upstream subscriptions, schedules the relay's status reports to the
 // control plane, and evicts unused views, until ctx is done.
 func (r *Relay) runBackgroundTasks(ctx context.Context) {
-	report, evict := time.Tick(reportInterval), time.Tick(evictInterval)
+	report, evict, claims := time.Tick(reportInterval), time.Tick(evictInterval), time.Tick(claimsInterval)
+	var claimed []string
 	for {
 		select {
 		case <-ctx.Done():
@@ -199,8 +202,36 @@ func (r *Relay) runBackgroundTasks(ctx context.Context) {
 			notify.Signal(r.sendReady)
 		case <-evict:
 			r.evictIdle()
+		case <-claims:
+			claimed = r.rejectClaims(claimed)
 		}
 	}
+}
+
+// rejectClaims tells the subscribers that default deny keeps from a cached view, as the leader does. A client that was
+// offline when it was denied would otherwise keep routing by it. Only a current directory can tell a forbidden or unknown
+// name from one whose view has yet to arrive, so it handles the services that the previous call has returned.
+func (r *Relay) rejectClaims(services []string) (next []string) {
+	if !r.Connected() {
+		return nil
+	}
+	if d := r.client.Received(view.DirectoryName); d != nil && d.Epoch == r.client.Epoch() && len(services) > 0 {
+		denying, lists := false, map[string][]string{}
+		for _, e := range d.Directory {
+			denying, lists[e.Name] = denying || authz.IsConcealed(e.Callers), e.Callers
+		}
+		for _, name := range services {
+			list, exists := lists[name]
+			if !exists && denying && name != view.DirectoryName {
+				list = authz.Deny.Publish(nil)
+			}
+			r.server.RejectClaims(name, list)
+		}
+	}
+	if next = r.server.ClaimedServices(); len(next) > 0 {
+		_ = r.reserveService(view.DirectoryName) // a full relay tries again
+	}
+	return next
 }
 
 // reserveService counts service towards MaxServices and schedules a subscription to it at the control plane.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -131,4 +132,39 @@ func TestDefaultDeny_ReportReachesLeaderThroughRelay(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 	})
+}
+
+func TestDefaultDeny_RelayRejectsViewThatItHasNeverSeen(t *testing.T) {
+	denyAll, allowed := authz.Deny.Publish(nil), authz.Deny.Publish([]string{"agent/m1"})
+	for name, tc := range map[string]struct {
+		listed    map[string][]string
+		published bool
+		kept      bool
+	}{
+		"denied":             {map[string][]string{"a": denyAll}, true, false},
+		"unknown":            {map[string][]string{"b": denyAll}, false, false},
+		"allowed, withheld":  {map[string][]string{"a": allowed, "b": denyAll}, false, true},
+		"not denied anymore": {map[string][]string{"b": nil}, false, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, dir := newCluster(t), t.TempDir()
+			x := startEnvoy(c, true, dir)
+			time.Sleep(10 * time.Second)
+			c.stop("agent")
+			if c.publishListed(tc.listed); !tc.published {
+				c.leader.Views.Forget("a")
+			}
+			c.startRelay()
+			c.startAgent(dir, "relay")
+			x = c.connect("agent", true, newNode("web-token"))
+			x.subscribe("EDS", "a")
+			for range 30 {
+				time.Sleep(time.Second)
+				x.acceptAll()
+			}
+			if kept := len(x.healthy("a")) > 0; kept != tc.kept {
+				t.Errorf("%s: the agent serves %v", name, x.healthy("a"))
+			}
+		})
+	}
 }

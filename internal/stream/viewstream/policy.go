@@ -146,3 +146,42 @@ func (s *Server) allowLocked(sub *subscriber, t *topic, h *subscription) {
 	s.Acks.Join(&h.progress, &sub.Subscriber, t.name, h.progress.Applied())
 	t.subscriptions.add(h)
 }
+
+// ClaimedServices returns the services of which a subscriber claims a cached view that this server has neither
+// confirmed nor rejected.
+func (s *Server) ClaimedServices() (services []string) {
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	for name, t := range s.index.topics {
+		if len(t.unansweredClaimsLocked()) > 0 {
+			services = append(services, name)
+		}
+	}
+	return services
+}
+
+// RejectClaims rejects those claims if default deny applies to list, and list does not allow them. It treats a
+// concealed service and a name without a view alike.
+func (s *Server) RejectClaims(service string, list []string) {
+	s.index.mu.Lock()
+	defer s.index.mu.Unlock()
+	if t := s.index.topics[service]; t != nil && authz.IsConcealed(list) {
+		for _, h := range t.unansweredClaimsLocked() {
+			if err := authz.Check(h.sub.caller(), service, list); err != nil {
+				h.rejectLocked(err, true)
+			}
+		}
+	}
+}
+
+func (t *topic) unansweredClaimsLocked() (claims []*subscription) {
+	if t.newest == nil {
+		claims = slices.Clone(t.subscriptions.items)
+	}
+	for sub := range t.denied {
+		claims = append(claims, sub.subscriptions[t.name])
+	}
+	return slices.DeleteFunc(claims, func(h *subscription) bool {
+		return h == nil || !h.claimsCache || h.rejection != "" || h.sub.caller().Exempt()
+	})
+}
