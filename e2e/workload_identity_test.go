@@ -244,7 +244,8 @@ func TestWorkloadIdentity_Kubernetes(t *testing.T) {
 	xds, admin := porttest.Free(t), porttest.Free(t)
 	c.must("set", "binding/relays", "kubernetes={source: prod, namespace: default, serviceAccount: relay}", "role=relay")
 	relay := c.podConfig(k.AddPod(kubetest.PodSpec{Name: "relay-1", ServiceAccount: "relay", NoServer: true}))
-	c.start(withAttest(relay, "relay", "--listen", porttest.Free(t), "--advertise", "127.0.0.2:7710", "--xds", xds, "--ops", porttest.Free(t))...).waitFor("added the advertised host to the certificate")
+	c.start(withAttest(relay, "relay", "--listen", porttest.Free(t), "--advertise", "127.0.0.2:7710", "--xds", xds, "--ops", porttest.Free(t))...).
+		waitFor("added the advertised host to the certificate")
 	config := c.must("discovery", "bootstrap", "envoy", "--xds", xds, "--identity", dir, "--service", "payments", "--listen", porttest.Free(t), "--admin", admin).stdout
 	c.startCommand(exec.Command("envoy", "-c", c.file("envoy.yaml", config), "--concurrency", "1", "--disable-hot-restart"))
 	awaitEnvoy := func(state string) {

@@ -59,7 +59,7 @@ func (d *deps) storedSet(ctx context.Context, setName string) (s rules.Set, vers
 	if err != nil { // it could concern any service
 		return s, version, cmp.Or(records.IgnoreCorrupt(err), user.check(ctx, rbac.DeployServices, ""))
 	}
-	if version == 0 && d.state.GatewayWithOrphanedRoute(setName) != "" { // so could the rules that gateways have kept
+	if s.Lost != "" || version == 0 && d.state.GatewayWithOrphanedRoute(setName) != "" { // so could the rules that gateways have kept
 		return s, version, user.check(ctx, rbac.DeployServices, "")
 	}
 	return s, version, user.checkServicesOf(ctx, &s)
@@ -130,7 +130,7 @@ func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) erro
 // reports whether the resource, which does not exist, is such a route.
 func (d *deps) dropOrphanedRoute(ctx context.Context, kindName, name string) (bool, error) {
 	setName := strings.ToLower(apikind.Lookup(kindName).GetName()) + "." + name
-	if d.state.GatewayWithOrphanedRoute(setName) == "" {
+	if s, _, _, _ := records.Get(ctx, d.Store, rules.Kind, setName); s.Lost == "" && d.state.GatewayWithOrphanedRoute(setName) == "" {
 		return false, nil
 	}
 	if err := d.authorizer.permissions(ctx).check(ctx, rbac.DeployServices, ""); err != nil { // its contents are unknown

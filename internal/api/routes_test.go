@@ -260,6 +260,10 @@ func TestRoutes_Status(t *testing.T) {
 	if err := w.remove("httproute/lost"); err != nil || w.storedSet("lost").Name == "" {
 		t.Errorf("deleting an orphan: %v", err)
 	}
+	w.put(rules.Kind.Name, "httproute.recorded", rules.Set{Name: "httproute.recorded", Lost: "[{}]"})
+	if err := w.remove("httproute/recorded"); err != nil || w.storedSet("recorded").Lost != "" {
+		t.Errorf("deleting a lost route: %v", err)
+	}
 }
 
 func TestRoutes_ProtectTheNextServiceOfAnAuthorizedCaller(t *testing.T) {

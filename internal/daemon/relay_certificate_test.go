@@ -15,7 +15,8 @@ import (
 
 func TestRelay_CertificateNamesAdvertisedHost(t *testing.T) {
 	data, relayData := tempDataDir(t), tempDataDir(t)
-	control, api := startControl(t, data, anyPort)
+	control := run(t, controlRunner(options.ControlPlane{RelayHosts: options.HostList{"192.0.2.0/24", "*.example"}}), data)
+	api := control.waitFor(controlLine)[1]
 	joining := options.Join{Name: "r1", Control: []string{api}, Token: createToken(t, data, "relay")}
 	dir, err := credential.Open(issueCaller(t, data, "client"))
 	noError(t, err)
@@ -27,9 +28,11 @@ func TestRelay_CertificateNamesAdvertisedHost(t *testing.T) {
 	defer cancel()
 
 	// The second relay starts with the certificate of the first.
-	for _, c := range []struct{ advertise, host string }{{"", "127.0.0.1"}, {"Relay.example:7710", "relay.example"}} {
+	for _, c := range []struct{ advertise, host string }{{"192.0.2.1:7710", "192.0.2.1"}, {"Relay.example:7710", "relay.example"}} {
 		relay := run(t, func(ctx context.Context, p options.Process) error {
-			return Roles{}.Relay(ctx, options.Relay{Process: p, Join: joining, Listen: anyPort, Advertise: c.advertise, Ops: anyPort})
+			return Roles{}.Relay(ctx, options.Relay{
+				Process: p, Join: joining, Listen: anyPort, Advertise: c.advertise, Ops: anyPort, Outputs: options.Outputs{XDS: []string{anyPort}},
+			})
 		}, relayData)
 		address := relay.waitFor(`subscribers ([0-9.:]+)`)[1]
 		dialer := tls.Dialer{Config: &tls.Config{ServerName: c.host, RootCAs: roots, NextProtos: []string{"h2"}}}

@@ -359,18 +359,24 @@ func TestOutage_ServerWithoutViewRemovesNothing(t *testing.T) {
 }
 
 // After a store restore, the control plane is reachable but has no views yet.
-func TestOutage_DeltaClientKeepsClustersOfUnknownService(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
-		x := startEnvoy(c, true, t.TempDir())
+func TestOutage_ClientKeepsClustersOfUnknownService(t *testing.T) {
+	eachVariant(t, func(t *testing.T, c *cluster, delta bool) {
+		x := startEnvoy(c, delta, t.TempDir())
 		c.stop("agent")
 		c.leader.Views.Forget("a")
 		c.publish(view.DirectoryName, view.Attributes{Directory: []view.DirectoryEntry{{Name: "a"}}})
 		c.startAgent(t.TempDir(), "leader")
+		c.connect("agent", delta, newNode("")).subscribe("EDS", "a") // the agent then knows at once that there is no view
+		time.Sleep(10 * time.Second)
 		x.reconnect("agent")
 		time.Sleep(10 * time.Second)
 		if x.acceptAll(); x.cluster("a") == nil || len(x.healthy("a")) != 2 || clusterOf(x.route("a")) != "a" {
 			t.Errorf("the client lost its configuration: %v", x.resources)
+		}
+		c.publish("a", tagged, endpoint(3))
+		time.Sleep(10 * time.Second)
+		if x.acceptAll(); x.cluster("canary---a") == nil {
+			t.Errorf("the client did not get the clusters of the new view: %v", x.resources)
 		}
 	})
 }

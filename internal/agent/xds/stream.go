@@ -262,8 +262,17 @@ func (s *stream) trackServices() {
 	s.routesChanged = true
 }
 
-// missesEndpoints reports whether the client asks for the endpoints of a service that may be gone.
+// replacesClusters reports whether the next response with clusters will replace all those of an earlier stream.
+func (s *stream) replacesClusters() bool {
+	w := s.watches[cds]
+	return w.wildcard && !w.delta && w.resuming && !w.answered
+}
+
+// missesEndpoints reports whether the client asks, or is about to ask, for the endpoints of a service that may be gone.
 func (s *stream) missesEndpoints() bool {
+	if s.replacesClusters() && s.anyIn(downstream.NotFound) {
+		return true
+	}
 	for _, t := range s.watches[eds].names {
 		if svc := s.services[t.service]; svc != nil && svc.state == downstream.NotFound {
 			return true
@@ -519,7 +528,7 @@ func (s *stream) pushType(kind resourceType, remove bool) error {
 	if kind != eds && kind != sds && !w.answered && (s.anyIn(downstream.Loading) || w.resuming && s.anyIn(downstream.Unavailable)) {
 		return nil
 	}
-	if (kind == cds || kind == rds) && !w.answered && w.resuming && s.mayLoseRules() {
+	if (kind == cds || kind == rds) && !w.answered && w.resuming && s.mayLoseClusters() {
 		return nil
 	}
 	r := w.next(s.lastNonce+1, remove)
@@ -541,9 +550,14 @@ func (s *stream) pushType(kind resourceType, remove bool) error {
 	return s.send(r)
 }
 
-// mayLoseRules reports whether the client has routes from rules, which could be those of a service whose view a new
-// leader has yet to send.
-func (s *stream) mayLoseRules() (lacksView bool) {
+// mayLoseClusters reports whether a first response could remove the clusters of a service whose view a new leader has
+// yet to send. One to a state-of-the-world Envoy removes all that it omits. Any other removes those of unknown rules.
+func (s *stream) mayLoseClusters() (lacksView bool) {
+	for name, svc := range s.services {
+		if s.replacesClusters() && svc.state == downstream.NotFound && !s.gone(name) {
+			return true
+		}
+	}
 	hasRules := false
 	for _, t := range s.watches[eds].names {
 		svc := s.services[t.service]

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/oklog/ulid/v2"
@@ -242,8 +243,16 @@ func (c *Controller) MayStillRun(p fleet.Placement) (bool, error) {
 	s := t.cache.snapshot(p.Service)
 	r := s.Revision(p.Revision).Value
 	stoppedByPredecessor := r.UID == p.RevisionUID && time.Since(t.cluster.termStart) < longestStop(r.Template)
-	unknownSinceRestore := s.Routes.Value.Withheld || t.cache.lastRestore().Created(p.RevisionUID)
-	return stoppedByPredecessor || unknownSinceRestore, nil
+	lost, host := t.cache.lastRestore(), t.cache.hostRecord(p.Host).Value
+	switch {
+	case stoppedByPredecessor || s.Routes.Value.Withheld:
+		return true, nil
+	case !lost.Created(p.RevisionUID):
+		return false, nil
+	case host.Surveyed != lost.To:
+		return false, errcode.New(errcode.Unavailable, "retry in a few seconds", "host %s has not reported since the store was restored", p.Host)
+	}
+	return slices.Contains(strings.Fields(host.LostWorkloads), p.Service), nil
 }
 
 // PoolSpansHosts reports whether the revision of worker p has workers on hosts other than p's.

@@ -107,6 +107,7 @@ func (c *Controller) AdmitHost(ctx context.Context, h fleet.Host, peerEpoch view
 		h.Draining = old.Value.Draining
 		h.UndrainedAt = old.Value.UndrainedAt
 		h.Reconciled, h.DeclaredVolumes = old.Value.Reconciled, old.Value.DeclaredVolumes
+		h.Surveyed, h.LostWorkloads = old.Value.Surveyed, old.Value.LostWorkloads
 		h.Joined = cmp.Or(old.Value.Joined, time.Now())
 		if old.Version != 0 && h == old.Value {
 			return nil
@@ -220,6 +221,8 @@ func (m *membership) runPeriodicChecks(ctx context.Context) {
 		now := time.Now()
 		m.expireGateways(ctx, min(now.Sub(last), 5*memberCheckInterval)) // the time spent waiting for the store does not count
 		m.readmitGateways(ctx)
+		m.recovery.recordLostRules(ctx)
+		m.recovery.surveyHosts(ctx)
 		m.recovery.recordVolumes(ctx)
 		m.recovery.releaseRestoredRoutes(ctx)
 		m.recovery.resolveRestoreAlert(ctx)

@@ -35,7 +35,8 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	if wait := reportTimeout - time.Since(rp.op.cluster.termStart); exclusive && wait > 0 {
 		retry.Sleep(ctx, wait) // gateways and hosts that have yet to connect may reveal a restore
 	}
-	if s := rp.op.snapshot(); len(s.Restoration().UnrecordedInstances(rp.op.clusterState())) > 0 {
+	if s := rp.op.snapshot(); len(s.Restoration().UnrecordedInstances(rp.op.clusterState())) > 0 ||
+		exclusive && rp.op.cluster.hostWithLostRevision(s.Service) != "" {
 		if err := rp.op.recovery.withholdRestoredRoutes(ctx, s); err != nil {
 			return err
 		}

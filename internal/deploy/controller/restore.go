@@ -4,7 +4,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
+
+	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -12,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -21,6 +25,8 @@ type recovery struct {
 	*shared
 	alerts       *alertSet
 	restoreAlert *alertSet
+	// lostUntil has the times by which lost revisions should have stopped. Only surveyHosts uses it.
+	lostUntil map[hostWorkload]time.Time
 }
 
 // withholdRestoredRoutes stops publishing routes that came from a backup, because they may lead to
@@ -93,8 +99,12 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 }
 
 // addOrphanAlerts adds an alert for each workload that was created after the restored backup and still
-// runs, unless alerts already has one because a gateway routes to it.
+// runs, unless alerts already has one because a gateway routes to it. It adds one for each lost route too.
 func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
+	for _, name := range r.cache.lostRuleSets() {
+		alerts.Add(ReasonOrphanedService, "The restored backup lacks the route {route}. The gateways that had it still apply it, and "+
+			"others refuse the requests that it protects. Apply it again, or run `fairlead delete {route}`.", strings.Replace(name, ".", "/", 1))
+	}
 	w := r.cluster.clusterState()
 	for _, name := range r.cluster.tracker.index.serviceNames() {
 		s := r.cache.snapshot(name)
@@ -109,6 +119,95 @@ func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
 		}
 	}
 	return alerts
+}
+
+// lostRulesPeriod is how long after a restore gateways are believed about the routes that it has lost. A
+// compromised one could otherwise make all others refuse requests at any time.
+const lostRulesPeriod = 24 * time.Hour
+
+// recordLostRules stores the protection of the routes that only gateways still have, so that every gateway
+// enforces it. It takes nothing from a gateway but refusals.
+func (r *recovery) recordLostRules(ctx context.Context) {
+	if restored, err := ulid.Parse(r.cache.lastRestore().To); err != nil || time.Since(restored.Timestamp()) > lostRulesPeriod {
+		return
+	}
+	for _, g := range r.gateways.States() {
+		for name, denials := range g.Denials {
+			set := rules.Set{Name: name, Lost: rules.DenyProtected(denials)}
+			if strings.Contains(name, ".") && set.Lost != "" && !r.cache.hasRuleSet(name) {
+				err := r.writer.commit(ctx, put(rules.Kind, name, 0, set))
+				r.warn(ctx, ignoreError(err, saga.ErrStale), "cannot record a route that the restored backup lacks", "route", name)
+			}
+		}
+	}
+}
+
+// lostStopMargin allows for a lost revision's stop time, which is unknown, being longer than its successor's.
+const lostStopMargin = 10 * time.Minute
+
+// surveyHosts maintains [fleet.Host.LostWorkloads]. Only a host's first report after a restore adds to it, so the host
+// cannot regain a workload by claiming to run it.
+func (r *recovery) surveyHosts(ctx context.Context) {
+	w := r.cluster.clusterState()
+	if w.LostPeriod.To == "" {
+		return
+	}
+	var writes []any
+	for name, record := range r.cache.hostRecords() {
+		h, next := w.Hosts[name], record.Value
+		surveyed := next.Surveyed == w.LostPeriod.To
+		if surveyed && next.LostWorkloads == "" || !surveyed && !h.Reported {
+			continue
+		}
+		var running []string
+		report := r.cluster.tracker.index.host(name)
+		for _, i := range slices.Concat(report.Instances, report.Tasks) {
+			if w.LostPeriod.Created(i.RevisionUID) && !i.Ended() {
+				running = append(running, i.Service)
+			}
+		}
+		workloads := slices.Compact(slices.Sorted(slices.Values(running)))
+		if surveyed {
+			workloads = slices.DeleteFunc(strings.Fields(next.LostWorkloads), func(workload string) bool {
+				return r.lostRevisionEnded(hostWorkload{name, workload}, h.Reported && !slices.Contains(running, workload))
+			})
+		}
+		if next.Surveyed, next.LostWorkloads = w.LostPeriod.To, strings.Join(workloads, " "); next != record.Value {
+			writes = append(writes, put(service.KindHost, name, record.Version, next))
+		}
+	}
+	err := r.writer.commit(ctx, writes[:min(len(writes), maxBatchSize)]...) // the rest follows at the next check
+	r.warn(ctx, ignoreError(err, saga.ErrStale), "cannot record what hosts run after the restore")
+}
+
+// lostRevisionEnded reports whether a workload's lost revisions on a host have had time to stop since the workload was
+// deleted, its routes were published, or the host reported them as gone.
+func (r *recovery) lostRevisionEnded(key hostWorkload, gone bool) bool {
+	s := r.cache.snapshot(key.workload)
+	until, stopping := r.lostUntil[key]
+	switch {
+	case s.Routes.Value.Withheld:
+		delete(r.lostUntil, key)
+		return false
+	case !stopping && (gone || s.Desired.Value.Deleted || s.Routes.Exists()):
+		r.lostUntil[key] = time.Now().Add(longestStop(s.Desired.Value.Template) + lostStopMargin)
+	}
+	return stopping && time.Now().After(until)
+}
+
+// hostWithLostRevision returns a host that has not reported to this leader, and may run a revision of the workload
+// that the latest restore has lost. It returns "" if there is none.
+func (c *cluster) hostWithLostRevision(workload string) string {
+	w := c.clusterState()
+	if w.LostPeriod.To == "" {
+		return ""
+	}
+	for _, name := range c.unreportedHosts(w) {
+		if h := c.cache.hostRecord(name).Value; h.Surveyed != w.LostPeriod.To || slices.Contains(strings.Fields(h.LostWorkloads), workload) {
+			return name
+		}
+	}
+	return ""
 }
 
 // ObsoleteSlots returns the IDs of the slots that a host must give up, of those that it found on its

@@ -3,6 +3,7 @@ package controller_test
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -17,6 +18,7 @@ import (
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
@@ -32,12 +34,15 @@ type cachingClient struct {
 	viewwatch.Watch
 	*acks.Tracker
 	cached         atomic.Pointer[view.Service]
+	directory      atomic.Pointer[view.Service]
 	unacknowledged atomic.Bool
 }
 
 func (c *cachingClient) Publish(v *view.Service, _ viewdiff.ChangeKind) {
 	if v.Name != view.DirectoryName {
 		c.cached.Store(v)
+	} else {
+		c.directory.Store(v)
 	}
 }
 
@@ -430,4 +435,119 @@ func TestRestore_RecreatedService(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRestore_NewGatewayRefusesWhatALostRouteProtects(t *testing.T) {
+	withVolumes(t, func(r *volumeFixture) {
+		const name = "httproute.shop"
+		key := store.Key{Kind: rules.Kind.Name, Name: name}
+		route := rules.Set{Name: name, Listeners: []rules.Listener{rules.HTTP}, Rules: []rules.Rule{{
+			Matches: []rules.Match{{}}, Backends: []rules.Backend{{Service: "hello", Weight: 1}},
+			Protection: &rules.Protection{AllowFrom: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}},
+		}}}
+		expect := func(when, want string, alert bool) {
+			time.Sleep(10 * time.Second)
+			got, _ := r.gateways.Gateway("g1").Table().Route(name)
+			if got.Rules != want || r.leader.hasAlert(controller.ReasonOrphanedService, "route", "httproute/shop") != alert {
+				r.t.Errorf("%s, the gateway has the rules %q, want %q; alerts: %v", when, got.Rules, want, r.leader.Alerts())
+			}
+		}
+		r.saveBackup()
+		r.deploy("hello", "one")
+		r.put(key, 0, route)
+		r.awaitServing(time.Minute, "hello", "hello-00001")
+		r.restore()
+		r.deploy("hello", "two")
+		expect("after the restore", rules.Encode(&route), true)
+		r.gateways.Gateway("g1").Stop()
+		r.gateways.Gateway("g1").LoseDisk()
+		r.gateways.Gateway("g1").Start()
+		r.elect()
+		expect("without its cache", rules.DenyProtected(rules.Encode(&route)), true)
+		stored, err := r.store.Get(r.t.Context(), key)
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		r.put(key, stored.Version, route)
+		expect("once the route is applied", rules.Encode(&route), false)
+	})
+}
+
+func TestMayStillRun_LostRevisionEnds(t *testing.T) {
+	for name, end := range map[string]func(*volumeFixture){
+		"deleted":        func(r *volumeFixture) { r.remove("hello") },
+		"deployed again": func(r *volumeFixture) { r.hosts.SetUnschedulable("a", "busy"); r.deploy("hello", "two") },
+	} {
+		withVolumes(t, func(r *volumeFixture) {
+			r.saveBackup()
+			r.hosts.SetUnschedulable("b", "busy")
+			r.deploy("hello", "one")
+			r.awaitServing(time.Minute, "hello", "hello-00001")
+			r.hosts.SetUnschedulable("b", "")
+			p := placementOf(r.live("hello-00001")[0])
+			expect := func(when, host string, want bool) {
+				p.Host = host
+				if got, err := r.leader.MayStillRun(p); got != want || err != nil {
+					r.t.Errorf("%s, %s: %t, %v", name, when, got, err)
+				}
+			}
+			r.restore()
+			time.Sleep(20 * time.Minute)
+			expect("while it runs", "a", true)
+			expect("on a host that no longer ran it at the restore", "b", false)
+			end(r)
+			time.Sleep(20 * time.Minute)
+			r.elect()
+			expect("afterwards", "a", false)
+		})
+	}
+}
+
+func TestRestore_ExclusiveRevisionWaitsAlthoughNoPeerRevealsIt(t *testing.T) {
+	for _, redeploy := range []bool{false, true} {
+		withVolumes(t, func(r *volumeFixture) {
+			r.write("hello", func(d *service.Desired) {
+				d.Template.Command, d.Template.Handover = []string{"one"}, service.HandoverExclusive
+			})
+			r.awaitServing(time.Minute, "hello", "hello-00001")
+			r.saveBackup()
+			if err := r.leader.DrainHost(r.t.Context(), "a", true); err != nil {
+				r.t.Fatal(err)
+			}
+			r.deploy("hello", "two")
+			r.awaitServing(time.Minute, "hello", "hello-00002")
+			time.Sleep(time.Minute)
+			r.loadBackup()
+			r.gateways.Gateway("g1").Stop()
+			r.gateways.Gateway("g1").LoseDisk()
+			r.gateways.Gateway("g1").Start()
+			if err := leader.PrepareRestore(r.t.Context(), r.store, r.store); err != nil {
+				r.t.Fatal(err)
+			}
+			defer r.forbidOverlap(1)()
+			if redeploy {
+				r.deploy("hello", "three")
+			}
+			r.elect("b")
+			r.expect("hello@b")
+			r.hosts.Connect("b")
+			r.within(5*time.Minute, "the service runs on host a", func() bool {
+				running := r.hosts.Running()
+				return len(running) == 1 && running[0].Host == "a"
+			})
+		})
+	}
+}
+
+// Servers without its view conclude that a service is gone if the directory omits it.
+func TestRestore_DirectoryListsWithheldService(t *testing.T) {
+	afterRestore(t, false, hosttest.Behaviour{ReadyAfter: time.Hour}, func(r *restoreFixture) {
+		r.client.cached.Store(nil)
+		r.client.directory.Store(nil)
+		r.startLeader()
+		time.Sleep(30 * time.Second)
+		if d := r.client.directory.Load(); r.client.cached.Load() != nil || d == nil || len(d.Directory) != 1 {
+			r.t.Errorf("view = %v, directory = %v; want only an entry in the directory", r.client.cached.Load(), d)
+		}
+	})
 }

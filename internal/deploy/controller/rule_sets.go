@@ -20,6 +20,7 @@ type ruleSets struct {
 	attached  map[string]map[string]*rules.Set // by service and set
 	published map[string]string                // view.Attributes.Rules, by service; filled on demand
 	sticky    map[string][]string              // by set, the back ends of its rules with session affinity, if any
+	lost      map[string]bool                  // the sets that stand for a route that a restore has lost
 	// These tell which built-in names the public listeners may protect; see rules.Guards.
 	public   map[string]*rules.Set      // by name
 	backends map[string]map[string]bool // by service and public set, whether a rule with protection leads there
@@ -32,7 +33,7 @@ func newRuleSets() *ruleSets {
 	return &ruleSets{
 		entries: map[string]routing.Route{}, parents: map[string][]string{}, attached: map[string]map[string]*rules.Set{},
 		published: map[string]string{}, public: map[string]*rules.Set{}, backends: map[string]map[string]bool{},
-		closed: map[string]*rules.Set{}, sticky: map[string][]string{},
+		closed: map[string]*rules.Set{}, sticky: map[string][]string{}, lost: map[string]bool{},
 	}
 }
 
@@ -60,9 +61,27 @@ const unreadableRules = "the stored record is corrupt"
 // but a gateway without previous rules can now refuse the requests that the set protects.
 func (rs *ruleSets) describeUnreadable(d store.Document, s *rules.Set) {
 	if s != nil {
-		text := strings.Replace(rules.Encode(s), "{", `{"`+unreadableRules+`":true,`, 1)
-		rs.entries[d.Name] = routing.Route{Service: d.Name, Sequence: d.Version, Rules: text}
+		rs.entries[d.Name] = invalidEntry(d, rules.Encode(s), unreadableRules)
 	}
+}
+
+// invalidEntry returns an entry with encoded rules that gateways reject, and whose error names the cause.
+func invalidEntry(d store.Document, encoded, cause string) routing.Route {
+	return routing.Route{Service: d.Name, Sequence: d.Version, Rules: strings.Replace(encoded, "{", `{"`+cause+`":true,`, 1)}
+}
+
+func (sc *storeCache) hasRuleSet(name string) bool {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	_, found := sc.rules.parents[name]
+	return found
+}
+
+// lostRuleSets returns the names of the sets that have [rules.Set.Lost].
+func (sc *storeCache) lostRuleSets() []string {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return slices.Collect(maps.Keys(sc.rules.lost))
 }
 
 // put adds or replaces a set, and reports whether it is valid. A corrupt record keeps its last valid value.
@@ -83,7 +102,10 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 			rs.sticky[s.Name] = append(rs.sticky[s.Name], r.Backends[i].Service)
 		}
 	}
-	if forGateways := s; len(s.Listeners) > 0 || len(s.Rules) == 0 { // an empty set replaces an orphan
+	if s.Lost != "" { // the gateways that have the route keep it, and the others refuse what it protects
+		rs.entries[s.Name], rs.lost[s.Name] = invalidEntry(d, s.Lost, "a restore has lost the route"), true
+		stale.gateways.add(s.Name)
+	} else if forGateways := s; len(s.Listeners) > 0 || len(s.Rules) == 0 { // an empty set replaces an orphan
 		forGateways.Services = nil
 		rs.entries[s.Name] = routing.Route{Service: s.Name, Sequence: d.Version, Rules: rules.Encode(&forGateways)}
 		stale.gateways.add(s.Name)
@@ -144,6 +166,7 @@ func (rs *ruleSets) remove(name string, stale *staleRoutes) {
 	}
 	delete(rs.public, name)
 	delete(rs.sticky, name)
+	delete(rs.lost, name)
 	delete(rs.entries, name)
 	delete(rs.parents, name)
 }

@@ -315,11 +315,19 @@ func (st *stopper) awaitAllReports(ctx context.Context, r *saga.Run) error {
 	if err := st.op.awaitReportsAfterElection(ctx, r, hosts); err != nil {
 		return err
 	}
-	if err := st.awaitLostHandover(ctx, r); err != nil || !st.op.snapshot().Routes.Value.Withheld {
+	if err := st.awaitLostHandover(ctx, r); err != nil {
 		return err
 	}
-	if missing := st.op.cluster.unreportedHosts(st.op.clusterState()); len(missing) > 0 {
-		return newFailure(service.FailureHostUnreachable, "%s", unreportedHostAdvice(missing[0]))
+	s, host := st.op.snapshot(), ""
+	if s.Routes.Value.Withheld {
+		if missing := st.op.cluster.unreportedHosts(st.op.clusterState()); len(missing) > 0 {
+			host = missing[0]
+		}
+	} else if slices.ContainsFunc(s.Revisions, func(r service.Doc[service.Revision]) bool { return r.Value.Exclusive() }) {
+		host = st.op.cluster.hostWithLostRevision(s.Service)
+	}
+	if host != "" {
+		return newFailure(service.FailureHostUnreachable, "%s", unreportedHostAdvice(host))
 	}
 	return nil
 }

@@ -438,6 +438,11 @@ func (s State) RoutesChanged() <-chan struct{} { return s.cache.routesChanged.Wa
 // HasService reports whether any record of the service exists.
 func (s State) HasService(service string) bool { return !s.cache.snapshot(service).Empty() }
 
+// IsWithheld reports whether the service's route is held back after a restore.
+func (s State) IsWithheld(service string) bool {
+	return s.cache.snapshot(service).Routes.Value.Withheld
+}
+
 // IsActive reports whether the service exists and is not being deleted.
 func (s State) IsActive(service string) bool {
 	d := s.cache.snapshot(service).Desired

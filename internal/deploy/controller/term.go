@@ -75,7 +75,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	newAlertSet := func() *alertSet { return &alertSet{log: cfg.Logger, done: leadership.Done()} }
 	t := &leaderTerm{shared: sh, alertFree: newRestingServices(sh.cluster.tracker.index)}
 	t.feed = &routeFeed{shared: sh, drifts: map[string]routeDrift{}}
-	t.recovery = &recovery{shared: sh, alerts: newAlertSet(), restoreAlert: c.restoreAlert}
+	t.recovery = &recovery{shared: sh, alerts: newAlertSet(), restoreAlert: c.restoreAlert, lostUntil: map[hostWorkload]time.Time{}}
 	t.members = &membership{shared: sh, alerts: newAlertSet(), unreachableFor: map[string]time.Duration{}}
 	t.hostMonitor = &hostMonitor{shared: sh, alerts: newAlertSet()}
 	t.kills = &killRecorder{shared: sh, queue: make(chan fleet.Instance, maxQueuedKills)}

@@ -67,6 +67,8 @@ type Deployments interface {
 	RoutesChanged() <-chan struct{}
 	// IsActive reports whether the service exists and is not being deleted.
 	IsActive(service string) bool
+	// IsWithheld reports whether the service's route is held back after a restore.
+	IsWithheld(service string) bool
 	// IsExposed reports whether an operator has exposed the service.
 	IsExposed(service string) bool
 	// GatewayListeners returns the addresses at which clients should reach gateways.

@@ -317,6 +317,8 @@ func (l *fakeLeader) HasService(name string) bool {
 	return name == "s" && !l.deleted
 }
 
+func (l *fakeLeader) IsWithheld(string) bool { return false }
+
 func (l *fakeLeader) IsExposed(string) bool { return false }
 
 func (l *fakeLeader) GatewayListeners() routing.GatewayListeners { return routing.GatewayListeners{} }

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // viewPublisher decides when a shard's changed views are published, and delays non-urgent ones under load.
@@ -46,6 +47,9 @@ func (vp *viewPublisher) due(name string, onTick bool) bool {
 func (vp *viewPublisher) publishService(name string, onTick bool) bool {
 	// The tick that follows a change of sources publishes the instances' new groups together with their shares.
 	if vp.redeclared[name] && !onTick || (firstViewGate{vp.shard}).defers(name) {
+		if vp.eval.View(name) == nil && vp.leader.IsWithheld(name) { // clients drop a service that the directory omits
+			vp.directory.Set(name, &view.Service{Name: name, Attributes: vp.eval.Attributes(name)})
+		}
 		return false
 	}
 	vp.eval.TakeIfDirty(name)

@@ -61,7 +61,7 @@ func (sh *shard) summarize(name string) {
 	}
 	next := &summary{
 		view: sh.eval.View(name), routePending: s.routePending, declared: s.declared, lastRequest: s.lastRequest, traffic: s.meanTraffic,
-		info: outcome.ServiceInfo{Callers: sh.eval.AllowedCallers(name), Revisions: slices.Clone(s.revisions), ByGroup: true},
+		info: outcome.ServiceInfo{Callers: sh.eval.Attributes(name).Callers, Revisions: slices.Clone(s.revisions), ByGroup: true},
 	}
 	for _, split := range s.route.Splits {
 		for _, revision := range split.Allowed {

@@ -152,9 +152,9 @@ func (e *Evaluator) SetAttributes(name string, a view.Attributes) {
 	}
 }
 
-// AllowedCallers returns the callers that a service's policy allows. An empty list allows all.
-func (e *Evaluator) AllowedCallers(name string) []string {
-	return e.Health(name).service.policyAttrs.Callers
+// Attributes returns the settings that are published in a service's view.
+func (e *Evaluator) Attributes(name string) view.Attributes {
+	return e.Health(name).service.policyAttrs
 }
 
 // RemoveService deletes a service with its instances and view.

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -52,6 +53,19 @@ func (c *TableCache) EpochOf(incarnation string) view.Epoch {
 
 // Orphaned returns, sorted, the services still served although the received table omits them.
 func (c *TableCache) Orphaned() []string { return slices.Sorted(maps.Keys(c.orEmpty().orphaned)) }
+
+// Denials returns the result of [rules.DenyProtected] for each orphan that has rules.
+func (c *TableCache) Denials() (byName map[string]string) {
+	for _, name := range c.Orphaned() {
+		if r, _ := c.serving.Route(name); r.Rules != "" {
+			if byName == nil {
+				byName = map[string]string{}
+			}
+			byName[name] = rules.DenyProtected(r.Rules)
+		}
+	}
+	return byName
+}
 
 // DropOrphan returns a cache without a service's route, if that is an orphan from the given incarnation.
 // Otherwise it returns c.

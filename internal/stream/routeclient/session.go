@@ -292,14 +292,21 @@ func cachedVersionProto(c *routing.TableCache) *pb.SnapshotRef {
 	return wire.SnapshotRefProto(t.Version, t.Digest.String())
 }
 
+// maxDenialBytes keeps an acknowledgement within the server's limit on messages.
+const maxDenialBytes = 512 << 10
+
 func (c *Client) ackMessage() *pb.WatchRoutesRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), DiskFull: c.diskFull}
-	nacks, orphaned := c.applied.NackReasons(), c.applied.Orphaned()
+	nacks, orphaned, denials, size := c.applied.NackReasons(), c.applied.Orphaned(), c.applied.Denials(), 0
 	for _, service := range slices.Sorted(maps.Keys(nacks)) {
 		_, isOrphan := slices.BinarySearch(orphaned, service)
-		m.Rejected = append(m.Rejected, &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan})
+		r := &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan}
+		if size+len(denials[service]) <= maxDenialBytes { // the rest follow when the leader has recorded these
+			r.Denials, size = denials[service], size+len(denials[service])
+		}
+		m.Rejected = append(m.Rejected, r)
 	}
 	if c.persistErr != nil {
 		m.PersistError = c.persistErr.Error()
