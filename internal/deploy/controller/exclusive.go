@@ -145,7 +145,11 @@ func (h *handover) canContinue(ctx context.Context, newRevision string) (bool, e
 		return false, err
 	}
 	cs, slots := h.op.clusterState(), h.op.snapshot().Revision(newRevision).Value.Slots
-	return len(slots) > 0 && !slices.ContainsFunc(slots, func(s service.Slot) bool { return cs.IsRetired(s.Host) }), nil
+	if len(slots) == 0 { // a traffic change stores them only after it has marked the old ones to stop
+		s := h.op.snapshot()
+		return len(s.Revision(newRevision).Value.Leaving) == 0 && (s.HandingOver() || s.IsPool()), nil
+	}
+	return !slices.ContainsFunc(slots, func(s service.Slot) bool { return cs.IsRetired(s.Host) }), nil
 }
 
 // revert undoes a failed handover by restoring the previous routes. If the old revision was already
@@ -242,17 +246,25 @@ func (h *handover) restartPrimary(ctx context.Context, r *saga.Run, primaryRevis
 	}
 	s = h.op.snapshot()
 	rev := s.Revision(primaryRevision)
+	wasStopped := len(rev.Value.Slots) == 0
 	if isRestored {
 		rev.Value = rev.Value.TakeBack(restored)
-		if f := undoneHandoverError(restored); r != nil && r.Record.Code != "" { // a retry would repeat the outage
-			r.Record.Code, r.Record.Error = f.Code, f.Reason
-		}
 	}
 	placed, err := h.starter.place(rev.Value, s.Scaling().InstanceCount(rev.Value), true)
 	if err != nil {
 		return none, err
 	}
-	if err := h.op.commit(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
+	commit := h.op.commit
+	if r != nil && r.Record.Code != "" && (isRestored || wasStopped && !service.IsReleaseFailure(r.Record.Code)) {
+		// The saga must end, because a retry would repeat the outage.
+		f := newFailure(service.FailureHandoverUndone, "%s; the handover was undone, and another attempt would interrupt %s again",
+			r.Record.Error, primaryRevision)
+		if isRestored {
+			f = undoneHandoverError(restored)
+		}
+		r.Record.Code, r.Record.Error, commit = f.Code, f.Reason, r.Checkpoint
+	}
+	if err := commit(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
 		return none, err
 	}
 	missing := withoutSlot(placed.Slots, service.Slot{ID: restored.Slot, Host: restored.Host})

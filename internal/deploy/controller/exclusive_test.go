@@ -152,3 +152,85 @@ func TestExclusive_RestartQueuesRequestsAndKeepsTheHost(t *testing.T) {
 		}
 	})
 }
+
+// The store is all that a new leader knows of a silent host.
+func TestExclusive_NewLeaderKnowsOfAProcessThatDrainsOnASilentHost(t *testing.T) {
+	deploy := func(r *fixture) { r.deployExclusive("solo", "two") }
+	for name, tc := range map[string]struct {
+		instances     int
+		before, after func(r *fixture) // the loss of the host
+	}{
+		"deploy":         {instances: 2, before: deploy},
+		"restart":        {instances: 2, before: func(r *fixture) { r.restart("solo") }},
+		"drain":          {instances: 1, before: func(r *fixture) { r.hosts.StartShutdown(r.live("solo-00001")[0].Host) }},
+		"scale down":     {instances: 2, before: func(r *fixture) { r.scaleTo("solo", 1) }, after: deploy},
+		"stop and start": {instances: 1, before: func(r *fixture) { r.scaleTo("solo", 0) }, after: func(r *fixture) { r.scaleTo("solo", 1) }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				c := r.startExclusive(tc.instances)
+				tc.before(r)
+				var old fleet.Instance
+				r.within(5*time.Second, "a process drains", func() bool {
+					all := r.hosts.Running()
+					i := slices.IndexFunc(all, func(i fleet.Instance) bool { return i.State == fleet.InstanceDraining })
+					old = all[max(i, 0)]
+					return i >= 0
+				})
+				r.hosts.Crash(old.Host) // nothing ends its processes now
+				c.stop()
+				r.hosts.Forget(old.Host)
+				known := r.hosts.Running()
+				c = r.start(options{})
+				if tc.after != nil {
+					tc.after(r)
+				}
+				stop := r.poll(func() {
+					for _, i := range r.hosts.Running() {
+						if !slices.ContainsFunc(known, func(k fleet.Instance) bool { return k.ID == i.ID }) && !t.Failed() {
+							t.Errorf("%s started while %s may still run", i.Slot, old.Slot)
+						}
+					}
+				})
+				time.Sleep(2 * time.Minute)
+				stop()
+				r.hosts.PowerOff(old.Host)
+				if err := c.RetireHost(r.t.Context(), old.Host); err != nil {
+					t.Fatal(err)
+				}
+				r.within(2*time.Minute, "the service recovers", func() bool { return !r.queueing("solo", "g1") && r.inconsistency("solo") == "" })
+			})
+		})
+	}
+}
+
+func TestExclusive_PlatformFailureInterruptsOnlyOnce(t *testing.T) {
+	for _, kind := range []string{service.WorkDeploy, service.WorkTraffic} {
+		t.Run(kind, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				r.start(options{})
+				r.deployExclusive("hello", "one")
+				r.awaitServing(10*time.Second, "hello", rev1)
+				serving, next := rev1, rev3
+				if kind == service.WorkDeploy {
+					r.breakRelease("two", hostError)
+				}
+				if r.deployExclusive("hello", "two"); kind == service.WorkTraffic {
+					r.awaitServing(20*time.Second, "hello", rev2)
+					r.breakRelease("one", hostError)
+					r.rollback("hello", rev1)
+					serving, next = rev2, rev1
+				}
+				r.awaitFailure(2*time.Minute, kind, saga.Failed, service.FailureHandoverUndone)
+				restored := r.live(serving)
+				time.Sleep(15 * time.Minute)
+				if now := r.live(serving); len(now) != 1 || len(restored) != 1 || now[0].ID != restored[0].ID {
+					t.Errorf("live: %+v, want the restored %+v", now, restored)
+				}
+				r.breakRelease("none", hostError)
+				r.retry("hello")
+				r.awaitPrimary(time.Minute, "hello", next)
+			})
+		})
+	}
+}

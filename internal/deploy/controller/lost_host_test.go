@@ -50,7 +50,9 @@ func TestExclusive_HandoverWaitsUntilTheLostHostIsRetired(t *testing.T) {
 		if err := c.RetireHost(r.t.Context(), at); err != nil {
 			t.Fatal(err)
 		}
-		r.awaitServing(15*time.Minute, "hello", "hello-00002")
+		r.awaitFailure(time.Minute, service.WorkDeploy, saga.Failed, service.FailureHandoverUndone)
+		r.retry("hello")
+		r.awaitServing(time.Minute, "hello", "hello-00003")
 	})
 }
 

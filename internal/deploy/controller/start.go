@@ -246,13 +246,14 @@ func (st *starter) handOver(ctx context.Context, r *saga.Run, rev service.Revisi
 		if errors.Is(err, errcode.Conflict) && onTrial {
 			return newFailure(service.FailureNotReady, "%v", err)
 		}
-		if err == nil && !onTrial {
-			err = st.stopper.recordStopped(ctx, first.Host)
-		}
 		if err != nil {
 			return err
 		}
-		if err := st.stopper.awaitPredecessorExit(ctx, r, rev, nil); err != nil {
+		confirm := st.stopper.confirmExits
+		if onTrial {
+			confirm = st.stopper.awaitPredecessorExit
+		}
+		if err := confirm(ctx, r, rev, nil); err != nil {
 			return err
 		}
 		slots = withoutSlot(slots, first)

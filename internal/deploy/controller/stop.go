@@ -31,13 +31,26 @@ const (
 )
 
 // withdrawAndStop takes the instances marked for removal (rev.Leaving) out of discovery, stops them,
-// and returns rev without the stopped ones. It returns early if the calling saga, r, is aborted or
-// superseded. r may be nil.
+// and returns rev without the stopped ones. Those of an exclusive service must also have exited. It returns early
+// if the calling saga, r, is aborted or superseded. r may be nil.
 func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service.Revision, reason string) (service.Revision, error) {
 	if err := st.withdraw(ctx, r, leavingProcesses(rev, st.op.clusterState()), reason); err != nil {
 		return rev, err
 	}
-	return st.stopLeaving(ctx, rev, reason)
+	left, err := st.stopLeaving(ctx, rev, reason)
+	if !st.op.isExclusive(rev.Name) && !st.op.snapshot().Desired.Value.Template.Exclusive() {
+		return left, err
+	}
+	// A slot is all that tells a new leader of a process on a silent host, so it stays until that has exited.
+	var exited []service.Slot
+	stopped := service.SlotsExcept(rev.Leaving, left.Leaving)
+	waitErr := st.op.awaitAtMost(ctx, r, st.stopTimeout(""), func() (bool, time.Duration, error) {
+		cs := st.op.clusterState()
+		running := rev.In(cs).MayStillRun(stopped)
+		exited = service.SlotsExcept(stopped, running)
+		return !slices.ContainsFunc(running, func(s service.Slot) bool { return cs.Hosts[s.Host].Reachable() }), 0, nil
+	})
+	return rev.RemoveLeaving(exited), errors.Join(err, waitErr)
 }
 
 func leavingProcesses(rev service.Revision, cs *service.ClusterState) (all []fleet.Instance) {
@@ -390,23 +403,27 @@ func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev servic
 		if len(left.Leaving) > 0 {
 			return nil, unconfirmedStopError(left.Leaving[0].Host, left.Leaving[0].ID)
 		}
-		old.Value = old.Value.RemoveLeaving(others.Leaving)
-		if err := st.op.commit(ctx, putRevision(old)); err != nil {
-			return nil, err
-		}
 	}
-	return last, st.awaitPredecessorExit(ctx, r, rev, spared)
+	return last, st.confirmExits(ctx, r, rev, spared)
 }
 
 func slotsOn(host string, slots []service.Slot) []service.Slot {
 	return slices.DeleteFunc(slices.Clone(slots), func(s service.Slot) bool { return s.Host != host })
 }
 
-// recordStopped records that the host has accepted the commands to stop all of its leaving slots.
-func (st *stopper) recordStopped(ctx context.Context, host string) error {
+// confirmExits waits for the processes that rev replaces to exit, and only then removes their slots, which are all
+// that tells a new leader of a process on a silent host. It leaves out the spared slots. All others must have been stopped.
+func (st *stopper) confirmExits(ctx context.Context, r *saga.Run, rev service.Revision, spared service.SlotSet) error {
+	if err := st.awaitPredecessorExit(ctx, r, rev, spared); err != nil {
+		return err
+	}
 	var writes []any
 	for _, old := range st.op.snapshot().Revisions {
-		if stopped := slotsOn(host, old.Value.Leaving); len(stopped) > 0 {
+		stopped := slices.DeleteFunc(slices.Clone(old.Value.Leaving), func(s service.Slot) bool { return spared.Has(s.ID, s.Host) })
+		if running := old.Value.In(st.op.clusterState()).MayStillRun(stopped); len(running) > 0 {
+			return unconfirmedStopError(running[0].Host, running[0].ID)
+		}
+		if len(stopped) > 0 {
 			old.Value = old.Value.RemoveLeaving(stopped)
 			writes = append(writes, putRevision(old))
 		}

@@ -198,11 +198,11 @@ func TestExclusive_ProbesThatFailedInAnOutageDoNotUndoAHandover(t *testing.T) {
 	for name, tc := range map[string]struct {
 		outage   time.Duration
 		wasReady bool
-		want     saga.State
+		want     saga.Code
 	}{
-		"it was ready":   {20 * time.Second, true, saga.Done},
-		"it never was":   {20 * time.Second, false, saga.Waiting},
-		"with no outage": {0, true, saga.Failed},
+		"it was ready":   {20 * time.Second, true, ""},
+		"it never was":   {20 * time.Second, false, service.FailureHandoverUndone},
+		"with no outage": {0, true, service.FailureNotReady},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 1, func(r *fixture) {
@@ -220,8 +220,8 @@ func TestExclusive_ProbesThatFailedInAnOutageDoNotUndoAHandover(t *testing.T) {
 				}
 				ended := func() bool { s := r.deploySaga("hello").State; return s != saga.Running && s != saga.Compensating }
 				r.within(5*time.Minute, "the attempt ends", ended)
-				if s := r.deploySaga("hello"); s.State != tc.want {
-					t.Errorf("saga = %+v, want %s", s, tc.want)
+				if s := r.deploySaga("hello"); s.Open() || s.Code != tc.want {
+					t.Errorf("saga = %+v, want it to end with the code %q", s, tc.want)
 				}
 			})
 		})

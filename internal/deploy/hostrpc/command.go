@@ -3,6 +3,8 @@ package hostrpc
 import (
 	"context"
 	"crypto/rand"
+	"errors"
+	"fmt"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -89,7 +91,11 @@ func (s *Server) sendCommand(ctx context.Context, e view.Epoch, host string, cmd
 	case r := <-result:
 		return resultError(r)
 	default:
-		return errcode.New(errcode.Unknown, "", "cannot confirm that host %q executed the command: %w", host, ErrNoResponse)
+		cause := ErrNoResponse
+		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			cause = fmt.Errorf("%w: %w", cause, ctx.Err())
+		}
+		return errcode.New(errcode.Unknown, "", "cannot confirm that host %q executed the command: %w", host, cause)
 	}
 }
 

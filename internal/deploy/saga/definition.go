@@ -17,8 +17,9 @@ type Definition struct {
 	// Resume, if set, restores the saga's preconditions. It is called once each time a stored record is
 	// resumed, before any step is verified.
 	Resume func(ctx context.Context, r *Run) error
-	// CanContinue, if set, is called before undoing an attempt that will be retried. An error postpones the undo. If
-	// the undo was postponed or interrupted earlier, true resumes the attempt instead.
+	// CanContinue, if set, is called before undoing an attempt that will be retried. An error postpones the undo.
+	// True resumes the attempt instead, if the undo was postponed or interrupted earlier, or after its first
+	// failures with [CodePlatformError]. If such a failure is a call that timed out, true postpones the undo.
 	CanContinue func(ctx context.Context, r *Run) (bool, error)
 	// OnFailure, if set, is called once a failed attempt has been undone. It may stage writes to commit
 	// with the saga's new state s, which is Waiting, Superseded or Failed.

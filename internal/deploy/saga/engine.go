@@ -255,6 +255,7 @@ type Run struct {
 	engine  *Engine
 	// suspendedVersion is the version from which the run was resumed, if that record was suspended.
 	suspendedVersion uint64
+	continued        int // see maxContinued
 }
 
 // SetText sets the human-readable result of the current step. It is persisted by the next save.

@@ -23,6 +23,9 @@ const (
 	initialUndoBackoff = 2 * time.Second
 )
 
+// maxContinued is how often a run continues at once after an error without a code, which may be transient.
+const maxContinued = 2
+
 // failAttempt records a failed attempt and undoes it. The undo runs even if the record cannot be saved.
 func (e *Engine) failAttempt(ctx context.Context, d Definition, r *Run, cause error) (Record, error) {
 	r.staged = nil // discard the failed step's writes
@@ -39,7 +42,15 @@ func (e *Engine) failAttempt(ctx context.Context, d Definition, r *Run, cause er
 	r.recordFailure(cause)
 	r.Record.State = Compensating
 	saveErr := e.save(ctx, r)
-	_, postponed := r.canContinue(ctx, d)
+	ok, postponed := r.canContinue(ctx, d)
+	switch {
+	case !ok || r.Record.Code != CodePlatformError:
+	case errors.Is(cause, context.DeadlineExceeded): // the undo would get no answer either
+		postponed = cause
+	case r.continued < maxContinued:
+		r.continued++
+		return e.continueAttempt(ctx, d, r)
+	}
 	return e.compensate(ctx, d, r, cause, postponed, saveErr)
 }
 

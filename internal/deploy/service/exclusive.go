@@ -31,6 +31,15 @@ func (r RunningRevision) Outgoing() []fleet.Instance {
 	return filter(r.cluster.InstancesOf(r.Service), func(i fleet.Instance) bool { return !slots.IsCurrent(i) && !r.cluster.IsRetired(i.Host) })
 }
 
+// MayStillRun returns those of r's slots whose processes are not known to have exited. Those on retired hosts have.
+func (r RunningRevision) MayStillRun(slots []Slot) []Slot {
+	return filter(slots, func(s Slot) bool {
+		runs := func(i fleet.Instance) bool { return i.Host == s.Host && i.State != fleet.InstanceExited }
+		h := r.cluster.Hosts[s.Host]
+		return !r.cluster.IsRetired(s.Host) && (h.Connected && !h.Reported || slices.ContainsFunc(r.Processes(s.ID, r.cluster), runs))
+	})
+}
+
 // exclusiveStrayGracePeriod is the delay before stopping a process that has no slot, in a service
 // that runs one revision at a time. The host may be about to report that the process is draining, and
 // a stop command would override the drain timeout.

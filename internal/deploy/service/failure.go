@@ -19,6 +19,10 @@ const (
 	// FailureReleaseCommand means that the release command failed or timed out, or that its result is unknown.
 	FailureReleaseCommand saga.Code = "ReleaseCommandFailed"
 
+	// FailureHandoverUndone means that a platform failure undid an exclusive handover. The release is not to blame, but
+	// is treated alike, because each attempt is an outage.
+	FailureHandoverUndone saga.Code = "HandoverUndone"
+
 	// These come from other workloads of the application.
 	FailureDependency saga.Code = "DependencyFailed" // one that had to come first failed
 	FailureRelease    saga.Code = "ReleaseFailed"    // one of the same release and program failed
@@ -50,7 +54,7 @@ func IsReleaseFailure(code saga.Code) bool {
 	case FailureReleaseCommand, FailureCannotStart, FailureCrashLoop,
 		FailureNotReady, FailureErrorRate, FailureLatency, FailureUnresponsive, FailureInconclusive:
 		return true
-	case FailureTasks, FailureDependency, FailureRelease:
+	case FailureTasks, FailureDependency, FailureRelease, FailureHandoverUndone:
 		return true
 	}
 	return podAdvice[code] != ""
@@ -64,6 +68,9 @@ func FailedReleaseHint(service string, code saga.Code) string {
 	}
 	if code == FailureDependency || code == FailureRelease {
 		check = "the workload that failed first"
+	}
+	if code == FailureHandoverUndone {
+		check = "the cause in `fairlead events " + service + "`"
 	}
 	return fmt.Sprintf("The release is not retried automatically. Check %s, then "+
 		"deploy a fix, run `fairlead retry %s`, or discard it with `fairlead abort %[2]s`.", check, service)

@@ -152,7 +152,7 @@ type Revision struct {
 	// AutoscaledCount is the instance count that the autoscaler chose. Zero means the number of slots.
 	AutoscaledCount int `json:"autoscaledCount,omitempty"`
 	// Leaving lists the slots to stop. A slot is added before the stop command is sent and removed once
-	// its host has persisted the command.
+	// its host has persisted the command or, in an exclusive service, has reported the exit.
 	Leaving []Slot `json:"leaving,omitempty"`
 	// AwaitingReplacement lists the IDs of leaving slots that may still receive requests, because
 	// the remaining slots are not ready yet.
