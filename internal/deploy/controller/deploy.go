@@ -64,11 +64,31 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	}
 	c := s.Catalog
 	c.Value.Service, c.Value.LastRevision = s.Service, rev.Number
+	if paths := ds.pathsToClaim(s); !slices.Equal(paths, c.Value.HostNames) {
+		c.Value.HostNames, c.Value.ClusterLocal = paths, d.ClusterLocal
+		route := service.WithClusterLocal(s.Routing().BuildRoute(nil, paths), d.ClusterLocal)
+		r.Stage(ds.publisher.routesWrite(s, route, "", "the paths are claimed until the first revision is ready"))
+	}
 	r.Stage(
 		putRevision(service.Doc[service.Revision]{Value: rev}), putCatalog(c),
 		requireUnchanged(service.KindDesired, s.Service, s.Desired),
 	)
 	return nil
+}
+
+// pathsToClaim returns the host names to route while a revision is being deployed; see [service.Desired.UnservedPaths].
+func (ds *deploySaga) pathsToClaim(s *service.Snapshot) []string {
+	d, c, cs := s.Desired.Value, s.Catalog.Value, ds.op.clusterState()
+	// After a restore, gateways may serve routes that the store has lost, which a claim would replace.
+	hasOrphans := func(g service.KnownGateway) bool { return g.State != nil && len(g.State.Orphaned) > 0 }
+	if c.Latest != "" || len(d.UnservedPaths(nil)) == 0 && len(c.HostNames) == 0 || s.Routes.Value.Withheld ||
+		slices.ContainsFunc(cs.Gateways, hasOrphans) || len(s.Restoration().UnrecordedInstances(cs)) > 0 {
+		return c.HostNames
+	}
+	unserved := d.UnservedPaths(ds.op.cache.gatewayRoutes())
+	return slices.DeleteFunc(slices.Clone(d.HostNames), func(name string) bool {
+		return !slices.Contains(unserved, name) && !slices.Contains(c.HostNames, name)
+	})
 }
 
 // install chooses hosts for the new instances and has each check that it can run the program.

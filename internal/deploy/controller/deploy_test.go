@@ -1,6 +1,7 @@
 package controller_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -268,4 +269,48 @@ func TestDeploy_SameReleaseCreatesNoRevision(t *testing.T) {
 		r.deploy("hello", "one") // returning to an earlier release creates a new revision
 		r.awaitServing(10*time.Second, "hello", "hello-00003")
 	})
+}
+
+func TestDeploy_FirstReleaseClaimsItsPaths(t *testing.T) {
+	const path = "shop.example.com/api"
+	for name, tc := range map[string]struct {
+		earlier string // the host name of a service that is already serving
+		claimed bool
+	}{
+		"new host name":            {claimed: true},
+		"another path is served":   {earlier: "shop.example.com/a", claimed: true},
+		"the host name is served":  {earlier: "shop.example.com"},
+		"a wildcard covers it too": {earlier: "*.example.com"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				r.breakRelease("bad", hosttest.Behaviour{NeverListens: true})
+				r.start(options{})
+				deployWeb := func(hostName string) {
+					r.write("web", func(d *service.Desired) { d.HostNames = []string{hostName} })
+					r.awaitServing(10*time.Second, "web", "web-00001")
+				}
+				if tc.earlier != "" {
+					deployWeb(tc.earlier)
+				}
+				r.write("hello", func(d *service.Desired) { d.Template.Command, d.HostNames = []string{"bad"}, []string{path} })
+				if tc.earlier == "" {
+					deployWeb("shop.example.com")
+				} else {
+					time.Sleep(time.Second)
+				}
+				stop := r.poll(func() {
+					route, _ := r.gateways.Gateway("g1").Table().Route("hello")
+					if (slices.Contains(route.Hosts, path) != tc.claimed || len(route.Splits) > 0) && !t.Failed() {
+						t.Errorf("route = %+v, want no splits, and claimed = %t", route, tc.claimed)
+					}
+				})
+				r.awaitFailure(5*time.Minute, service.WorkDeploy, saga.Failed, service.FailureNotReady)
+				r.deploy("hello", "good")
+				time.Sleep(100 * time.Millisecond)
+				stop()
+				r.awaitServing(10*time.Second, "hello", rev2)
+			})
+		})
+	}
 }

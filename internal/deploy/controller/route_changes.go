@@ -59,7 +59,17 @@ func (r *staleRoutes) addRecord(k store.Key) {
 func (sc *storeCache) takeGatewayRoutes() routing.Changes {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	names, all := sc.staleRoutes.gateways.take()
+	return sc.gatewayRoutesLocked(sc.staleRoutes.gateways.take())
+}
+
+// gatewayRoutes returns all entries of the route table.
+func (sc *storeCache) gatewayRoutes() []routing.Route {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.gatewayRoutesLocked(nil, true).Routes
+}
+
+func (sc *storeCache) gatewayRoutesLocked(names []string, all bool) routing.Changes {
 	if all {
 		names = slices.AppendSeq(slices.AppendSeq(sc.access.Exposed(), maps.Keys(sc.services)), maps.Keys(sc.rules.entries))
 	}

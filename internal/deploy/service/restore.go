@@ -143,6 +143,9 @@ type RestoreProgress struct {
 // clients keep using their cached ones. It waits for all instances of each routed revision to be
 // ready. After the revision's ready timeout, one ready instance is enough.
 func (s Restoration) RestorePending(cs *ClusterState, p RestoreProgress) bool {
+	if r := s.Routes.Value.Current; len(r.Splits) == 0 && len(r.Hosts) > 0 && !r.Deleted && s.Catalog.Value.Latest == "" {
+		return !p.HostsReported || len(cs.InstancesOf(s.Service)) > 0 // it only claims paths, and the service may have been deployed since
+	}
 	for _, split := range s.Routes.Value.Current.Splits {
 		rev, ready := s.Revision(split.Revision).Value, 0
 		if s.UsesOldVolume(rev.Name, cs) {

@@ -4,11 +4,14 @@ import (
 	"cmp"
 	"net"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
 
 // Deployed reports whether the service has a desired state or, if that is lost, any live route.
@@ -78,4 +81,25 @@ func (d Desired) wildcardWarning(c Catalog, cs *ClusterState) (out alert.List) {
 			i.Revision, i.WildcardListener, i.Host, cmp.Or(ip, "127.0.0.1"))
 	}
 	return out
+}
+
+// UnservedPaths returns the host names with a path that a service without a deployed revision should claim at
+// once. Their requests would otherwise reach a service that is given the rest of the host name, and is ready sooner.
+// A path that one of the routes answers already stays with that until the deploy succeeds.
+func (d Desired) UnservedPaths(routes []routing.Route) []string {
+	return filter(d.HostNames, func(name string) bool {
+		host, path := naming.CutPath(name)
+		covers := func(other string) bool {
+			otherHost, otherPath := naming.CutPath(other)
+			domain, wildcard := strings.CutPrefix(otherHost, "*")
+			return (otherHost == host || wildcard && strings.HasSuffix(host, domain)) && strings.HasPrefix(path+"/", strings.TrimSuffix(otherPath, "/")+"/")
+		}
+		return path != "" && !slices.ContainsFunc(routes, func(r routing.Route) bool {
+			sets, _ := rules.Decode(r.Rules)
+			return len(r.Splits) > 0 && slices.ContainsFunc(r.Hosts, covers) || slices.ContainsFunc(sets, func(s *rules.Set) bool {
+				hasBackend := slices.ContainsFunc(s.Rules, func(r rules.Rule) bool { return len(r.Backends) > 0 })
+				return hasBackend && slices.ContainsFunc(s.Hosts, covers)
+			})
+		})
+	})
 }
