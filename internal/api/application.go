@@ -76,6 +76,7 @@ func (b *batch) undo(u service.Undo) (*pb.WorkloadRollback, error) {
 		out.Revision = u.History[u.Back].Revision
 		request = &pb.RollbackServiceRequest{Service: u.Name, To: out.Revision}
 	}
+	out.Warnings = conditionsProto(u.History[0].Template.SecretsRolledBack(*u.History[u.Back].Template, u.Name, false))
 	return out, b.change(kind.Noun()+" "+u.Name, procedure, request, noDetails, stage)
 }
 

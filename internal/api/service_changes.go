@@ -177,6 +177,7 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *fairleadv1.Rollba
 	})
 	return &fairleadv1.RollbackServiceResponse{
 		Generation: generation, Revision: choice.Revision, Reason: choice.Reason, ReasonCode: string(choice.Code), Warm: choice.Warm,
+		Warnings: conditionsProto(choice.Warnings),
 	}, err
 }
 

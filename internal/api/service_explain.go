@@ -53,7 +53,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.Explain
 		Rollout:  release,
 		Scaling:  a.Leader.ScalingReasons(name),
 		Alerts:   alerts, Problems: problems, ClientAlerts: a.clientAlerts(ctx, name),
-		Advice: append(a.healthFindings(name, w.InstancesOf(name)), a.Secrets.Alerts(ctx, s.Desired.Value)...),
+		Advice: append(a.healthFindings(name, w.InstancesOf(name)), a.secretAdvice(ctx, s)...),
 	})
 	out := &fairleadv1.ExplainServiceResponse{Service: r.Service, Summary: wire.ConditionProto(r.Summary), Health: healthProto(health)}
 	out.Sections = section("release", explain.Release(release))
@@ -65,6 +65,14 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.Explain
 		out.Sections = append(out.Sections, &fairleadv1.ExplainSection{Title: s.Title, Lines: conditionsProto(s.Lines)})
 	}
 	return a.withCalls(ctx, out, isReleasing(s)), nil
+}
+
+// secretAdvice reports the secrets that cannot be read or are outdated, and says so if a rollback is the cause.
+func (a *serviceAPI) secretAdvice(ctx context.Context, s *service.Snapshot) alert.List {
+	rolledBack := s.Releases().SecretsRolledBack()
+	return slices.Concat(rolledBack, slices.DeleteFunc(a.Secrets.Alerts(ctx, s.Desired.Value), func(x alert.Alert) bool {
+		return x.Reason == "SecretOutdated" && slices.ContainsFunc(rolledBack, func(r alert.Alert) bool { return r.Details["secret"] == x.Details["secret"] })
+	}))
 }
 
 // isReleasing reports whether a deploy is unfinished or has failed.

@@ -248,6 +248,7 @@ func (cmd *rollbackCmd) rollBackApplication(c *invocation, cl *client) error {
 	failed := printMessage(c.out, resp, func(*pb.RollbackApplicationResponse) {
 		for _, w := range resp.GetWorkloads() {
 			c.out.line("%s %s", w.GetName(), rollbackText(w))
+			printMessages(c.out, "warning: ", w.GetWarnings())
 		}
 	})
 	if cmd.DryRun {

@@ -131,6 +131,7 @@ func printRollbackPlan(inv *invocation, name string, kind service.WorkloadKind, 
 	if !out.isTable() { // keep stdout machine-readable
 		out = &printer{Writer: inv.env.Stderr}
 	}
+	defer printMessages(out, "warning: ", choice.GetWarnings())
 	if kind == service.PoolWorkload || choice.GetGeneration() == 0 { // or a source
 		out.line("Rollback target for %s is %s: %s", name, choice.GetRevision(), choice.GetReason())
 		return

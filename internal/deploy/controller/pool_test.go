@@ -233,3 +233,36 @@ func TestMayStillRun_EndsAfterTheStopTime(t *testing.T) {
 		})
 	}
 }
+
+func TestPool_FallbackMustHaveDoneItsTasks(t *testing.T) {
+	for name, tc := range map[string]struct {
+		done, failed int // by the second revision
+		want         string
+	}{
+		"no results":     {want: "mailer-00001"},
+		"a few failures": {failed: 5, want: "mailer-00001"},
+		"successes":      {done: 5, want: "mailer-00002"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 0, func(r *fixture) {
+				c := r.start(options{warm: time.Hour})
+				release := func(name, revision string, done, failed int) {
+					r.deployPool(name, 1, "")
+					r.awaitPool(c, time.Minute, revision, 1)
+					if got := r.catalog(pool).Rollout.Baseline; name == "three" && got != tc.want {
+						t.Errorf("the announced fallback is %s, want %s", got, tc.want)
+					}
+					time.Sleep(5 * time.Second)
+					for i := range done + failed {
+						c.RecordPoolTask(placementOf(r.live(revision)[0]), i < failed)
+					}
+					time.Sleep(5 * time.Second)
+				}
+				release("one", "mailer-00001", 20, 0)
+				release("two", "mailer-00002", tc.done, tc.failed)
+				release("three", "mailer-00003", 0, 20)
+				r.within(time.Minute, "the pool is rolled back", func() bool { return r.catalog(pool).Serves(tc.want) })
+			})
+		})
+	}
+}

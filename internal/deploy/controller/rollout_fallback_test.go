@@ -3,11 +3,14 @@ package controller_test
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -166,6 +169,10 @@ func TestAutoRollback_ErrorsThatHaveStoppedStartNoCheck(t *testing.T) {
 		r.awaitStatus(5*time.Second, service.PhaseWatching, service.ReasonSuspected)
 		time.Sleep(50 * time.Second) // the next check is due after a minute
 		r.set(rolloutHealth{pastErrors: true})
+		time.Sleep(9 * time.Second)
+		if got := r.awaitStatus(0, service.PhaseWatching, service.ReasonSuspected); !strings.Contains(got.Message, "none in its last") {
+			t.Errorf("message = %q, want it to say that the errors have stopped", got.Message)
+		}
 		time.Sleep(time.Minute)
 		if got := r.catalog("hello").Rollout.Checks; got != 1 {
 			t.Errorf("got %d checks, want 1", got)
@@ -619,4 +626,44 @@ func TestCanary_RepeatedWithoutSteps(t *testing.T) {
 			r.awaitSettled(30*time.Second, rev2, 4)
 		})
 	}
+}
+
+func TestAutoRollback_AppliesTheScalingThatRevealedTheCrash(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.fixture.scaleTo("hello", 0)
+		time.Sleep(time.Minute)
+		r.breakRelease("two", hosttest.Behaviour{NeverListens: true, ExitAfter: 100 * time.Millisecond})
+		if err := r.tryRelease("two", func(e *service.DeployEdit) { e.Instances, e.ZeroInstances = 0, true }); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(10 * time.Second)
+		r.fixture.scaleTo("hello", 2)
+		result := r.watch(r.leader, state.Target{Service: "hello", Generation: r.desired("hello").Generation, Kind: service.WorkScale})
+		r.awaitStatus(2*time.Minute, service.PhaseRolledBack, alert.Reason(service.FailureCrashLoop))
+		r.within(time.Minute, "the generation is applied", func() bool {
+			return r.catalog("hello").ObservedGeneration == r.desired("hello").Generation && len(r.live(rev1)) == 2
+		})
+		if got := result(); got == nil || !strings.Contains(got.Reason, rev2) {
+			t.Errorf("result = %+v, want the rollback of %s", got, rev2)
+		}
+		r.wantAlert("ReleaseRolledBack", true)
+	})
+}
+
+func TestAutoRollback_NamesTheSecretsThatGoBack(t *testing.T) {
+	secret := func(version int) []service.SecretRef {
+		return []service.SecretRef{{Name: "password", Env: "PASSWORD", ResolvedVersion: version}}
+	}
+	withRollout(t, 1, func(d *service.Desired) { d.Template.Secrets = secret(1) }, func(r *rolloutFixture) {
+		if err := r.tryRelease("two", func(e *service.DeployEdit) { e.Template.Secrets = secret(2) }); err != nil {
+			t.Fatal(err)
+		}
+		r.awaitShare(15*time.Second, rev2, 100)
+		r.crash("two", rev2)
+		got := r.awaitStatus(time.Minute, service.PhaseRolledBack, alert.Reason(service.FailureCrashLoop))
+		want := r.revision(rev2).Template.SecretsRolledBack(r.revision(rev1).Template, "hello", false)
+		if len(want) != 1 || !strings.Contains(got.Message, want[0].Message) {
+			t.Errorf("message = %q, want it to have %v", got.Message, want)
+		}
+	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -149,14 +150,20 @@ type RollbackOptions struct {
 	DryRun           bool   // report the target revision without changing anything
 }
 
+// RollbackResult describes the rollback that was chosen.
+type RollbackResult struct {
+	service.RollbackChoice
+	Warnings alert.List
+}
+
 // Rollback pins all traffic to an earlier revision and restores its configuration.
-func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (generation int32, choice service.RollbackChoice, err error) {
+func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (generation int32, choice RollbackResult, err error) {
 	cs, err := w.State.ClusterState(ctx)
 	if err != nil {
 		return 0, choice, err
 	}
 	generation, err = w.updateRollout(ctx, r, "rollback", func(c *change, s rolloutState) (next service.Desired, err error) {
-		choice, err = service.ChooseRollback(*c.oldState, s.catalog, s.revisions, o.To)
+		choice.RollbackChoice, err = service.ChooseRollback(*c.oldState, s.catalog, s.revisions, o.To)
 		// An operator who reacts to the same failure must not go back one revision too far.
 		if rollout := s.catalog.Rollout; o.To == "" && choice.Revision != rollout.Baseline && s.rolledBackAutomatically(*c.oldState) {
 			return next, errcode.New(errcode.Invalid, "to go back further, choose a revision with --to",
@@ -176,7 +183,8 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 				choice.Warm = false
 			}
 		}
-		next = service.Rollback(*c.oldState, s.catalog, choice, s.revisions)
+		choice.Warnings = choice.RollbackChoice.Warnings(s.catalog, s.revisions)
+		next = service.Rollback(*c.oldState, s.catalog, choice.RollbackChoice, s.revisions)
 		if err := w.checkIdentity(ctx, next); err != nil {
 			return next, err
 		}

@@ -43,7 +43,12 @@ func (j *judge) watchPool() service.Rollout {
 		return j.rollBack(alert.Reason(service.FailureTasks), fmt.Sprintf("%s, against %s on %s", failures, errorRateText(past), j.Baseline))
 	}
 	suspected := tasks.Errors >= minFailedTasks && failsOften(tasks) && past.Requests < minBaselineTasks
-	j.setWorking(j.Revision, j.crashes.repeated == 0 && !suspected)
+	// Its successor is compared with a working revision, so that needs results if the baseline has them.
+	measured := past.Requests >= minBaselineTasks
+	if works := j.crashes.repeated == 0 && !suspected && (!measured || errorRate(tasks)-errorRate(past) < taskMargin); !works ||
+		!measured || tasks.Requests >= minBaselineTasks {
+		j.setWorking(j.Revision, works)
+	}
 	elapsed, _ := j.stageProgress(0)
 	switch j.watchLeft = j.watchPeriod - elapsed; {
 	case j.watchLeft <= 0 && !j.crashes.down:

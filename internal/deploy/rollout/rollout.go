@@ -197,6 +197,8 @@ type judge struct {
 	waiting   bool // the rollout cannot continue without an operator
 	retry     bool // see [Decision.Retry]
 	watchLeft time.Duration
+	// sinceError counts the requests since the revision's last error, if there are enough to mention.
+	sinceError uint64
 }
 
 func newJudge(s *service.Snapshot, r service.Rollout, cs *service.ClusterState, o Observer) *judge {
@@ -269,6 +271,11 @@ func (j *judge) enter(phase service.Phase, reason alert.Reason, format string, a
 	returning := phase == service.PhaseConfirming || phase == service.PhaseRollingBack || phase == service.PhaseRolledBack
 	if returning && j.revision(j.Revision).Template.MTLS && !j.revision(j.Baseline).Template.MTLS {
 		r.Message += " " + j.Baseline + " has no mTLS, so its traffic is plaintext."
+	}
+	if phase == service.PhaseRollingBack || phase == service.PhaseRolledBack {
+		for _, a := range j.revision(j.Revision).Template.SecretsRolledBack(j.revision(j.Baseline).Template, j.s.Service, false) {
+			r.Message += " " + a.Message
+		}
 	}
 	return r
 }

@@ -105,6 +105,9 @@ func (j *judge) giveUpPredecessor() bool {
 // errorsStopped reports whether at least the given time and requests have passed since the last error in s.
 func (j *judge) errorsStopped(s canary.Summary, period time.Duration, requests uint64) bool {
 	quietFor, answered := j.observer.Progress(j.s.Service, j.Revision+" errors", fmt.Sprint(j.Phase, s.Errors), s.Requests)
+	if s.Errors > 0 && answered >= pausedRequests {
+		j.sinceError = answered
+	}
 	return quietFor >= period && answered >= requests
 }
 
@@ -271,7 +274,11 @@ func (j *judge) watchAfterWindow() service.Rollout {
 		stored.Reason == service.ReasonInconclusive && next.Reason != service.ReasonNoTraffic {
 		return next
 	}
-	j.verified = verified
+	if j.verified = verified; next.Reason == stored.Reason {
+		stored.Message = next.Message
+	} else if j.sinceError > 0 {
+		stored.Message += fmt.Sprintf(" Since then, its last %d requests have succeeded.", j.sinceError)
+	}
 	return stored
 }
 
@@ -362,6 +369,9 @@ func (j *judge) confirm() service.Rollout {
 // suspected explains a regression that cannot be confirmed, and why.
 func (j *judge) suspected(obstacle string) service.Rollout {
 	figures := "error rate " + errorRateText(j.Analysis.Revision)
+	if j.sinceError > 0 {
+		figures += fmt.Sprintf(" overall but none in its last %d requests", j.sinceError)
+	}
 	if j.Analysis.Revision.P50 > 0 {
 		figures += ", latency " + latencyText(j.Analysis.Revision)
 	}

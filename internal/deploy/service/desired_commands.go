@@ -268,6 +268,13 @@ type RollbackChoice struct {
 	Warm bool
 }
 
+// Warnings returns the effects of the rollback that an operator may not expect.
+func (choice RollbackChoice) Warnings(c Catalog, revs []Revision) alert.List {
+	current := newestRevision(revs, func(r Revision) bool { return c.Serves(r.Name) })
+	target, _ := findRevision(revs, choice.Revision)
+	return current.Template.SecretsRolledBack(target.Template, target.Service, true)
+}
+
 // ChooseRollback selects the revision to roll back to. If target names one, it validates that choice.
 // Otherwise it picks the older revision with the most traffic or, if none has any, the one that most
 // recently had the largest share. While a deploy has yet to take any traffic, it picks the serving revision.

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -104,6 +105,45 @@ func (r SecretRef) Selector() SecretSelector {
 // ResolvedSecrets returns [Template.AllSecrets] without the optional ones that did not exist at the deploy.
 func (t Template) ResolvedSecrets() []SecretRef {
 	return filter(t.AllSecrets(), func(r SecretRef) bool { return r.ResolvedVersion > 0 })
+}
+
+// ReasonSecretRolledBack is the reason of the results of [Template.SecretsRolledBack].
+const ReasonSecretRolledBack alert.Reason = "SecretRolledBack"
+
+// SecretsRolledBack returns a warning for each secret that has an older version in earlier than in t. The old value may
+// have been revoked or leaked. pinned says whether the rollback pins the workload's traffic.
+func (t Template) SecretsRolledBack(earlier Template, workload string, pinned bool) (out alert.List) {
+	for _, old := range earlier.ResolvedSecrets() {
+		newer, found := find(t.ResolvedSecrets(), func(r SecretRef) bool {
+			return r.Name == old.Name && r.ResolvedVersion > old.ResolvedVersion && !slices.Contains(earlier.AllSecrets(), r)
+		})
+		if !found || slices.ContainsFunc(out, func(a alert.Alert) bool { return a.Details["secret"] == old.Name }) {
+			continue
+		}
+		a := alert.New(ReasonSecretRolledBack, "The rollback takes secret {secret} from version {from} back to version {to}. To use the new value, run ",
+			old.Name, newer.ResolvedVersion, old.ResolvedVersion)
+		a.Details["service"] = workload
+		out = append(out, a.AppendIf(pinned && t.HasPort(), "`fairlead traffic {service} LATEST=100` and then ").
+			Append("`"+t.Kind.Command("deploy")+" {service}`").AppendIf(old.Version > 0, " with version {from} in its reference").Append(" after the rollback."))
+	}
+	return out
+}
+
+// SecretsRolledBack applies [Template.SecretsRolledBack] to the newest revision that has had the traffic, and the
+// one that has it now. It leaves out the last automatic rollback, whose message has them.
+func (s Releases) SecretsRolledBack() alert.List {
+	c, d := s.Catalog.Value, s.Desired.Value
+	serving := s.Revision(Primary(c.Traffic)).Value
+	newest := serving
+	for _, p := range c.PastPrimaries {
+		if r := s.Revision(p.Revision).Value; r.Number > newest.Number && !c.Serves(r.Name) {
+			newest = r
+		}
+	}
+	if newest.Name == serving.Name || c.Rollout.Phase == PhaseRolledBack && c.Rollout.Revision == newest.Name && c.Rollout.Baseline == serving.Name {
+		return nil
+	}
+	return newest.Template.SecretsRolledBack(serving.Template, s.Service, d.PinnedTrafficText() != "" && !d.Release.Rollback)
 }
 
 // SecretSelectors returns every secret that a host needs to run t, including the pull secret.
