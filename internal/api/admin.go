@@ -95,7 +95,7 @@ func (a *adminAPI) GetInfo(ctx context.Context, _ *fairleadv1.GetInfoRequest) (*
 	if e := a.Leader.Epoch(); !e.IsZero() { // a standby has none
 		epoch = e.String()
 	}
-	alerts := a.Leader.Alerts()
+	alerts := a.Alerts.WithSince(a.Leader.Alerts())
 	if !slices.ContainsFunc(alerts, func(x alert.Alert) bool { return x.Reason == "StoreUnreachable" }) {
 		alerts = append(a.probeStore(ctx), alerts...)
 	}

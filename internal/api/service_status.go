@@ -91,12 +91,12 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	for i := range sagas {
 		sagas[i].RetryAt = state.NextRetry(sagas[i], a.Leader)
 	}
-	out.Deployment = deploymentProto(sagas)
+	out.Deployment = deploymentProto(d, sagas)
 	if kinds := d.PendingChanges(catalog, revisions, sagas); len(kinds) > 0 { // waiting for its first attempt
 		out.Deployment = &fairleadv1.DeploymentStatus{Kind: kinds[0], State: string(saga.Waiting), Generation: d.Generation}
 	}
 	if i := slices.IndexFunc(sagas, d.BlockedBy); i >= 0 {
-		out.FailedRelease = deploymentProto(sagas[i : i+1])
+		out.FailedRelease = deploymentProto(d, sagas[i:i+1])
 		out.Pinned = out.Pinned && sagas[i].Kind != service.WorkTraffic // the pin has not taken effect
 	}
 	return out, nil
@@ -131,7 +131,7 @@ func revisionsProto(revisions []service.Revision, c service.Catalog) []*fairlead
 }
 
 // deploymentProto describes the unfinished saga, or else the latest. It returns nil if there is none.
-func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
+func deploymentProto(d service.Desired, sagas []saga.Record) *fairleadv1.DeploymentStatus {
 	if len(sagas) == 0 {
 		return nil
 	}
@@ -142,21 +142,24 @@ func deploymentProto(sagas []saga.Record) *fairleadv1.DeploymentStatus {
 		}
 	}
 	return &fairleadv1.DeploymentStatus{
-		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(r.State), Step: state.CurrentStep(r),
+		Revision: r.Subject, Attempt: r.Attempt, State: deploymentState(d, r), Step: state.CurrentStep(r),
 		Error: r.Error, RetryAt: wire.TimestampProto(r.RetryAt), Generation: r.Generation, Kind: r.Kind,
 		Held: cmp.Or(r.PauseReason, r.WaitingFor(), r.SuspendReason()), ReasonCode: string(r.Code),
 	}
 }
 
 // deploymentState returns a saga's state as shown to users. A saga being undone is "running".
-func deploymentState(s saga.State) string {
-	switch s {
-	case saga.Compensating:
+// One that an operator has aborted or discarded is "aborted".
+func deploymentState(d service.Desired, r saga.Record) string {
+	switch {
+	case r.State == saga.Compensating:
 		return string(saga.Running)
-	case saga.Parked:
+	case r.State == saga.Parked:
 		return string(saga.Failed)
+	case r.State == saga.Failed && !d.BlockedBy(r) && (r.Code == "" || r.Generation <= d.AbortedGeneration):
+		return "aborted"
 	}
-	return string(s)
+	return string(r.State)
 }
 
 // routesStatus reports which gateways have acknowledged a service's routes. storeVersion is the

@@ -389,6 +389,10 @@ func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
 		inv.out.line("%s", url)
 		return
 	}
+	if pending := pendingURL(inv, cl, op.service); pending != "" && op.tag == "" {
+		inv.out.line("%s (once its certificate is issued; see `fairlead status %s`)", pending, op.service)
+		return
+	}
 	host := naming.LocalHost(op.service)
 	if op.tag != "" {
 		tagged := op.tag + naming.TagSeparator + host
@@ -406,6 +410,17 @@ func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
 	if gateway != "" {
 		inv.out.line("curl -H 'Host: %s' %s", host, gateway)
 	}
+}
+
+// pendingURL returns the URL that the service has once gateways have obtained a certificate for it, or "".
+func pendingURL(inv *invocation, cl *client, name string) string {
+	status, _ := cl.GetStatus(inv.ctx, &fairleadv1.GetStatusRequest{Service: name, OmitInstances: true}) // the deploy has succeeded
+	for _, c := range status.GetCertificates() {
+		if url := c.GetDetails()["url"]; url != "" {
+			return sanitize(url)
+		}
+	}
+	return ""
 }
 
 // isRemoteURL reports whether text is a URL whose host is not a loopback address.

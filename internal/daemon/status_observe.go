@@ -67,11 +67,7 @@ func (r statusReader) Observe(only string) (out []alerting.Alert, ok bool) {
 	for _, a := range r.Sinks.ServiceAlerts(only) {
 		add(a.Details["service"], a)
 	}
-	queue := r.Controller.QueueOf(only)
-	add("", slices.DeleteFunc(r.replicaAlerts(), func(a alert.Alert) bool {
-		otherWorkload := a.Details["job"] != "" || a.Details["queue"] != "" && a.Details["queue"] != queue
-		return only != "" && otherWorkload
-	})...)
+	add("", slices.DeleteFunc(r.replicaAlerts(), func(a alert.Alert) bool { return only != "" && r.Controller.ConcernsAnother(only, a) })...)
 	add("", r.Sources.ServiceAlerts(only)...)
 	for name, alerts := range byService {
 		if len(alerts) == 0 {

@@ -132,6 +132,23 @@ func (m *Manager) Current(service string) (out []Status, complete bool) {
 	return out, complete
 }
 
+// WithSince returns alerts of the cluster with the times at which they were first observed, where those are missing.
+func (m *Manager) WithSince(alerts []alert.Alert) []alert.Alert {
+	t := m.term.Load()
+	if t == nil {
+		return alerts
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	alerts = slices.Clone(alerts)
+	for i, a := range alerts {
+		if x := t.tracker[Alert{Alert: a}.conditionKey()]; x != nil {
+			alerts[i].Since = cmp.Or(a.Since, x.Since)
+		}
+	}
+	return alerts
+}
+
 // term tracks and delivers alerts during one period of leadership.
 type term struct {
 	cfg    Config

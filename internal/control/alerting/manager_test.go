@@ -223,6 +223,15 @@ func TestDelivery(t *testing.T) {
 			}
 			f.expectList("GuardTripped critical true []")
 		},
+		"StartOfAClusterAlertIsKnown": func(f *fixture) {
+			f.add("all", webhook("a"))
+			a := alert.Alert{Reason: "VolumeDataLost"}
+			f.locked(func() { f.conditions = []Alert{{Alert: a}} })
+			time.Sleep(minute)
+			if since := f.WithSince([]alert.Alert{a})[0].Since; since.IsZero() || time.Since(since) < minute-evaluationInterval {
+				f.t.Errorf("since = %s, want a minute ago", since)
+			}
+		},
 		"BriefConditionsAndNotesAreNotSent": func(f *fixture) {
 			f.add("all", webhook("a"))
 			for range 10 {

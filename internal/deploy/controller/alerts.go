@@ -58,12 +58,19 @@ func (c *Controller) Alerts() alert.List {
 	return out
 }
 
-// QueueOf returns the name of the queue from which a pool leases tasks, or "".
-func (c *Controller) QueueOf(name string) string {
+// ConcernsAnother reports whether an alert of the cluster is about a job, or about a queue or volume that the named
+// service or pool does not use.
+func (c *Controller) ConcernsAnother(name string, a alert.Alert) bool {
+	s := &service.Snapshot{}
 	if t := c.term.Load(); t != nil {
-		return t.cache.snapshot(name).Desired.Value.Template.Queue
+		s = t.cache.snapshot(name)
 	}
-	return ""
+	volumes := s.Desired.Value.Template.VolumeNames()
+	for _, r := range s.ActiveRevisions() {
+		volumes = slices.Concat(volumes, r.Value.Template.VolumeNames())
+	}
+	queue, volume := a.Details["queue"], a.Details["volume"]
+	return a.Details["job"] != "" || queue != "" && queue != s.Desired.Value.Template.Queue || volume != "" && !slices.Contains(volumes, volume)
 }
 
 // AllServiceAlerts returns an entry for every deployed service or, if only is not empty, for that one. It

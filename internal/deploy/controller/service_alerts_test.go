@@ -51,3 +51,17 @@ func TestAllServiceAlerts_NewLeaderWaitsForHosts(t *testing.T) {
 		r.within(15*time.Second, "the alert is raised", unsupervised)
 	})
 }
+
+func TestConcernsAnother_KeepsOnlyTheWorkloadsOwnVolumes(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.hosts.SetVolumes("a", "data")
+		c := r.start(options{})
+		r.write("db", func(d *service.Desired) { d.Template = volumeTemplate("data") })
+		r.awaitServing(time.Minute, "db", "db-00001")
+		for volume, want := range map[string]bool{"": false, "data": false, "other": true} {
+			if got := c.ConcernsAnother("db", alert.New("VolumeDataLost", "{volume}", volume)); got != want {
+				t.Errorf("ConcernsAnother for volume %q = %t, want %t", volume, got, want)
+			}
+		}
+	})
+}

@@ -2,6 +2,7 @@ package controller_test
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -88,4 +89,53 @@ func TestScale_ShowsAFailedDownload(t *testing.T) {
 			})
 		})
 	})
+}
+
+func TestWatch_FollowsACommandThatIsOvertaken(t *testing.T) {
+	restart := func(r *fixture) { r.restart("web") }
+	scale := func(n int) func(*fixture) { return func(r *fixture) { r.scaleTo("web", n) } }
+	pin := func(revision string) func(*fixture) {
+		return func(r *fixture) { r.traffic("web", service.Target{Revision: revision, Percent: 100}) }
+	}
+	for name, tc := range map[string]struct {
+		kind           string
+		command, later func(*fixture)
+		outcome        string
+	}{
+		"restart, scale":   {service.WorkRestart, restart, scale(3), "done"},
+		"restart, restart": {service.WorkRestart, restart, restart, "done"},
+		"traffic, scale":   {service.WorkTraffic, pin("web-00001"), scale(3), "done"},
+		"traffic, traffic": {service.WorkTraffic, pin("web-00001"), pin("web-00002"), "superseded"},
+		"scale, restart":   {service.WorkScale, scale(3), restart, "done"},
+		"scale, scale":     {service.WorkScale, scale(3), scale(2), "superseded"},
+	} {
+		for _, begun := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, "/begun ", begun), func(t *testing.T) {
+				withCluster(t, 1, func(r *fixture) {
+					c := r.start(options{warm: time.Hour})
+					r.deploy("web", "one")
+					r.awaitServing(time.Minute, "web", "web-00001")
+					r.deploy("web", "two")
+					r.awaitServing(time.Minute, "web", "web-00002")
+					r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+						return hosttest.Behaviour{ReadyAfter: 5 * time.Second}
+					})
+					r.hosts.Kill(r.live("web-00001")[0].ID) // so that a traffic change has to wait
+					if time.Sleep(100 * time.Millisecond); !begun {
+						c.stop()
+					}
+					tc.command(r)
+					result := r.watch(c, state.Target{Service: "web", Generation: r.desired("web").Generation, Kind: tc.kind})
+					time.Sleep(time.Second)
+					if tc.later(r); !begun {
+						r.start(options{})
+					}
+					time.Sleep(time.Minute)
+					if got := result(); got == nil || got.Outcome != tc.outcome {
+						t.Errorf("result = %+v, want %s", got, tc.outcome)
+					}
+				})
+			})
+		}
+	}
 }

@@ -20,7 +20,7 @@ type HTTPS struct {
 	// URL uses a host name that has a valid certificate on every gateway that reports the name. It is
 	// empty if there is no such name.
 	URL    string
-	States alert.List // host names that need no action
+	States alert.List // host names that need no action; one that awaits its certificate has its future "url" as a detail
 	Alerts alert.List
 
 	host string // of URL
@@ -41,6 +41,11 @@ func DescribeHTTPS(service string, hostNames []string, gateways []routing.Gatewa
 		return own || c.Service == service && len(hostNames) == 0
 	}, gateways, now)
 	out.URL += strings.TrimPrefix(paths[out.host], "/")
+	for _, a := range out.States {
+		if a.Details["url"] != "" {
+			a.Details["url"] += strings.TrimPrefix(paths[a.Details["host"]], "/")
+		}
+	}
 	return out
 }
 
@@ -67,6 +72,9 @@ func DescribeCertificates(selected func(routing.HostCertificate) bool, gateways 
 	}
 	for _, c := range certs {
 		out.add(c, reporters[c], now)
+		if c.ACME && c.NotAfter.IsZero() && c.Error == "" && !strings.HasPrefix(c.Host, "*") {
+			out.States[len(out.States)-1].Details["url"] = naming.HTTPSURL(c.Host, ports[c.Host])
+		}
 		if !unusable[c.Host] && (out.host == "" || naming.IsLocalHost(out.host)) {
 			out.host, out.URL = c.Host, naming.HTTPSURL(c.Host, ports[c.Host])
 		}

@@ -42,6 +42,11 @@ func TestDescribeHTTPS(t *testing.T) {
 		for _, a := range slices.Concat(got.States, got.Alerts) {
 			reasons = append(reasons, strings.TrimPrefix(string(a.Reason), "Certificate"))
 		}
+		for _, a := range got.States {
+			if pending := a.Reason == "CertificatePending"; pending != (a.Details["url"] == url) {
+				t.Errorf("%s has the future URL %q", a.Reason, a.Details["url"])
+			}
+		}
 		if got.URL != tt.url || strings.Join(reasons, " ") != tt.reasons {
 			t.Errorf("%+v: got %q, %v; want %q, %s", tt.certs, got.URL, reasons, tt.url, tt.reasons)
 		}

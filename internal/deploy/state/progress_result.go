@@ -97,8 +97,8 @@ func (wt *watcher) isApplied(r saga.Record, hasSaga bool) bool {
 	if hasSaga && r.Open() {
 		return false
 	}
-	// Once a later change is applied, only a successful saga proves that this one was too.
-	return observed == wt.generation || observed > wt.generation && hasSaga && r.State == saga.Done
+	// Once a later change is applied, only a successful saga proves that a deploy was too.
+	return observed == wt.generation || observed > wt.generation && (hasSaga && r.State == saga.Done || wt.runsBesideDeploy() && wt.stillRequested())
 }
 
 // sagaResult converts the saga's state to the change's result, or returns nil to keep waiting.
@@ -110,6 +110,9 @@ func (wt *watcher) sagaResult(r saga.Record) *Result {
 		}
 		return wt.newResult("done", r, "")
 	case saga.Superseded:
+		if wt.runsBesideDeploy() && wt.stillRequested() && wt.desired.Value.Generation > r.Generation {
+			return nil // another saga takes over
+		}
 		return wt.supersededResult(r)
 	case saga.Failed:
 		if service.IsReleaseFailure(r.Code) {

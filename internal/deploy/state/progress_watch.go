@@ -55,6 +55,9 @@ func Watch(ctx context.Context, st store.Store, retries RetrySchedule, t Target,
 		store: st, retries: retries, service: t.Service, generation: t.Generation, kind: t.Kind,
 		isPool: d.IsPool(), sentSteps: map[string]saga.Step{},
 	}
+	if d.Generation == t.Generation {
+		f.asked = d
+	}
 	return f.run(ctx, send)
 }
 
@@ -69,6 +72,8 @@ type watcher struct {
 	isPool bool
 
 	desired service.Doc[service.Desired]
+	// asked is the desired state of the watched generation, unless that was replaced before the watch began.
+	asked   service.Desired
 	catalog service.Doc[service.Catalog]
 	sagas   map[string]saga.Record // keyed by saga ID
 	// continued is the ID of an earlier generation's deploy that the watched one did not replace, and must wait for.
@@ -214,16 +219,30 @@ func (wt *watcher) applySaga(d store.Document) (changed bool) {
 	return true
 }
 
-// stillRequested reports whether the watched change is a deploy or rollback that later ones, such as scaling, have
-// left in place.
+// stillRequested reports whether later changes, such as scaling, have left the watched one in place.
 func (wt *watcher) stillRequested() bool {
-	return wt.kind == "" && wt.desired.Exists() && !wt.desired.Value.Deleted && wt.desired.Value.RolloutGeneration() == wt.generation
+	d := &wt.desired.Value
+	if !wt.desired.Exists() || d.Deleted || d.RolloutGeneration() > wt.generation {
+		return false
+	}
+	switch wt.kind {
+	case service.WorkRestart:
+		return d.RestartGeneration >= wt.generation
+	case service.WorkTraffic:
+		return d.TrafficGeneration == wt.generation && wt.catalog.Value.Rollout.RollbackGeneration < wt.generation
+	case service.WorkScale:
+		return wt.asked.Generation != 0 && d.Instances == wt.asked.Instances && d.Autoscaling == wt.asked.Autoscaling
+	}
+	return wt.kind == "" && d.RolloutGeneration() == wt.generation
 }
 
 // applies reports whether saga r applies the watched change. A saga has the generation that was current when it
 // began, which is a later one if the change had to wait.
 func (wt *watcher) applies(r saga.Record) bool {
 	rollsOut := r.Kind == service.WorkDeploy || r.Kind == service.WorkTraffic && wt.desired.Value.TrafficGeneration <= wt.generation
+	if wt.runsBesideDeploy() {
+		rollsOut = r.Kind == wt.kind
+	}
 	return r.Generation == wt.generation || r.Generation > wt.generation && rollsOut && wt.stillRequested()
 }
 

@@ -11,7 +11,7 @@ import { Clients } from "./clients.js";
 import { Contract } from "./contract.js";
 import { Overrides, instanceName, isStandby } from "./instance.js";
 import { ServiceLogs } from "./logs.js";
-import { Settings, applicationLink, instanceUsageColumns, useRelease, volumesOf } from "./settings.js";
+import { Settings, applicationLink, instanceUsageColumns, useRelease } from "./settings.js";
 
 const verdicts = ["eligible", "degraded", "unknown", "ineligible"];
 const operations = { traffic: "traffic change", scale: "scaling", delete: "deletion", collect: "cleanup" };
@@ -78,10 +78,7 @@ function NotReady({ service, revision }) {
 }
 
 function Summary({ service, status, instances, release }) {
-  // The list includes the cluster's alerts. Those about a job or another workload's volume do not affect this service,
-  // and the rollout has its own card.
-  const relevant = ({ service: own, message, details: { job, volume } = {} }) =>
-    (own ? message !== status?.rollout?.message : !job && (!volume || volumesOf(release.template ?? {}).some((v) => v.name === volume)));
+  const relevant = ({ message }) => message !== status?.rollout?.message; // the rollout has its own card
   const alerts = useQuery("AlertAPIService/ListAlerts", { service }).data?.alerts?.filter(relevant) ?? [];
   const isPool = status?.kind === "pool";
   const deployment = status?.failedRelease ?? status?.deployment;
