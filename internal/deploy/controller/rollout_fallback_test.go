@@ -643,6 +643,9 @@ func TestAutoRollback_AppliesTheScalingThatRevealedTheCrash(t *testing.T) {
 		r.within(time.Minute, "the generation is applied", func() bool {
 			return r.catalog("hello").ObservedGeneration == r.desired("hello").Generation && len(r.live(rev1)) == 2
 		})
+		if failed := r.deploySaga("hello").Generation; failed == r.desired("hello").Generation {
+			t.Errorf("the failure covers generation %d, which then counts as applied only if that was recorded first", failed)
+		}
 		if got := result(); got == nil || !strings.Contains(got.Reason, rev2) {
 			t.Errorf("result = %+v, want the rollback of %s", got, rev2)
 		}
