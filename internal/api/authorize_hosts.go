@@ -1,15 +1,16 @@
 package api
 
 import (
-	"sync"
 	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/access/users"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -17,7 +18,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // hostUse is a host name that a service or a gateway route has, or asks for.

@@ -1,11 +1,11 @@
 package host_test
 
 import (
-	"sync/atomic"
 	"context"
 	"errors"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 

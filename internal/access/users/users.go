@@ -3,12 +3,12 @@
 package users
 
 import (
-	"maps"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"

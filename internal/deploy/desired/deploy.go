@@ -1,10 +1,10 @@
 package desired
 
 import (
-	"slices"
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"

@@ -3,15 +3,15 @@
 package statedir
 
 import (
-	"maps"
-	"sync"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"

@@ -1,10 +1,10 @@
 package statedir_test
 
 import (
-	"path/filepath"
-	"os"
 	"errors"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"golang.org/x/sys/unix"
