@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
 const (
@@ -117,7 +118,11 @@ func checkSystem(ctx context.Context, r *report, m machine) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	_, cgroupErr := cgroup.Detect()
+	cgroups, cgroupErr := cgroup.Detect()
+	var portsErr error
+	if tcp, _ := shim.CanLimitPorts(); !tcp && os.Geteuid() == 0 { // only root can isolate services
+		portsErr = cgroups.CheckPortLimits()
+	}
 	ids := userns.Detect()
 	var idsErr error
 	if ids.SingleID() {
@@ -134,6 +139,7 @@ func checkSystem(ctx context.Context, r *report, m machine) {
 		reason, hint string
 	}{
 		{cgroupErr, "CgroupsUnavailable", "Resource limits are not enforced. Run the host as root, or in a systemd unit with Delegate=yes."},
+		{portsErr, "PortLimitsUnavailable", "Isolated processes can take others' ports. Use cgroup v2, or Linux 6.7 or later with Landlock."},
 		{container.CheckRuntime(), "ContainerRuntimeMissing", "To run images, install the packages runc and util-linux."},
 		{namespacesErr, "NamespacesUnavailable", "To run images, allow user namespaces (sysctl user.max_user_namespaces). Root also needs CAP_SYS_ADMIN."},
 		{mountErr, "ImageMountsUnavailable", "To run images, upgrade the kernel or move the data directory."},
