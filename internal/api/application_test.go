@@ -99,6 +99,7 @@ func TestDeploy_ScopeLimitsTheEffectOnAnApplication(t *testing.T) {
 		denied               bool
 		scope                []string
 	}{
+		{"*-ledger", "shop-ledger", "v1", 0, true, nil},
 		{"shop-*", "shop-web", "v1", 0, false, nil},
 		{"shop-preview*", "shop-preview", "v1", 0, true, nil},
 		{"shop-*", "shop-preview", "v1", 0, false, nil},

@@ -13,7 +13,8 @@ import (
 )
 
 // checkJoin requires a permission for every workload of an application to add one to it. Their deployers would
-// otherwise include it in their releases, and then wait for it or fail with it.
+// otherwise include it in their releases, and then wait for it or fail with it. The first one needs a permission
+// for all possible ones, because it could get the later ones' calls by short name.
 func (p *permissions) checkJoin(ctx context.Context, application string, loadCurrent func() (service.Desired, error)) error {
 	if !naming.IsDNSLabel(application) || p.grants.Allow(rbac.DeployServices, rbac.Object{Name: application + "-*"}) {
 		return nil
@@ -22,16 +23,16 @@ func (p *permissions) checkJoin(ctx context.Context, application string, loadCur
 		return err
 	}
 	members, err := (&state.Reader{Store: p.store}).Application(ctx, application)
-	for _, m := range members {
-		if ok, err := p.allows(ctx, rbac.DeployServices, m.Name); err != nil {
-			return err
-		} else if !ok {
-			denial := p.denied(rbac.DeployServices, "for every workload of application "+application)
-			denial.Hint = "use another application or none, or ask someone who may deploy " + application + "-* to add the workload"
-			return denial
-		}
+	ok := len(members) > 0
+	for i := 0; i < len(members) && ok && err == nil; i++ {
+		ok, err = p.allows(ctx, rbac.DeployServices, members[i].Name)
 	}
-	return err
+	if ok || err != nil {
+		return err
+	}
+	denial := p.denied(rbac.DeployServices, "for every workload of application "+application)
+	denial.Hint = "use another application or none, or ask someone who may deploy " + application + "-* to add the workload"
+	return denial
 }
 
 // checkAccountRemoval requires RunAsRoot to disturb m's release if that gives up an account, which its failure would keep.

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/fairlead-platform/fairlead/internal/access/users"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -26,6 +26,7 @@ type hostUse struct {
 	name       string     // of the service or route
 	route      *rules.Set // nil for a service
 	alias      bool       // the public listeners do not serve it
+	tenant     string     // see [service.HostNameClaim]; for a route, it is read on demand
 }
 
 func routeUse(s *rules.Set, host string) hostUse {
@@ -71,7 +72,7 @@ func hostUses(ctx context.Context, db store.Store) (uses []hostUse, _ error) {
 	for _, d := range claims {
 		claim, _ := service.KindHostName.Decode(d.Body) // a corrupt one names no service, and so needs an unscoped grant
 		host, path := naming.CutPath(d.Name)
-		uses = append(uses, hostUse{host: host, path: path, name: claim.Service})
+		uses = append(uses, hostUse{host: host, path: path, name: claim.Service, tenant: claim.Tenant})
 	}
 	policies, _, policiesErr := db.List(ctx, store.Query{Kind: policy.Kind.Name})
 	for _, d := range policies {
@@ -103,7 +104,8 @@ func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []s
 	uses, err := hostUses(ctx, p.store)
 	for _, text := range hosts {
 		host, path := naming.CutPath(text)
-		if u := (hostUse{host: host, path: path, name: name}); err == nil && !slices.Contains(uses, u) {
+		u := hostUse{host: host, path: path, name: name}
+		if err == nil && !slices.ContainsFunc(uses, func(other hostUse) bool { other.tenant = ""; return other == u }) {
 			err = p.checkNewHost(ctx, u, uses)
 		}
 	}
@@ -120,36 +122,49 @@ func (p *permissions) checkNewHost(ctx context.Context, u hostUse, uses []hostUs
 // reasonHostNameIntercepted refuses a host name, because another team would get some of its requests.
 const reasonHostNameIntercepted = "HostNameIntercepted"
 
-// checkIntercepted refuses a new host name if an earlier path, route or name would take some of its requests, and is
-// controlled by a user who could not have added it afterwards. Otherwise a tenant could lie in wait on a free name.
-// A user to whom the domain was given is meant to share it.
+// kindRouteTenant has, by the name of a route's set, the last user who changed it and could not deploy every service.
+var kindRouteTenant = kind.New[string]("route-tenant")
+
+// checkIntercepted refuses a new host name if an earlier path, route or name would take some of its requests, and
+// comes from a user who could not add it afterwards. Otherwise a tenant could lie in wait on a free name.
 func (p *permissions) checkIntercepted(ctx context.Context, u hostUse, uses []hostUse) error {
-	load := sync.OnceValues(func() ([]rbac.Grants, error) { return users.AllGrants(ctx, p.store) })
 	for _, other := range uses {
 		if !other.intercepts(u) {
 			continue
 		}
-		all, err := load()
-		if err = records.IgnoreCorrupt(err); err != nil {
-			return err
-		}
-		for _, grants := range all {
-			tenant := permissions{authorizer: p.authorizer, grants: grants, owners: p.owners}
-			given := slices.ContainsFunc(grants, func(g rbac.Grant) bool {
-				return slices.ContainsFunc(g.Domains, func(domain string) bool { return strings.HasSuffix("."+other.host, "."+domain) })
-			})
-			controls, err := tenant.controls(ctx, other)
-			permitted, permittedErr := tenant.controls(ctx, u)
-			if err = cmp.Or(err, permittedErr); err != nil {
+		if other.route != nil {
+			var err error
+			if other.tenant, _, _, err = records.Get(ctx, p.store, kindRouteTenant, other.route.Name); records.IgnoreCorrupt(err) != nil {
 				return err
-			} else if controls && !permitted && !given {
-				return errcode.New(errcode.Invalid, "first remove it there or, to share the name, add its domain to that user's role",
-					"cannot use host name %s: requests for %s go to %s, which belongs to a user who may not change %s",
-					u.host+u.path, other.host+other.path, other, u).WithReason(reasonHostNameIntercepted)
 			}
+		}
+		if other.tenant == "" || other.tenant == p.name {
+			continue
+		}
+		if ok, err := p.mayShare(ctx, other, u); err != nil {
+			return err
+		} else if !ok {
+			return errcode.New(errcode.Invalid, "first remove it there or, to share the name, add its domain to that user's role",
+				"cannot use host name %s: user %s, who may not change %s, sends requests for %s to %s",
+				u.host+u.path, other.tenant, u, other.host+other.path, other).WithReason(reasonHostNameIntercepted)
 		}
 	}
 	return nil
+}
+
+// mayShare reports whether the tenant of earlier may change later, or has been given the closest reserved domain.
+func (p *permissions) mayShare(ctx context.Context, earlier, later hostUse) (bool, error) {
+	grants, err := users.GrantsOf(ctx, p.store, earlier.tenant)
+	reserved, reservedErr := users.ReservedDomains(ctx, p.store)
+	closest := ""
+	for _, domain := range reserved {
+		if strings.HasSuffix("."+earlier.host, "."+domain) && len(domain) > len(closest) {
+			closest = domain
+		}
+	}
+	given := slices.ContainsFunc(grants, func(g rbac.Grant) bool { return slices.Contains(g.Domains, closest) })
+	ok, controlsErr := (&permissions{authorizer: p.authorizer, grants: grants, owners: p.owners}).controls(ctx, later)
+	return given || ok, cmp.Or(err, reservedErr, controlsErr)
 }
 
 // controls reports whether the user may change u's service, or its route and all the services that it names.

@@ -11,7 +11,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
@@ -29,7 +31,11 @@ const runPollInterval = 200 * time.Millisecond
 type jobAPI struct{ *deps }
 
 func authorOf(ctx context.Context) service.Author {
-	return service.Author{By: authenticatedName(ctx), At: time.Now()}
+	a := service.Author{By: authenticatedName(ctx), At: time.Now()}
+	if !identity.PeerFromContext(ctx).Grants().Allow(rbac.DeployServices, rbac.Object{}) {
+		a.Tenant = a.By
+	}
+	return a
 }
 
 func (a *jobAPI) describe(ctx context.Context, name string) (*fairleadv1.Job, error) {

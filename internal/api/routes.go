@@ -106,6 +106,9 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 		return err
 	}
 	records.Put(&tx, rules.Kind, s.Name, version, *s)
+	if tenant := authorOf(ctx).Tenant; tenant != "" {
+		records.Overwrite(&tx, kindRouteTenant, s.Name, tenant)
+	}
 	h.awaitRules(ctx, len(s.Listeners)+len(old.Listeners) > 0, c.Add)
 	return tx.Commit(ctx, h.Store)
 }
@@ -122,6 +125,7 @@ func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) erro
 	}
 	var tx records.Tx
 	tx.Delete(rules.Kind, name, version)
+	tx.Add(records.Removal(kindRouteTenant, name))
 	h.awaitRules(ctx, len(old.Listeners) > 0, c.Add)
 	return tx.Commit(ctx, h.Store)
 }

@@ -167,32 +167,44 @@ func TestRoutes_Authorization(t *testing.T) {
 
 func TestHostNames_TenantCannotLieInWait(t *testing.T) {
 	w := newResourceFixture(t)
-	eve := func(domains string) string {
-		return resources(`{"name": "eve", "user": {"grants": [{"role": "deployer", "services": ["eve-*"], "domains": [` + domains + `]}]}}`)
+	bob := func(domains string) string {
+		return resources(`{"name": "bob", "user": {"grants": [{"role": "deployer", "services": ["bob-*"], "domains": [` + domains + `]}]}}`)
 	}
-	w.mustApply(deploys("api", `"hostNames": ["own.example/api"]`), eve(""))
-	w.mustApply(deploys("eve-a", `"hostNames": ["path.example/a/login", "bare.example", "login.wild.example"]`),
-		resources(httpRoute("eve-r", onHost("route.example"), toBackend("eve-a"))))
+	w.mustApply(deploys("api", `"hostNames": ["own.example/api"]`), bob(""))
+	tenant := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"bob-*"}})
+	tenant.mustApply(deploys("bob-a", `"hostNames": ["path.example/a/login", "bare.example", "login.wild.example"]`))
+	tenant.mustApply(resources(httpRoute("bob-r", onHost("route.example"), toBackend("bob-a"))))
 	claim := func(name, host string) string { return deploys(name, `"hostNames": ["`+host+`"]`) }
 	route := func(host, backend string) string { return resources(httpRoute("r", onHost(host), toBackend(backend))) }
 	intercepted := []string{
 		claim("bank", "path.example"), claim("bank", "path.example/a"), claim("bank", "route.example"), claim("bank", "route.example/x"),
 		claim("bank", "*.wild.example"), route("path.example", "api"), route("route.example", "api"),
 	}
-	for _, request := range intercepted {
-		if _, err := w.apply(request, `"dryRun": true`); !errcode.HasReason(err, reasonHostNameIntercepted) {
-			t.Errorf("%s: %v, want %s", request, err, reasonHostNameIntercepted)
+	wantRefused := func(when string) {
+		for _, request := range intercepted {
+			if _, err := w.apply(request, `"dryRun": true`); !errcode.HasReason(err, reasonHostNameIntercepted) {
+				t.Errorf("%s, %s: %v, want %s", when, request, err, reasonHostNameIntercepted)
+			}
 		}
 	}
-	w.mustApply(claim("eve-b", "path.example"), `"dryRun": true`)
-	w.mustApply(route("path.example", "eve-a"), `"dryRun": true`)
+	wantRefused("at first")
+	w.mustApply(claim("bob-b", "path.example"), `"dryRun": true`)
+	w.mustApply(route("path.example", "bob-a"), `"dryRun": true`)
 	for _, host := range []string{"own.example", "path.example/b", "bare.example/api", "other.wild.example"} {
 		w.mustApply(claim("bank", host), `"dryRun": true`)
 	}
-	w.mustApply(eve(`"path.example", "route.example", "wild.example"`))
+	w.mustApply(bob(`"path.example", "route.example", "wild.example"`))
 	for _, request := range intercepted {
 		w.mustApply(request, `"dryRun": true`)
 	}
+	w.mustApply(bob(`"example"`))
+	w.mustApply(resources(`{"name": "hr", "user": {"grants": [{"role": "deployer", "services": ["hr"], ` +
+		`"domains": ["path.example", "route.example", "wild.example"]}]}}`))
+	wantRefused("with a wider domain")
+	if err := w.remove("user/bob"); err != nil {
+		t.Fatal(err)
+	}
+	wantRefused("without the user")
 }
 
 func TestRoutes_DoNotPassToANewOwner(t *testing.T) {

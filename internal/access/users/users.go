@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -133,20 +132,31 @@ func (s *Service) ReserveOperatorName(ctx context.Context, name string) error {
 	return nil // another replica reserved it
 }
 
-// AllGrants returns the grants of each user and of each OIDC group, in no order.
-func AllGrants(ctx context.Context, st store.Store) (grants []rbac.Grants, _ error) {
-	all, err := records.List(ctx, st, kindUser, "")
-	config, _, _, configErr := records.Get(ctx, st, kindOIDC, oidcRecord)
-	for _, u := range all {
-		grants = append(grants, u.Grants)
+// GrantsOf returns the present grants of a user, who may no longer exist.
+func GrantsOf(ctx context.Context, st store.Store, name string) (rbac.Grants, error) {
+	u, _, _, err := records.Get(ctx, st, kindUser, name)
+	if u == nil {
+		return nil, records.IgnoreCorrupt(err)
 	}
-	return slices.AppendSeq(grants, maps.Values(cmp.Or(config, &OIDC{}).Groups)), cmp.Or(err, configErr)
+	config, _, _, err := records.Get(ctx, st, kindOIDC, oidcRecord)
+	return config.grantsOf(u), err
 }
 
 // ReservedDomains returns the domains in the grants of all users and OIDC groups, in no order.
 func ReservedDomains(ctx context.Context, st store.Store) (domains []string, _ error) {
-	all, err := AllGrants(ctx, st)
-	for _, g := range slices.Concat(all...) {
+	all, err := records.List(ctx, st, kindUser, "")
+	if err != nil {
+		return nil, err
+	}
+	config, _, _, err := records.Get(ctx, st, kindOIDC, oidcRecord)
+	var grants rbac.Grants
+	for _, u := range all {
+		grants = append(grants, u.Grants...)
+	}
+	for _, group := range cmp.Or(config, &OIDC{}).Groups {
+		grants = append(grants, group...)
+	}
+	for _, g := range grants {
 		domains = append(domains, g.Domains...)
 	}
 	return domains, err

@@ -48,7 +48,7 @@ func (w *Writer) deleteOrphan(ctx context.Context, c *change) error {
 	}
 	if e := ix.Exposure(name); e.Exists() {
 		c.Delete(policy.KindExposure, name, e.Version)
-		if err := w.setExposedHostNames(ctx, &c.Tx, name, e, nil); err != nil {
+		if err := w.setExposedHostNames(ctx, &c.Tx, Request{Service: name}, e, nil); err != nil {
 			return err
 		}
 	}

@@ -214,7 +214,7 @@ func (w *Writer) update(ctx context.Context, r Request, action string, modify fu
 		case r.ExpectedGeneration != 0 && r.ExpectedGeneration != old.Generation:
 			return 0, generationConflictError(old, fmt.Sprintf("check `fairlead status %s`, then retry", r.Service))
 		}
-		c := &change{oldState: &old, version: version, action: action}
+		c := &change{oldState: &old, version: version, action: action, tenant: r.Author.Tenant}
 		if c.newState, err = modify(c); err != nil || c.newState.Generation == old.Generation {
 			return old.Generation, err
 		}

@@ -44,7 +44,7 @@ func (w *Writer) Expose(ctx context.Context, r Request, e policy.Exposure) (uint
 		}
 		old := ix.Exposure(r.Service)
 		records.Put(tx, policy.KindExposure, r.Service, old.Version, e)
-		return w.setExposedHostNames(ctx, tx, r.Service, old, e.HostNames)
+		return w.setExposedHostNames(ctx, tx, r, old, e.HostNames)
 	})
 }
 
@@ -61,7 +61,7 @@ func (w *Writer) Unexpose(ctx context.Context, r Request) (uint64, error) {
 				"removing the exposure would make service %s reachable on more listeners", r.Service)
 		}
 		tx.Delete(policy.KindExposure, r.Service, old.Version)
-		return w.setExposedHostNames(ctx, tx, r.Service, old, nil)
+		return w.setExposedHostNames(ctx, tx, r, old, nil)
 	})
 }
 
@@ -139,17 +139,20 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 }
 
 // setExposedHostNames claims hosts for a service's exposure, and releases the other claims of old.
-func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name string, old service.Doc[policy.Exposure], hosts []string) error {
-	own := service.HostNameClaim{Service: name, Exposed: true}
+func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, r Request, old service.Doc[policy.Exposure], hosts []string) error {
+	isOwn := func(claim service.HostNameClaim) bool { return claim.Service == r.Service && claim.Exposed }
 	for _, host := range hosts {
 		claim, version, found, err := records.Get(ctx, w.Store, service.KindHostName, host)
-		if found && claim != own {
+		if found && !isOwn(claim) {
 			err = w.checkOwnerDeleted(ctx, claim, host, tx)
 		}
 		if err != nil {
 			return err
 		}
-		records.Put(tx, service.KindHostName, host, version, own)
+		if !isOwn(claim) {
+			claim = service.HostNameClaim{Service: r.Service, Exposed: true, Tenant: r.Author.Tenant}
+		}
+		records.Put(tx, service.KindHostName, host, version, claim)
 	}
 	prefixes := old.Value.HostNames
 	if old.Exists() && old.Value.Service == "" { // corrupt, so any claim may be its own
@@ -163,7 +166,7 @@ func (w *Writer) setExposedHostNames(ctx context.Context, tx *records.Tx, name s
 		}
 		for _, d := range docs {
 			var claim service.HostNameClaim
-			if json.Unmarshal(d.Body, &claim) == nil && claim == own && !slices.Contains(hosts, d.Name) && !released[d.Name] {
+			if json.Unmarshal(d.Body, &claim) == nil && isOwn(claim) && !slices.Contains(hosts, d.Name) && !released[d.Name] {
 				released[d.Name] = true
 				tx.DeleteDocument(d)
 			}

@@ -63,6 +63,7 @@ type change struct {
 	version  uint64           // store version of oldState
 	newState service.Desired
 	action   string // names the change in the event log, such as "scale"
+	tenant   string // see [service.Author]
 }
 
 // checkVolumeMove refuses a change that would reverse a [service.VolumeMove].
@@ -146,6 +147,7 @@ func addEvent(tx *records.Tx, e alert.Event) {
 // claimHostName reserves a host name for c's service, unless another existing service owns it. The
 // controller releases the name once no route uses it.
 func (w *Writer) claimHostName(ctx context.Context, c *change, host string) error {
+	tenant := c.tenant
 	claim, version, found, err := records.Get(ctx, w.Store, service.KindHostName, host)
 	switch {
 	case err != nil:
@@ -158,8 +160,10 @@ func (w *Writer) claimHostName(ctx context.Context, c *change, host string) erro
 	case c.oldState != nil && !c.oldState.Deleted && slices.Contains(c.oldState.HostNames, host):
 		c.RequireVersion(service.KindHostName, host, version)
 		return nil
+	default:
+		tenant = cmp.Or(tenant, claim.Tenant)
 	}
-	records.Put(&c.Tx, service.KindHostName, host, version, service.HostNameClaim{Service: c.newState.Service})
+	records.Put(&c.Tx, service.KindHostName, host, version, service.HostNameClaim{Service: c.newState.Service, Tenant: tenant})
 	return nil
 }
 

@@ -10,10 +10,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
-// Author records who changed a service's desired state, and when. It is for display only.
+// Author records who changed a service's desired state, and when.
 type Author struct {
-	By string
-	At time.Time
+	By     string
+	At     time.Time
+	Tenant string // the same as By if the user cannot deploy every service, and otherwise empty
 }
 
 // DeployEdit is a complete deploy request, already merged with the current settings.

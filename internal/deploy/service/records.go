@@ -280,6 +280,8 @@ type HostNameClaim struct {
 	Service string `json:"service"`
 	// Exposed marks a claim that is written and deleted with the exposure of an external service.
 	Exposed bool `json:"exposed,omitempty"`
+	// Tenant is the user who added the name, if that user could not deploy every service.
+	Tenant string `json:"tenant,omitempty"`
 }
 
 // Gateway is a gateway's membership record. It is written before the gateway gets its first route
