@@ -57,29 +57,25 @@ func TestBallast_AllowsRestartAndStopOnFullDisk(t *testing.T) {
 }
 
 func TestStop_OnReadOnlyDisk(t *testing.T) {
-	for _, exclusive := range []bool{false, true} {
-		h, err := host.New(config(filepath.Join(t.TempDir(), "host")))
-		if err != nil {
-			t.Fatal(err)
-		}
-		var readOnly atomic.Bool
-		h.SimulateReadOnlyDisk(&readOnly)
-		ctx, cancel := context.WithCancel(t.Context())
-		r := &fixture{Host: h, cancel: cancel, done: make(chan error, 1)}
-		go func() { r.done <- h.Run(ctx) }()
-		t.Cleanup(func() { r.shutdown(t) })
-		defer readOnly.Store(false)
-		waitFor(t, "the host runs", h.Running)
-		template := hosttest.TemplateOf(hosttest.Serves)
-		if exclusive {
-			template.Handover = service.HandoverExclusive
-		}
-		r.assign(t, template)
-		slot := r.awaitLive(t).GetSlot()
-		readOnly.Store(true)
-		if err := r.Stop(service.Stop{Slot: slot}); (err != nil) != exclusive {
-			t.Fatalf("exclusive = %v: Stop = %v", exclusive, err)
-		}
-		waitFor(t, "only an exclusive instance remains", func() bool { return (len(r.Reports()) > 0) == exclusive })
+	h, err := host.New(config(filepath.Join(t.TempDir(), "host")))
+	if err != nil {
+		t.Fatal(err)
 	}
+	var readOnly atomic.Bool
+	h.SimulateReadOnlyDisk(&readOnly)
+	defer readOnly.Store(false)
+	ctx, cancel := context.WithCancel(t.Context())
+	r := &fixture{Host: h, cancel: cancel, done: make(chan error, 1)}
+	go func() { r.done <- h.Run(ctx) }()
+	t.Cleanup(func() { r.shutdown(t) })
+	waitFor(t, "the host runs", h.Running)
+	template := hosttest.TemplateOf(hosttest.Serves)
+	template.Handover = service.HandoverExclusive
+	r.assign(t, template)
+	slot := r.awaitLive(t).GetSlot()
+	readOnly.Store(true)
+	if err := r.Stop(service.Stop{Slot: slot}); err != nil {
+		t.Fatal(err)
+	}
+	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
 }

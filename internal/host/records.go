@@ -76,7 +76,8 @@ func (sf *slotFiles) update(name string, change func(*slotRecord) bool) error {
 	if s == nil || !change(&next) {
 		return nil
 	}
-	if err := sf.dir.Write(slotFile(name), next); err != nil && !sf.stopsUnsaved(next) {
+	// On a read-only disk, a slot stops all the same, because clients have already left it. See ADR 0032.
+	if err := sf.dir.Write(slotFile(name), next); err != nil && (next.Stop == nil || sf.dir.Writable() == nil) {
 		return err
 	}
 	sf.table.mu.Lock()
@@ -85,14 +86,6 @@ func (sf *slotFiles) update(name string, change func(*slotRecord) bool) error {
 		s.wakeSupervisor()
 	}
 	return nil
-}
-
-// stopsUnsaved reports whether a slot stops although the disk is read-only, so that its host can be drained and its
-// volumes moved. A reboot would start it again until the leader objects, so it must not be an exclusive instance
-// whose successor could be running elsewhere.
-func (sf *slotFiles) stopsUnsaved(r slotRecord) bool {
-	t := r.Assignment.Template
-	return r.Stop != nil && sf.dir.Writable() != nil && (!t.Exclusive() || len(t.LocalVolumes()) > 0)
 }
 
 // slotRecord is the state of a slot that is saved to disk.
