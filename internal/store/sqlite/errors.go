@@ -23,10 +23,12 @@ func primaryCode(err error) int {
 	return 0
 }
 
+var errTruncated = errors.New("the file is empty, although it has been used")
+
 // IsCorrupt reports whether err indicates a corrupt database.
 func IsCorrupt(err error) bool {
 	code := primaryCode(err)
-	return code == codes.SQLITE_CORRUPT || code == codes.SQLITE_NOTADB
+	return code == codes.SQLITE_CORRUPT || code == codes.SQLITE_NOTADB || errors.Is(err, errTruncated)
 }
 
 // classifyError wraps err with store.ErrFull or store.ErrReadOnly, where applicable.
@@ -62,9 +64,9 @@ func (s *Store) withAdvice(cause error) error {
 	case errors.Is(cause, store.ErrGone), errors.Is(cause, store.ErrClosed):
 		return cause
 	case IsCorrupt(cause):
-		return adviceError{cause, "the store file " + s.options.Path + " is corrupt: stop this process, " +
-			"restore the store directory from a backup (`fairlead cluster restore FILE --replace`) or empty it, and restart. " +
-			"Instances keep running, but the gateway of `fairlead up` serves no requests while the process is down"}
+		return adviceError{cause, "the store file " + s.options.Path + " is corrupt: " +
+			"restore a backup (`fairlead cluster restore FILE --replace`), or empty the store directory. Instances keep running. " +
+			"Stop `fairlead control` for that. Restart `fairlead up` instead, which then serves from its caches during the restore"}
 	case errors.Is(cause, store.ErrFull) && s.ReserveUsedUp():
 		return adviceError{cause, store.ErrFull.Error() + ": free disk space in " + dir + "; the store's reserve is used up"}
 	case errors.Is(cause, store.ErrFull):

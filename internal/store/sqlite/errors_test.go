@@ -67,7 +67,7 @@ func TestStore_ReportsCorruptDatabase(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store.db")
 	wantCorrupt := func(err error) {
 		t.Helper()
-		if err == nil || !strings.Contains(err.Error(), "the store file "+path+" is corrupt: stop this process, restore the store directory") {
+		if err == nil || !strings.Contains(err.Error(), "the store file "+path+" is corrupt: restore a backup") {
 			t.Errorf("got %v", err)
 		}
 	}
@@ -105,4 +105,21 @@ func TestStore_ReportsCorruptDatabase(t *testing.T) {
 	corrupt(1)
 	_, err = Open(Options{Path: path})
 	wantCorrupt(err)
+}
+
+func TestOpen_RefusesATruncatedFile(t *testing.T) {
+	o := Options{Path: filepath.Join(t.TempDir(), "store.db"), ReserveBytes: 1 << 16}
+	if err := os.WriteFile(o.Path, nil, 0o600); err != nil { // as after a crash during the first start
+		t.Fatal(err)
+	}
+	s, err := Open(o)
+	if err == nil {
+		err = errors.Join(s.Close(), os.Truncate(o.Path, 0))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Open(o); !IsCorrupt(err) {
+		t.Errorf("Open = %v, want a corrupt store", err)
+	}
 }

@@ -7,6 +7,7 @@
 package sqlite
 
 import (
+	"os"
 	"cmp"
 	"context"
 	"errors"
@@ -111,6 +112,11 @@ func open(o Options) (_ *Store, err error) {
 		checkpointDue: make(chan struct{}, 1),
 		done:          make(chan struct{}),
 		writerDone:    make(chan struct{}),
+	}
+	// SQLite takes an empty file for a new database. The reserve is created after a database is.
+	file, fileErr := os.Stat(o.Path)
+	if _, err := os.Stat(s.reserve.path); err == nil && fileErr == nil && file.Size() == 0 {
+		return nil, errors.Join(s.withAdvice(errTruncated), s.files.close())
 	}
 	if err := s.start(); err != nil {
 		return nil, errors.Join(err, s.files.close())
