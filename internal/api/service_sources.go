@@ -247,14 +247,11 @@ func checkTraffic(old storedSources, next policy.Sources, health map[string]poli
 				x.Name, x.Percent, old.move.Revision).WithReason("MoveUnfinished")
 		}
 	}
-	serves := func(x policy.Source) bool {
-		h, known := health[x.Name]
-		return (x.Percent > 0 || !next.Weighted) && (h.Serves() || !known && x.Type == policy.StaticSource)
-	}
+	serves := func(x policy.Source) bool { return (x.Percent > 0 || !next.Weighted) && health[x.Name].Serves() }
 	desired := next.DesiredPercents()
 	dropsDoubtful := slices.ContainsFunc(old.doubtful, func(name string) bool {
-		_, listed := next.Get(name)
-		return name != "" && !listed
+		x, listed := next.Get(name)
+		return !listed && name != "" || listed && next.Weighted && x.Percent == 0
 	})
 	for _, x := range next.List {
 		before, listed := old.sources.Get(x.Name)

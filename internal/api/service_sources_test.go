@@ -231,7 +231,10 @@ func TestSources_WrongHealthCheckExcusesNoMove(t *testing.T) {
 	dead, answering := policy.SourceHealth{Instances: 1, Unhealthy: 1}, policy.SourceHealth{Instances: 1, Unhealthy: 1, Answering: 1}
 	for _, current := range []policy.SourceHealth{answering, dead} { // DNS clients do not report that it answers
 		w.health["a"], w.health["b"] = current, dead
-		for _, err := range []error{w.move("b", 100), w.declare("hello", listing(vm("b", 1)))} {
+		for _, err := range []error{
+			w.move("b", 100), w.declare("hello", listing(vm("b", 1))),
+			w.declare("hello", listing(vm("c", 1))), w.declare("hello", listing(vm("a", 0), vm("c", 1))), // never checked
+		} {
 			if !errcode.HasReason(err, "NoHealthyInstances") {
 				t.Errorf("moving from %+v to a dead source: %v", current, err)
 			}
