@@ -238,6 +238,43 @@ func (f *clusterFixture) expect(after time.Duration, want string) {
 	}
 }
 
+// expectOverruled makes a unreadable, and checks that the view follows "k", which has the same pods.
+func expectOverruled(f *clusterFixture, a *fakeCluster) {
+	a.set(true, nil)
+	f.restart()
+	time.Sleep(time.Minute)
+	for _, step := range []struct {
+		pods  string
+		after time.Duration
+		want  string
+	}{
+		{"a1! a2 a3 a4", 4 * time.Second, "a2 a3 a4"},
+		{"a1 a2 a3 a4", 5 * time.Minute, "a1 a2 a3 a4"},
+		{"a1- a2- a3 a4 b1 b2", time.Minute, "a3 a4 b1 b2"},
+		{"a3- a4- b1 b2", 100 * time.Millisecond, "b1 b2"},
+		{"b1 b2", time.Minute, "b1 b2"},
+	} {
+		f.clusters["k"].declare(step.pods)
+		time.Sleep(step.after)
+		synctest.Wait()
+		var got []string
+		for _, e := range f.leader.View("web").Endpoints {
+			if e.InRotation() {
+				got = append(got, strings.TrimSuffix(e.Address, ":80"))
+			}
+		}
+		if slices.Sort(got); strings.Join(slices.Compact(got), " ") != step.want {
+			f.t.Fatalf("with the pods %s, %v are in rotation", step.pods, got)
+		}
+	}
+	all, _ := f.leader.InstanceVerdicts("web")
+	for _, s := range all {
+		if !s.Duplicate && !strings.HasPrefix(s.Address, "b") {
+			f.t.Errorf("%s still counts", s.StableName())
+		}
+	}
+}
+
 func (f *clusterFixture) expectProblems(want string) {
 	f.t.Helper()
 	sources, err := f.sources.List(f.t.Context())
@@ -340,6 +377,18 @@ func TestOrchestrator(t *testing.T) {
 					}
 				}
 			}
+		},
+		"ReadableNameOfAClusterOverrulesTheOther": func(_ *testing.T, f *clusterFixture, a *fakeCluster) {
+			f.add("k", all)
+			f.mustShare("a", "k")
+			f.expect(time.Minute, all)
+			expectOverruled(f, a)
+		},
+		"ReadableNameOfAClusterOverrulesTheOtherWithWeights": func(_ *testing.T, f *clusterFixture, a *fakeCluster) {
+			f.add("k", all)
+			f.mustList(policy.Source{Name: "a", Orchestrator: "a", Weight: 50}, policy.Source{Name: "k", Orchestrator: "k", Weight: 50})
+			time.Sleep(time.Minute)
+			expectOverruled(f, a)
 		},
 		"PodEndsTheLeaseOfItsAddress": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			id, err := f.leader.Register(t.Context(), lease.Registration{Service: "m", Address: "a5:80", Registrant: ann})

@@ -145,7 +145,7 @@ func (sh *shard) sourceSettings(name string) (s SourceSettings) {
 // checkSources withdraws the addresses that unreadable sources may have reassigned, and tells clients
 // which services are affected.
 func (sh *shard) checkSources() {
-	unconfirmed := sh.inventory.DistrustClosedPorts()
+	unconfirmed := sh.inventory.MarkUnreadable()
 	for name, s := range sh.services {
 		if s.unconfirmed != unconfirmed[name] {
 			s.unconfirmed = unconfirmed[name]

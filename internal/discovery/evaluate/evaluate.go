@@ -65,6 +65,7 @@ type instance struct {
 	sourceKind uint8        // index into sourceKinds
 	overridden bool         // ejected by an operator
 	duplicate  bool         // see service.markDuplicates
+	stale      *staleCopy   // nil unless its orchestrator cannot be read
 	condition  Condition    // as last reported
 	counted    healthCounts // its part of service.counts
 	state      eligibility.State

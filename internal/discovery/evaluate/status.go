@@ -24,7 +24,7 @@ type InstanceStatus struct {
 	Freshness        eligibility.Freshness
 	QuarantinedUntil int64 // tick at which quarantine ends; 0 if not quarantined
 	HealthUnknown    bool  // it is in rotation, but no recent evidence shows that it can serve
-	Duplicate        bool  // views omit it, because they list another source's instance at its address
+	Duplicate        bool  // views omit it, because another source's instance at its address takes precedence
 }
 
 // Status returns an instance's status, and whether the instance exists.
@@ -129,7 +129,7 @@ func (h ServiceHealth) FirstUnhealthy() (_ InstanceStatus, ok bool) {
 	for _, x := range h.service.instances {
 		saysLess := first == nil || first.state.Rule == eligibility.Standby ||
 			first.state.Rule == eligibility.Starting && x.state.Rule != eligibility.Standby
-		if !x.record.Gone && !x.record.Terminating && !x.state.InRotation() && saysLess {
+		if !x.record.Gone && !x.record.Terminating && !x.duplicate && !x.state.InRotation() && saysLess {
 			first = x
 		}
 	}
@@ -149,7 +149,9 @@ func (h ServiceHealth) ActiveGuards() []assemble.ActiveGuard {
 func (h ServiceHealth) VerdictCounts() map[view.Verdict]int {
 	out := map[view.Verdict]int{}
 	for _, x := range h.service.instances {
-		out[viewVerdicts[x.state.Verdict]]++
+		if !x.duplicate {
+			out[viewVerdicts[x.state.Verdict]]++
+		}
 	}
 	return out
 }

@@ -328,13 +328,62 @@ func (e *Evaluator) assemble(s *service) assemble.Result {
 	return s.assembler.Assemble(s.route, e.viewInputs)
 }
 
+// staleCopy records what a readable source has said about the address of an instance whose own source is unreadable.
+type staleCopy struct {
+	overruledBy string // the scope of the source that last called the address unusable, or ""
+	terminated  bool   // that source saw the instance terminate
+}
+
+// SetStale records whether an instance's orchestrator is unreadable, so that its record may be out of date.
+func (e *Evaluator) SetStale(numericID uint32, stale bool) {
+	if x := e.instances[numericID]; x != nil && (x.stale != nil) != stale {
+		if x.stale = nil; stale {
+			x.stale = &staleCopy{}
+		}
+		e.dirty[x.service.name] = true
+	}
+}
+
+// overruled returns the instances of unreadable sources whose addresses a readable one calls unready or gone. That
+// outlasts the latter's record, but not its removal from the service.
+func (s *service) overruled() map[*instance]bool {
+	if !slices.ContainsFunc(s.instances, func(x *instance) bool { return x.stale != nil }) {
+		return nil
+	}
+	current, scopes := map[string]*instance{}, map[string]bool{} // the former by address
+	for _, x := range s.instances {
+		if r := &x.record; r.Source == registry.Orchestrator && r.Group != registry.Unlisted {
+			scopes[r.Scope] = scopes[r.Scope] || !r.Gone
+			if x.stale == nil && (current[r.Address] == nil || !r.Gone && !r.Terminating) {
+				current[r.Address] = x
+			}
+		}
+	}
+	out := map[*instance]bool{}
+	for _, x := range s.instances {
+		if x.stale == nil {
+			continue
+		}
+		if other := current[x.record.Address]; other != nil {
+			r := &other.record
+			if *x.stale = (staleCopy{}); r.Gone || r.Terminating || !r.Listening || r.EverReady && other.state.Verdict == eligibility.Ineligible {
+				*x.stale = staleCopy{r.Scope, r.Terminating}
+			}
+		}
+		out[x] = !x.overridden && (x.stale.terminated || scopes[x.stale.overruledBy])
+	}
+	return out
+}
+
 // markDuplicates leaves one endpoint for an address that several sources provide, unless they have weights: each
-// then gets its share, which is how a service moves from one name of a cluster to another.
+// then gets its share, which is how a service moves from one name of a cluster to another. Either way, a readable
+// source overrules an unreadable one.
 func (s *service) markDuplicates() {
 	var kept map[string]*instance // by address
+	overruled := s.overruled()
 	inUse := func(x *instance) bool {
 		r := &x.record
-		return !r.Gone && !r.Terminating && !r.Distrusted && slices.Contains(s.route.Splits[0].Allowed, r.Revision)
+		return !r.Gone && !r.Terminating && !r.Distrusted && !overruled[x] && slices.Contains(s.route.Splits[0].Allowed, r.Revision)
 	}
 	if len(s.route.Splits) == 1 && slices.ContainsFunc(s.instances, func(x *instance) bool { return x.record.Group != s.instances[0].record.Group }) {
 		kept = make(map[string]*instance, len(s.instances))
@@ -345,7 +394,7 @@ func (s *service) markDuplicates() {
 		}
 	}
 	for _, x := range s.instances {
-		duplicate := kept != nil && inUse(x) && kept[x.destination()].record.Group != x.record.Group
+		duplicate := overruled[x] || kept != nil && inUse(x) && kept[x.destination()].record.Group != x.record.Group
 		if duplicate != x.duplicate { // its replacement must not follow a second later
 			x.duplicate, s.publishTogether = duplicate, true
 		}
@@ -368,10 +417,12 @@ func (inst *instance) destination() string {
 }
 
 // claim ranks the instances that share an address. An override must take the address out of rotation, a newcomer
-// must not interrupt its traffic, and a source that reports readiness knows more than a static one.
+// must not interrupt its traffic, and a source that reports readiness knows more than a static or unreadable one.
 func (inst *instance) claim() int {
 	switch r := &inst.record; {
 	case inst.overridden:
+		return 5
+	case r.EverReady && r.Source != registry.Static && inst.stale == nil:
 		return 4
 	case r.EverReady && r.Source != registry.Static:
 		return 3

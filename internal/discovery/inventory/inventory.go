@@ -73,6 +73,7 @@ type scope struct {
 	*Scope
 	instances []*registry.Instance // the evaluator's records
 	serial    uint64               // of the last listing that the shard has applied
+	stale     bool                 // its orchestrator could not be read at the last tick
 }
 
 // note is what the inventory knows about an instance besides its record. Most instances have none.
@@ -316,20 +317,21 @@ func (inv *Inventory) isBarred(route routing.Route, x *registry.Instance) bool {
 	})
 }
 
-// DistrustClosedPorts marks the ephemeral instances whose ports are closed while their orchestrator cannot
-// be read. The next current listing clears the mark. It returns the services that have ephemeral instances
-// in such a source.
-func (inv *Inventory) DistrustClosedPorts() (unconfirmed map[string]bool) {
+// MarkUnreadable marks the instances whose orchestrator cannot be read as stale, and the ephemeral ones whose
+// ports are closed as distrusted. The next current listing clears the marks. It returns the services that have
+// ephemeral instances in such a source.
+func (inv *Inventory) MarkUnreadable() (unconfirmed map[string]bool) {
 	unconfirmed = map[string]bool{}
 	for _, sc := range inv.scopes {
 		if !sc.traits.Orchestrated() {
 			continue
 		}
-		if l := sc.listing.Load(); l != nil && l.ReadinessCurrent {
+		l, wasStale := sc.listing.Load(), sc.stale
+		if sc.stale = l == nil || !l.ReadinessCurrent; !sc.stale && !wasStale {
 			continue
 		}
 		for _, x := range sc.instances {
-			if x.Ephemeral && !x.Gone {
+			if inv.cfg.Eval.SetStale(x.NumericID, sc.stale); sc.stale && x.Ephemeral && !x.Gone {
 				if unconfirmed[x.Service] = true; inv.cfg.Eval.State(x.NumericID).PortClosed(inv.cfg.Eval.Now()) {
 					inv.modify(x, func(x *registry.Instance) { x.Distrusted = true })
 				}

@@ -33,8 +33,12 @@ func (c *change) findTarget(name string) (target string, x registry.Instance, er
 // During a restart, it prefers the process that is not stopping.
 func FindInstance(serviceName string, instances []engine.InstanceStatus, name string) (x registry.Instance, _ error) {
 	hint := "run `fairlead instances " + serviceName + "`"
+	matches := func(s engine.InstanceStatus) bool {
+		return name != "" && !s.Gone && slices.Contains([]string{s.ID, s.StableName(), s.Name, s.Address, s.DNSName()}, name)
+	}
+	hasOriginal := slices.ContainsFunc(instances, func(s engine.InstanceStatus) bool { return !s.Duplicate && matches(s) })
 	for _, s := range instances {
-		if name == "" || s.Gone || !slices.Contains([]string{s.ID, s.StableName(), s.Name, s.Address, s.DNSName()}, name) {
+		if !matches(s) || s.Duplicate && hasOriginal {
 			continue
 		}
 		if x.ID != "" && x.StableName() != s.StableName() {
@@ -82,8 +86,14 @@ func (c *change) assess(ctx context.Context, target string, x registry.Instance)
 // Overrides come from the record, because discovery may not have applied the latest ones yet.
 func (c *change) targetStates(except string) map[string]policy.InstanceState {
 	states, active := map[string]policy.InstanceState{}, c.record.Active(c.now)
+	var takenOver string // an overridden duplicate replaces the other instance at its address
 	for _, s := range c.instances {
-		if s.Gone || s.Terminating {
+		if s.Duplicate && s.StableName() == except {
+			takenOver = s.Address
+		}
+	}
+	for _, s := range c.instances {
+		if s.Gone || s.Terminating || s.StableName() != except && (s.Duplicate || takenOver != "" && s.Address == takenOver) {
 			continue
 		}
 		target, dnsName, state := s.StableName(), s.DNSName(), policy.InstanceAvailable

@@ -278,3 +278,22 @@ func as(ctx context.Context, name string) context.Context {
 func request(instance string, exceedBudget bool) *pb.AddOverrideRequest {
 	return &pb.AddOverrideRequest{Service: "web", Instance: instance, Duration: durationpb.New(time.Hour), Reason: "bad disk", ExceedBudget: exceedBudget}
 }
+
+func TestBudget_CountsEachAddressOnce(t *testing.T) {
+	c := &change{observing: true}
+	for _, source := range []string{"old", "new"} {
+		for _, pod := range []string{"a", "b", "c"} {
+			var s engine.InstanceStatus
+			s.Instance = registry.Instance{ID: source + pod, Name: pod, Address: pod + ":80", Source: registry.Orchestrator, Scope: source + "/web"}
+			s.Duplicate = source == "old"
+			c.instances = append(c.instances, s)
+		}
+	}
+	for name, want := range map[string]string{"a": "new/a", "a:80": "new/a", "old/a": "old/a"} {
+		target, _, err := c.findTarget(name)
+		states := c.targetStates(target)
+		if _, counted := states[want]; err != nil || target != want || !counted || len(states) != 3 {
+			t.Errorf("%s: the target is %q among %v, error %v; want %s among three", name, target, states, err, want)
+		}
+	}
+}
