@@ -49,7 +49,11 @@ func (e *explainer) actions() (out alert.List) {
 		}
 	}
 	if _, failed := e.stored.Operations().FailedTrafficCommand(); d.PinnedTrafficText() != "" && !failed && !d.Deleted && !d.IsPool() {
-		out.Add("TrafficPinned", "Traffic is pinned ({traffic}), so new revisions get none. "+
+		effect := ", so new revisions get none. "
+		if d.Release.Rollback {
+			effect = " until the next release. "
+		}
+		out.Add("TrafficPinned", "Traffic is pinned ({traffic})"+effect+
 			"To send all traffic to the latest revision: `fairlead traffic {service} LATEST=100`.", formatTrafficSplit(d.Traffic), name)
 	}
 	return out
