@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"slices"
 	"testing"
 
@@ -157,5 +158,28 @@ func TestAuthorize_DeployerCannotFailTheRemovalOfAnAccount(t *testing.T) {
 				t.Errorf("%s: %s %s: error %v, want allowed = %v", grant, tc.method, tc.request, err, want)
 			}
 		}
+	}
+}
+
+func TestApply_RenamingAVolumeNeedsConfirmation(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	mounting := func(volume string, generation int32, force bool) error {
+		template := &pb.Template{Command: []string{"db"}, Volumes: []*pb.VolumeMount{{Name: volume, Path: "data"}}}
+		_, err := w.api.resources.ApplyResources(asUser(w.ctx, rbac.Grant{Role: rbac.Admin}), &pb.ApplyResourcesRequest{
+			Deploys: []*pb.DeployRequest{{Service: "db", ExpectedGeneration: generation, Template: template}}, Force: force, DryRun: generation > 0,
+		})
+		return err
+	}
+	if err := mounting("old", 0, false); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"old", "imported"} {
+		w.put(service.KindVolume.Name, name, service.Volume{Host: "h", Managed: true})
+	}
+	if err := mounting("new", 1, false); !errcode.HasReason(err, "VolumeReplaced") {
+		t.Errorf("with a new volume: %v", err)
+	}
+	if err := cmp.Or(mounting("new", 1, true), mounting("imported", 1, false)); err != nil {
+		t.Error(err)
 	}
 }

@@ -346,6 +346,9 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 	}
 	for _, d := range req.GetDeploys() {
 		err := b.change("service "+d.GetService(), fairleadv1connect.ServiceAPIServiceDeployProcedure, d, noDetails, func() error {
+			if err := b.checkVolumesKept(d); err != nil && !req.GetForce() {
+				return err
+			}
 			resp, err := b.services.deploy(b.ctx, request(d.GetService(), d.GetExpectedGeneration()), d)
 			if out.Deploys, b.templates = append(out.Deploys, resp), append(b.templates, workloadpb.TemplateFromProto(d.GetTemplate())); err != nil {
 				return err
@@ -354,6 +357,24 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 		})
 		if err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// checkVolumesKept refuses to mount a new, empty volume in place of one that the service writes to, as a renaming would.
+func (b *batch) checkVolumesKept(req *pb.DeployRequest) error {
+	current, _, _, _ := records.Get(b.ctx, b.Store, service.KindDesired, req.GetService()) // the deploy reports an error
+	for _, next := range workloadpb.TemplateFromProto(req.GetTemplate()).AllVolumes() {
+		for _, old := range current.Template.AllVolumes() {
+			if current.Deleted || old.ReadOnly || old.Path != next.Path || slices.Contains(current.Template.VolumeNames(), next.Name) {
+				continue
+			}
+			was, _, _, _ := records.Get(b.ctx, b.Store, service.KindVolume, old.Name)
+			if _, _, exists, _ := records.Get(b.ctx, b.Store, service.KindVolume, next.Name); was.Managed && !exists {
+				return errcode.New(errcode.Conflict, "keep the name, or first copy the data with `fairlead volume export` and `import`; "+
+					"to start empty, add --force", "the new volume %s would replace %s at %s", next.Name, old.Name, old.Path).WithReason("VolumeReplaced")
+			}
 		}
 	}
 	return nil

@@ -186,7 +186,7 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 	if cmd.DryRun {
 		return printBackup(c, summary, cmd.File+" is intact. Nothing was changed.", "")
 	}
-	return printBackup(c, summary, "Restored "+cmd.File+".", "Start the control plane with the same flags.")
+	return printBackup(c, summary, "Restored "+cmd.File+".", "Start the control plane with the same flags. A running `fairlead up` resumes by itself.")
 }
 
 func (cmd *restoreCmd) identities() ([]age.Identity, error) {
