@@ -112,3 +112,45 @@ func TestOutage_UnreadyInstanceLeavesRotation(t *testing.T) {
 	os.Remove(filepath.Join(dir, unready))
 	eventually(t, "it returns to rotation", func() bool { return serves() && direct() == 2 })
 }
+
+func TestOutage_TrafficFollowsASwitchover(t *testing.T) {
+	t.Parallel()
+	f := newSmallCluster(t)
+	dir := t.TempDir()
+	probe, primary := filepath.Join(dir, "probe"), filepath.Join(dir, "primary")
+	// The first instance to run the probe becomes the primary.
+	script := "test -e " + primary + " || ln -s $FAIRLEAD_INSTANCE " + primary + "; test $(readlink " + primary + ") = $FAIRLEAD_INSTANCE"
+	if err := os.WriteFile(probe, []byte(script), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	f.must("deploy", "hello", "--instances", "2", "--readiness", "follow",
+		"--readiness-probe", "exec.command=sh "+probe+",periodSeconds=1,failureThreshold=1", "--", testapp)
+	r := f.resolverFor(t, "hello")
+	roles := func() (serving, standby string) {
+		got, _ := r.Resolve("hello")
+		for _, e := range got.View.Endpoints {
+			if e.InRotation() {
+				serving += e.ID
+			} else if e.IsForbidden() {
+				standby += e.ID
+			}
+		}
+		return serving, standby
+	}
+	var first, second string
+	eventually(t, "there is a primary and a standby", func() bool { first, second = roles(); return first != "" && second != "" })
+	f.control.kill()
+	for _, next := range []string{second, first} {
+		if err := os.Symlink(next, primary+".new"); err != nil {
+			t.Fatal(err)
+		} else if err := os.Rename(primary+".new", primary); err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "a direct client uses only the new primary", func() bool { serving, _ := roles(); return serving == next })
+		for range 20 {
+			if instance, code := f.getVia(f.gateway, "hello"); instance != next {
+				t.Fatalf("status %d from instance %q, want %s", code, instance, next)
+			}
+		}
+	}
+}

@@ -154,35 +154,52 @@ func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 			"service, group, revision or address", o.GetInstance(), h.name)
 	}
 	b.queue.mu.Lock()
-	defer b.queue.mu.Unlock()
-	if b.inst == nil {
+	isNew := b.inst == nil
+	if isNew {
 		b.inst = &dispatch.Instance{
 			ID: o.GetInstance(), Revision: intern(o.GetRevision()), RevisionUID: intern(o.GetRevisionUid()), Slot: o.GetSlot(), UserData: b,
 		}
 		b.setMTLSLocked(o.GetMtls(), false)
 		b.queue.q.Register(b.inst)
 	}
-	if _, wasUnready := rt.unready[b]; o.GetUnready() != wasUnready {
+	_, wasUnready := rt.unready[b]
+	changed := o.GetUnready() != wasUnready
+	if changed {
 		if rt.unready[b] = struct{}{}; wasUnready {
 			delete(rt.unready, b)
-			b.queue.executeLocked(b.queue.q.SetUnready(b.inst, false), nil)
 		}
-		if o.GetGrant() == 0 {
-			return nil // an instance that has refused a connection stays suspended
-		}
+		b.queue.executeLocked(b.queue.q.SetUnready(b.inst, o.GetUnready() && rt.isUnattendedLocked(b)), nil)
 	}
+	b.queue.mu.Unlock()
+	if isNew || changed {
+		rt.followHostsLocked(key.Service)
+	}
+	if changed && o.GetGrant() == 0 {
+		return nil // an instance that has refused a connection stays suspended
+	}
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
 	_, cs := b.queue.q.AddCredits(o.GetInstance(), o.GetRevision(), o.GetRevisionUid(), int(o.GetGrant()))
 	b.queue.executeLocked(cs, nil)
 	return nil
 }
 
-// avoidUnready takes the instances that their hosts report as unready out of rotation, if the control plane cannot:
-// the gateway is disconnected from it, or the host is. They stay out until they are ready.
+// isUnattendedLocked reports whether the gateway or an instance's host is disconnected from the control plane.
+func (rt *requestRouter) isUnattendedLocked(b *backend) bool {
+	return rt.disconnected || b.host.lostLeader.Load()
+}
+
+// avoidUnready takes the instances that their hosts report as unready out of rotation, if the control plane cannot.
+// They stay out until they are ready.
 func (rt *requestRouter) avoidUnready(disconnected bool) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
+	rt.disconnected = disconnected
+	for service := range rt.standbys {
+		rt.followHostsLocked(service)
+	}
 	for b := range rt.unready {
-		if disconnected || b.host.lostLeader.Load() {
+		if rt.isUnattendedLocked(b) {
 			b.queue.mu.Lock()
 			b.queue.executeLocked(b.queue.q.SetUnready(b.inst, true), nil)
 			b.queue.mu.Unlock()

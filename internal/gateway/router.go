@@ -22,17 +22,19 @@ import (
 // and demand come last.
 type requestRouter struct {
 	mu             sync.Mutex
-	queues         map[string][]*groupQueue // keyed by service name
-	queueList      []*groupQueue            // immutable result of allQueues; nil after a change
-	backends       map[string]*backend      // those that hosts offer, keyed by instance ID
-	viewBackends   map[*backend]struct{}    // those from views; an ID occurs twice while its group changes
-	unready        map[*backend]struct{}    // those that their hosts report as unready
-	exited         map[string][]string      // by service, the IDs in its view whose hosts have reported their exit
-	finalOutcomes  []*pb.InstanceOutcomes   // from instances removed since the last flush
-	hosts          map[string]*host         // keyed by host name
-	hostNames      []string                 // immutable result of ConnectedHosts; nil after a change
-	views          map[string]*view.Service // keyed by service name
-	holds          map[string]routing.Route // what the queues follow, for each service with a held route
+	queues         map[string][]*groupQueue   // keyed by service name
+	queueList      []*groupQueue              // immutable result of allQueues; nil after a change
+	backends       map[string]*backend        // those that hosts offer, keyed by instance ID
+	viewBackends   map[*backend]struct{}      // those from views; an ID occurs twice while its group changes
+	unready        map[*backend]struct{}      // those that their hosts report as unready
+	exited         map[string][]string        // by service, the IDs in its view whose hosts have reported their exit
+	finalOutcomes  []*pb.InstanceOutcomes     // from instances removed since the last flush
+	hosts          map[string]*host           // keyed by host name
+	hostNames      []string                   // immutable result of ConnectedHosts; nil after a change
+	views          map[string]*view.Service   // keyed by service name
+	holds          map[string]routing.Route   // what the queues follow, for each service with a held route
+	standbys       map[string]*standbyService // keyed by service name
+	disconnected   bool                       // from the control plane, as of the last call to avoidUnready
 	viewSource     Views
 	zone           string              // preferred zone, if any
 	handshaker     upstream.Handshaker // may be nil
@@ -139,7 +141,7 @@ func newRequestRouter(views Views, zone string) *requestRouter {
 		newQueue: dispatch.NewQueue, setFailover: func(string, view.Failover) {},
 		index: newRouteIndex(), demand: demandReports{wake: make(chan struct{}, 1)},
 		queues: map[string][]*groupQueue{}, backends: map[string]*backend{}, viewBackends: map[*backend]struct{}{},
-		unready: map[*backend]struct{}{}, exited: map[string][]string{},
+		unready: map[*backend]struct{}{}, exited: map[string][]string{}, standbys: map[string]*standbyService{},
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone,
 		holds: map[string]routing.Route{}, active: activeBackends{members: map[*backend]struct{}{}},
 	}

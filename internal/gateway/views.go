@@ -21,6 +21,10 @@ func (rt *requestRouter) applyView(v *view.Service) {
 	if rt.table.Load() != nil && rt.index.liveService(v.Name) == nil {
 		return // it was on its way when the subscription ended
 	}
+	rt.setViewLocked(rt.trackStandbysLocked(v))
+}
+
+func (rt *requestRouter) setViewLocked(v *view.Service) {
 	rt.views[v.Name] = v
 	rt.pruneExitedLocked(v)
 	rt.setFailover(v.Name, v.Failover)
@@ -62,6 +66,7 @@ func (rt *requestRouter) updateSubscriptionsLocked(first bool, added, removed []
 		if rt.index.liveService(name) == nil {
 			delete(rt.views, name)
 			delete(rt.exited, name)
+			delete(rt.standbys, name)
 			rt.setFailover(name, view.Failover{})
 		}
 	}
@@ -94,6 +99,9 @@ func (rt *requestRouter) pruneExitedLocked(v *view.Service) {
 	}
 }
 
+// hostArrivalTime is how long after its start a gateway expects further hosts to connect.
+const hostArrivalTime = 30 * time.Second
+
 // instanceReport caches the results of reportInstances, which anonymous clients can ask for.
 type instanceReport struct {
 	mu     sync.Mutex
@@ -109,14 +117,17 @@ func (rt *requestRouter) reportInstances() (_ federation.GatewayReport, digest s
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Since(r.at) >= crossregion.InstancesInterval {
-		r.report = federation.GatewayReport{}
-		for _, v := range rt.currentViews() {
-			if v.Deployed && len(v.Failover.Gateways) > 0 {
+		views := rt.currentViews()
+		r.report = federation.GatewayReport{Partial: len(views) == 0}
+		for _, v := range views {
+			if v.Deployed && len(v.Failover.Gateways) > 0 && !rt.addStandbys(&r.report, v.Name) {
 				rt.addInstances(&r.report, v)
 			}
 		}
-		slices.Sort(r.report.Replaced)
-		slices.Sort(r.report.Unready)
+		r.report.Partial = r.report.Partial && time.Since(rt.start) < hostArrivalTime
+		for _, digests := range [][]string{r.report.Replaced, r.report.Unready, r.report.Primaries, r.report.Standbys} {
+			slices.Sort(digests)
+		}
 		r.at, r.digest = time.Now(), r.report.InstancesDigest()
 	}
 	return r.report, r.digest
@@ -132,7 +143,7 @@ func (rt *requestRouter) addInstances(report *federation.GatewayReport, v *view.
 		gq.mu.Lock()
 		for _, inst := range gq.q.Instances() {
 			b := inst.UserData.(*backend)
-			if _, is := rt.unready[b]; is && b.host.outbox.Load() != nil { // otherwise it may have recovered
+			if _, is := rt.unready[b]; is {
 				unready[b.address] = true
 			}
 			if inst.State() == dispatch.Live {
@@ -154,6 +165,8 @@ func (rt *requestRouter) addInstances(report *federation.GatewayReport, v *view.
 			report.Replaced = append(report.Replaced, federation.Digest(e.ID))
 		case unready[e.Address], vacant && slices.Contains(exited, e.ID): // a restarted process listens before it is ready
 			report.Unready = append(report.Unready, federation.Digest(e.ID))
+		case vacant:
+			report.Partial = true
 		}
 	}
 }

@@ -238,7 +238,7 @@ func TestGateway_RejectsTCPService(t *testing.T) {
 }
 
 func TestSignal_ReportsReplacedAndUnreadyInstances(t *testing.T) {
-	source := &fakeViews{}
+	source, began := &fakeViews{}, time.Now()
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	r.tables.publish(1, route("hello", 1))
 	inSlot := func(process string) string {
@@ -270,7 +270,9 @@ func TestSignal_ReportsReplacedAndUnreadyInstances(t *testing.T) {
 	h.exited("restarts")
 	expect(nil, []string{federation.Digest("restarts")})
 	offer("restarted", v.Endpoints[1].Address)
-	expect(nil, nil)
+	if expect(nil, nil); !report.Partial && time.Since(began) < 30*time.Second {
+		t.Error("the report is complete, although a host has yet to connect")
+	}
 	offer(inSlot("moved"), r.backend(named("new")))
 	expect([]string{federation.Digest(moves)}, nil)
 }

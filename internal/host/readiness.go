@@ -115,7 +115,7 @@ func (sv *supervisor) markLiveLocked(inst *instance) {
 	inst.detail, inst.lastLines, inst.failedCheck = "", nil, ""
 	if inst.hasPort() {
 		sv.credits.Offer(inst.rec.ID)
-		sv.credits.SetUnready(inst.rec.ID, false)
+		sv.credits.SetUnready(inst.rec.ID, inst.isUnready())
 	}
 	sv.recordAwakeLocked(inst)
 	sv.table.notifyChangeLocked(inst)
@@ -147,6 +147,11 @@ func (t *slotTable) notifyChangeLocked(inst *instance) {
 	if s := t.slots[inst.slotID()]; s != nil {
 		s.wakeSupervisor()
 	}
+}
+
+// isUnready reports whether an instance that has been ready fails its checks, or says that it cannot serve.
+func (inst *instance) isUnready() bool {
+	return inst.state == fleet.InstanceUnhealthy || inst.selfReport.Unready || inst.selfReport.Draining
 }
 
 // failedProbe reports whether the instance failed its startup or liveness probe.

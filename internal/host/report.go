@@ -158,6 +158,7 @@ func (t *slotTable) SetSelfReport(id string, report fleet.SelfReport) bool {
 	}
 	if !inst.selfReport.Equal(report) {
 		inst.selfReport = report
+		t.setUnready(id, inst.isUnready())
 		t.pending.markChangedLocked(inst)
 	}
 	return true

@@ -55,6 +55,7 @@ type supervisor struct {
 // of it. Its methods start nothing and write no files.
 type slotTable struct {
 	strandedCredits func(instance string) map[string]int // see [credits.Broker.StrandedCredits]
+	setUnready      func(instance string, unready bool)  // see [credits.Broker.SetUnready]
 
 	mu        sync.Mutex
 	closing   bool // the host is shutting down

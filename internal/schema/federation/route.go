@@ -56,6 +56,19 @@ func ThroughGateways(v *view.Service) *view.Service {
 	return &out
 }
 
+// SetServing promotes e if it is a standby, or makes it one if it is in rotation. It reports whether e changed.
+func SetServing(e *view.Endpoint, serves bool) bool {
+	switch {
+	case serves && e.RemovalReason == view.RemovedAsStandby:
+		e.Weight, e.Verdict, e.RemovalReason = view.FullWeight, view.Eligible, 0
+	case !serves && e.InRotation():
+		e.Weight, e.Verdict, e.RemovalReason, e.Capped = 0, view.Ineligible, view.RemovedAsStandby, false
+	default:
+		return false
+	}
+	return true
+}
+
 func leavesRegion(f *view.Failover) bool {
 	return slices.ContainsFunc(Plan(f, Signal{}).Peers, func(p PeerShare) bool { return p.Share > 0 })
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"maps"
-	"strings"
 )
 
 // Signal is the out-of-band statement of which regions are evacuated. It reaches gateways without any
@@ -33,6 +32,12 @@ type GatewayReport struct {
 	Replaced []string `json:"replaced,omitempty"`
 	// Unready holds the sorted [Digest] of each endpoint at whose address its host has no ready instance.
 	Unready []string `json:"unready,omitempty"`
+	// Partial is set while a gateway that has just started awaits hosts, so that Unready may lack endpoints.
+	Partial bool `json:"partial,omitempty"`
+	// Primaries and Standbys replace Unready for the services that have standbys. They hold the sorted [Digest] of each
+	// endpoint that is known to get requests, or to get none.
+	Primaries []string `json:"primaries,omitempty"`
+	Standbys  []string `json:"standbys,omitempty"`
 }
 
 // SignatureHeader authenticates a GatewayReport. Its first value is the gateway's signature of [ReportHash], and
@@ -51,9 +56,9 @@ func Digest(id string) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// InstancesDigest changes with r.Replaced and r.Unready.
+// InstancesDigest changes with r's lists of endpoints.
 func (r GatewayReport) InstancesDigest() string {
-	return Digest(strings.Join(r.Replaced, ",") + ";" + strings.Join(r.Unready, ","))
+	return Digest(fmt.Sprint(r.Replaced, r.Unready, r.Primaries, r.Standbys))
 }
 
 // RegionSignal is a Signal's entry for one region.

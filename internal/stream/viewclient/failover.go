@@ -26,7 +26,8 @@ type regionRouter struct {
 	views  map[string]routedView // only those that list failover gateways
 	// replaced has all that gateways have reported since the views became stale, because a gateway may get new views first.
 	replaced map[string]bool
-	unready  []string // from the latest report
+	unready  []string        // sorted; from the latest complete report, and the partial ones since
+	serving  map[string]bool // the last reported role of each primary and standby
 }
 
 const maxReplaced = 1 << 16
@@ -34,7 +35,7 @@ const maxReplaced = 1 << 16
 // routeLocked is like [federation.Route]. It also drops replaced instances. Only gateways know their successors, so they
 // get the requests once a revision has lost most of its instances. Doing so sooner would overload them in an outage.
 func (r *regionRouter) routeLocked(v *view.Service) *view.Service {
-	if v = r.withoutUnreadyLocked(v); v == nil || len(r.replaced) == 0 || len(v.Failover.Gateways) == 0 {
+	if v = r.withoutUnreadyLocked(r.switchedOverLocked(v)); v == nil || len(r.replaced) == 0 || len(v.Failover.Gateways) == 0 {
 		return federation.Route(v, r.signal)
 	}
 	var ids []string
@@ -51,6 +52,24 @@ func (r *regionRouter) routeLocked(v *view.Service) *view.Service {
 		return federation.ThroughGateways(v)
 	}
 	return v
+}
+
+// switchedOverLocked returns v, which may be nil, with the primaries and standbys that gateways have reported.
+func (r *regionRouter) switchedOverLocked(v *view.Service) *view.Service {
+	if v == nil || len(r.serving) == 0 {
+		return v
+	}
+	out := v
+	for i, e := range v.Endpoints {
+		if serves, known := r.serving[federation.Digest(e.ID)]; known && federation.SetServing(&e, serves) {
+			if out == v {
+				out = new(*v)
+				out.Endpoints, out.Sum = slices.Clone(v.Endpoints), [2]uint64{}
+			}
+			out.Endpoints[i] = e
+		}
+	}
+	return out
 }
 
 // withoutUnreadyLocked returns v, which may be nil, with its unready instances ejected. As at a gateway, that is
@@ -126,19 +145,28 @@ func (r *regionRouter) peek(service string, v *view.Service) *view.Service {
 func (r *regionRouter) setSignal(report *federation.GatewayReport) (services []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	before := len(r.replaced)
+	before, roles := len(r.replaced), maps.Clone(r.serving)
 	if report == nil {
-		report, r.replaced = &federation.GatewayReport{}, nil
+		report, r.replaced, r.serving = &federation.GatewayReport{}, nil, nil
 	} else if r.replaced == nil {
-		r.replaced = map[string]bool{}
+		r.replaced, r.serving = map[string]bool{}, map[string]bool{}
+	}
+	for i, digest := range slices.Concat(report.Primaries, report.Standbys) {
+		if _, known := r.serving[digest]; known || len(r.serving) < maxReplaced {
+			r.serving[digest] = i < len(report.Primaries)
+		}
+	}
+	unready := report.Unready
+	if report.Partial && len(r.unready) < maxReplaced {
+		unready = slices.Compact(slices.Sorted(slices.Values(slices.Concat(unready, r.unready))))
 	}
 	for _, digest := range report.Replaced[:min(len(report.Replaced), maxReplaced-len(r.replaced))] {
 		r.replaced[digest] = true
 	}
-	if report.Signal.Equal(r.signal) && len(r.replaced) == before && slices.Equal(report.Unready, r.unready) {
+	if report.Signal.Equal(r.signal) && len(r.replaced) == before && slices.Equal(unready, r.unready) && maps.Equal(roles, r.serving) {
 		return nil
 	}
-	r.signal, r.unready = report.Signal, report.Unready
+	r.signal, r.unready = report.Signal, unready
 	for name, v := range r.views {
 		r.views[name] = routedView{from: v.from}
 	}
@@ -149,7 +177,7 @@ func (r *regionRouter) setSignal(report *federation.GatewayReport) (services []s
 func (r *regionRouter) status() (inUse, hasSignal bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.views) > 0, len(r.signal.Regions)+len(r.replaced)+len(r.unready) > 0
+	return len(r.views) > 0, len(r.signal.Regions)+len(r.replaced)+len(r.unready)+len(r.serving) > 0
 }
 
 func (r *regionRouter) gateways() (addresses []string) {

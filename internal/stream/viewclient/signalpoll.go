@@ -83,10 +83,7 @@ func (p signalPoller) Run(ctx context.Context) {
 			} else {
 				p.Log.Debug("cannot get the region signal from a gateway", "gateway", gateway, "error", err)
 				if source, next, failures = "", next+1, failures+1; failures >= len(gateways) {
-					if interval = maxInterval; len(latest.Unready) > 0 { // nobody would report their recovery
-						latest.Unready = nil
-						p.OnSignal(latest)
-					}
+					interval = maxInterval
 				}
 			}
 		}

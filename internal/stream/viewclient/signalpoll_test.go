@@ -180,3 +180,75 @@ func TestRegionRouter_EjectsUnreadyInstancesDownToTheFloor(t *testing.T) {
 		}
 	}
 }
+
+func TestPoller_ReportsNothingWithoutAGateway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		gateway := mtlstest.NewCA(t, identity.CAOptions{}).Issue("gateway/g")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		var got []federation.GatewayReport
+		dial := func(context.Context, string, string) (net.Conn, error) {
+			if len(got) > 0 {
+				return nil, errors.New("connection refused")
+			}
+			client, server := net.Pipe()
+			go func() {
+				defer server.Close()
+				if req, err := http.ReadRequest(bufio.NewReader(server)); err == nil {
+					w := httptest.NewRecorder()
+					writeReport(w, req, gateway, `{"unready": ["a"]}`)
+					_ = w.Result().Write(server)
+				}
+			}()
+			return client, nil
+		}
+		signalPoller{
+			Gateways: func() []string { return []string{"gateway:80"} },
+			OnSignal: func(r federation.GatewayReport) { got = append(got, r) },
+			Dial:     dial, Trust: gateway, Log: slog.New(slog.DiscardHandler),
+		}.Run(ctx)
+		if len(got) != 1 {
+			t.Errorf("reports = %+v, want only the gateway's", got)
+		}
+	})
+}
+
+func TestRegionRouter_KeepsWhatGatewaysReported(t *testing.T) {
+	r, v := regionRouter{wake: make(chan struct{}, 1), views: map[string]routedView{}}, &view.Service{}
+	v.Failover.Gateways = []string{"10.0.0.1:80"}
+	for _, id := range "abcs" {
+		e := view.Endpoint{ID: string(id), Weight: view.FullWeight}
+		federation.SetServing(&e, id != 's')
+		v.Endpoints = append(v.Endpoints, e)
+	}
+	digests := func(ids string) (out []string) {
+		for _, id := range ids {
+			out = append(out, federation.Digest(string(id)))
+		}
+		return out
+	}
+	for i, step := range []struct {
+		report *federation.GatewayReport
+		want   string
+	}{
+		{&federation.GatewayReport{Unready: digests("a")}, "bc"},
+		{&federation.GatewayReport{Partial: true}, "bc"},
+		{&federation.GatewayReport{}, "abc"},
+		{&federation.GatewayReport{Standbys: digests("abcs")}, ""},
+		{&federation.GatewayReport{Primaries: digests("s")}, "s"},
+		{&federation.GatewayReport{}, "s"},
+		{&federation.GatewayReport{Primaries: digests("s"), Replaced: digests("s")}, "activator/@gateway/10.0.0.1:80"},
+		{nil, "abc"},
+	} {
+		r.setSignal(step.report)
+		got := ""
+		for _, e := range r.route("web", v).Endpoints {
+			if e.InRotation() {
+				got += e.ID
+			}
+		}
+		if got != step.want {
+			t.Errorf("step %d: %q are in rotation, want %q", i, got, step.want)
+		}
+	}
+}
