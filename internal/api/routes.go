@@ -98,7 +98,7 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 	if s.Created = old.Created; !c.Exists || s.Created == 0 {
 		s.Created = time.Now().UnixNano()
 	}
-	if rules.Encode(s) == rules.Encode(&old) {
+	if rules.Encode(s) == rules.Encode(&old) && h.state.GatewayWithOrphanedRoute(s.Name) == "" { // only a write replaces an orphan
 		return nil
 	}
 	notes, err := h.checkOtherRoutes(ctx, s, &old)
@@ -124,8 +124,12 @@ func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) erro
 		return err
 	}
 	var tx records.Tx
-	tx.Delete(rules.Kind, name, version)
 	tx.Add(records.Removal(kindRouteTenant, name))
+	if h.state.GatewayWithOrphanedRoute(name) != "" { // it would keep rules that are merely absent
+		records.Put(&tx, rules.Kind, name, version, rules.Set{Name: name})
+	} else {
+		tx.Delete(rules.Kind, name, version)
+	}
 	h.awaitRules(ctx, len(old.Listeners) > 0, c.Add)
 	return tx.Commit(ctx, h.Store)
 }

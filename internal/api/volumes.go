@@ -143,8 +143,12 @@ func (a volumeAPI) ListVolumes(ctx context.Context, _ *pb.ListVolumesRequest) (*
 		}
 		out.Volumes = append(out.Volumes, status)
 		for _, host := range copies[name] {
+			problem := reasonUnusedCopy
+			if v.Rival != "" && (status.Problem == service.VolumeCopyConflict || status.Problem == service.VolumeHostUnreachable) {
+				problem = service.VolumeCopyConflict
+			}
 			if host != v.Host {
-				out.Volumes = append(out.Volumes, &pb.VolumeStatus{Name: name, Host: host, Managed: true, Problem: reasonUnusedCopy})
+				out.Volumes = append(out.Volumes, &pb.VolumeStatus{Name: name, Host: host, Managed: true, Problem: problem})
 			}
 		}
 	}
@@ -159,7 +163,7 @@ func (a volumeAPI) measure(ctx context.Context, volumes []*pb.VolumeStatus) {
 	var group errgroup.Group
 	group.SetLimit(8)
 	for _, v := range volumes {
-		if !v.Managed || v.Host == "" || v.Problem != "" && v.Problem != reasonUnusedCopy {
+		if !v.Managed || v.Host == "" || v.Problem != "" && v.Problem != reasonUnusedCopy && v.Problem != service.VolumeCopyConflict {
 			continue
 		}
 		group.Go(func() error {
@@ -233,6 +237,8 @@ func (s *volumeState) checkAvailable(name string) error {
 	case problem == service.VolumeHostUnreachable:
 		return errcode.New(errcode.Conflict, "reconnect the host; if it is gone for good, run `fairlead cluster hosts retire "+v.Host+"`",
 			"volume %s is on host %s, which is not connected", name, v.Host).WithReason(problem)
+	case problem == service.VolumeCopyConflict:
+		return errcode.New(errcode.Conflict, s.LostDataHint(name), "the data of volume %s on host %s may be outdated", name, v.Host).WithReason(problem)
 	case problem != "":
 		return errcode.New(errcode.Conflict, s.LostDataHint(name), "the data of volume %s was on host %s, and is gone", name, v.Host).WithReason(problem)
 	}
@@ -254,6 +260,8 @@ func (a volumeAPI) DeleteVolume(ctx context.Context, req *pb.DeleteVolumeRequest
 		return nil, err
 	case v.Host == "" && !v.Declared:
 		return nil, errNoVolume(name)
+	case problem == service.VolumeCopyConflict:
+		return nil, s.checkAvailable(name)
 	case len(s.users[name]) > 0 && (!lost || !req.GetForce()):
 		hint := "delete them, or deploy them without the volume; to replace its data instead, stop them and run `fairlead volume import " +
 			name + " FILE --force`"
@@ -414,7 +422,7 @@ func (a volumeAPI) recordImport(ctx context.Context, name, host, oldHost string,
 	for {
 		v, version, _, err := records.Get(ctx, a.Store, service.KindVolume, name)
 		switch {
-		case err != nil || v.Managed && v.Host == host:
+		case err != nil || v.Managed && v.Host == host && v.Rival == "":
 			return err
 		case v.Host != "" && v.Host != oldHost:
 			return errcode.New(errcode.Conflict, "try again", "volume %s was created on host %s meanwhile", name, v.Host)

@@ -198,7 +198,7 @@ func gatewayAlerts(cache *storeCache, w *service.ClusterState) (out alert.List) 
 	}
 	for name, gateways := range orphans {
 		if kind, route, isRoute := strings.Cut(name, "."); isRoute {
-			out.Add(ReasonOrphanedService, "The route {route} is not in the store, but gateway {gateways} still applies it. "+
+			out.Add(ReasonOrphanedService, "The store lacks the route {route}, or its latest protection, but gateway {gateways} still applies it. "+
 				"Apply it again once its services are deployed, or run `fairlead delete {route}`.", kind+"/"+route, strings.Join(gateways, ", "))
 			continue
 		}

@@ -202,6 +202,58 @@ func TestManagedVolume_MoveSurvivesARestore(t *testing.T) {
 	}
 }
 
+func TestManagedVolume_RestoreWaitsWhileTwoHostsHaveData(t *testing.T) {
+	for name, tc := range map[string]struct {
+		shared  bool
+		absent  []string // at first
+		resolve func(r *volumeFixture)
+		running string
+	}{
+		"the other copy is outdated":  {false, nil, func(r *volumeFixture) { r.hosts.SetManagedVolumes("b") }, "db@a"},
+		"its host is late or retired": {true, []string{"b"}, func(r *volumeFixture) { r.retire("b") }, "db@a"},
+		"the other copy is current": {false, []string{"b"}, func(r *volumeFixture) {
+			r.hosts.SetManagedVolumes("a")
+			time.Sleep(time.Minute)
+			doc, _ := r.store.Get(r.t.Context(), store.Key{Kind: service.KindVolume.Name, Name: "x"})
+			r.put(doc.Key, doc.Version, service.Volume{}) // as if it were deleted
+		}, "db@b"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withVolumes(t, func(r *volumeFixture) {
+				r.write("db", func(d *service.Desired) {
+					d.Template = volumeTemplate("x")
+					d.Template.Volumes[0].Shared = tc.shared
+				})
+				time.Sleep(25 * time.Second)
+				r.saveBackup()
+				r.move()
+				r.scaleTo("db", 0)
+				time.Sleep(time.Minute)
+				r.hosts.SetManagedVolumes("a", "x") // the move could not delete it
+				expectWait := func() {
+					time.Sleep(2 * time.Minute)
+					if r.expect(""); !r.leader.hasAlert("VolumeDataLost", "cause", service.VolumeCopyConflict) {
+						t.Errorf("no alert reports the conflict: %v", r.leader.Alerts())
+					}
+				}
+				r.restore(tc.absent...)
+				for _, host := range tc.absent {
+					r.hosts.Connect(host)
+				}
+				expectWait()
+				r.elect("b")
+				expectWait()
+				r.hosts.Connect("b")
+				tc.resolve(r)
+				time.Sleep(5 * time.Minute)
+				if r.expect(tc.running); r.leader.hasAlert("VolumeDataLost") {
+					t.Errorf("alerts remain: %v", r.leader.Alerts())
+				}
+			})
+		})
+	}
+}
+
 func TestManagedVolume_WorkloadStartsAgainOnItsHost(t *testing.T) {
 	for name, restrict := range map[string]func(r *volumeFixture){
 		"full disk": func(r *volumeFixture) { r.hosts.SetUnschedulable("a", "the disk is full") },

@@ -164,6 +164,8 @@ func (rl *releaser) stop(ctx context.Context, revision string) error {
 			run.Failure = "it was stopped by an operator"
 		} else if w := rev.Value.ReleasePodWait(cs); w.Blocked() {
 			run.Failure, run.Wait = w.Text, w.Reason
+		} else if cs.LostPeriod.EndedAfter(run.StartedAt) {
+			run.Failure = "its result is unknown, because it ended after the restored backup was made"
 		}
 		if err := rl.op.commit(ctx, putRevision(rev)); err != nil {
 			return err

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -102,8 +103,9 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 // runs, unless alerts already has one because a gateway routes to it. It adds one for each lost route too.
 func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
 	for _, name := range r.cache.lostRuleSets() {
-		alerts.Add(ReasonOrphanedService, "The restored backup lacks the route {route}. The gateways that had it still apply it, and "+
-			"others refuse the requests that it protects. Apply it again, or run `fairlead delete {route}`.", strings.Replace(name, ".", "/", 1))
+		alerts.Add(ReasonOrphanedService, "The restored backup lacks the route {route}, or its latest protection. "+
+			"The gateways that had it still apply it, and others refuse the requests that it protects. "+
+			"Apply it again, or run `fairlead delete {route}`.", strings.Replace(name, ".", "/", 1))
 	}
 	w := r.cluster.clusterState()
 	for _, name := range r.cluster.tracker.index.serviceNames() {
@@ -125,7 +127,7 @@ func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
 // compromised one could otherwise make all others refuse requests at any time.
 const lostRulesPeriod = 24 * time.Hour
 
-// recordLostRules stores the protection of the routes that only gateways still have, so that every gateway
+// recordLostRules stores the protection that only gateways still have, so that every gateway
 // enforces it. It takes nothing from a gateway but refusals.
 func (r *recovery) recordLostRules(ctx context.Context) {
 	if restored, err := ulid.Parse(r.cache.lastRestore().To); err != nil || time.Since(restored.Timestamp()) > lostRulesPeriod {
@@ -133,11 +135,16 @@ func (r *recovery) recordLostRules(ctx context.Context) {
 	}
 	for _, g := range r.gateways.States() {
 		for name, denials := range g.Denials {
-			set := rules.Set{Name: name, Lost: rules.DenyProtected(denials)}
-			if strings.Contains(name, ".") && set.Lost != "" && !r.cache.hasRuleSet(name) {
-				err := r.writer.commit(ctx, put(rules.Kind, name, 0, set))
-				r.warn(ctx, ignoreError(err, saga.ErrStale), "cannot record a route that the restored backup lacks", "route", name)
+			lost := rules.DenyProtected(denials)
+			if !strings.Contains(name, ".") || lost == "" || !g.Connected {
+				continue
 			}
+			set, version, _, err := records.Get(ctx, r.leadership.Reader(), rules.Kind, name)
+			if err == nil && set.Lost == "" && version <= r.leadership.FirstCommit { // a later write is an operator's answer
+				set.Name, set.Lost = name, lost
+				err = r.writer.commit(ctx, put(rules.Kind, name, version, set))
+			}
+			r.warn(ctx, ignoreError(records.IgnoreCorrupt(err), saga.ErrStale), "cannot record a route that the restored backup lacks", "route", name)
 		}
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
@@ -438,6 +440,11 @@ func TestRestore_RecreatedService(t *testing.T) {
 }
 
 func TestRestore_NewGatewayRefusesWhatALostRouteProtects(t *testing.T) {
+	t.Run("new route", func(t *testing.T) { testLostProtection(t, false) })
+	t.Run("existing route", func(t *testing.T) { testLostProtection(t, true) })
+}
+
+func testLostProtection(t *testing.T, existed bool) {
 	withVolumes(t, func(r *volumeFixture) {
 		const name = "httproute.shop"
 		key := store.Key{Kind: rules.Kind.Name, Name: name}
@@ -452,9 +459,17 @@ func TestRestore_NewGatewayRefusesWhatALostRouteProtects(t *testing.T) {
 				r.t.Errorf("%s, the gateway has the rules %q, want %q; alerts: %v", when, got.Rules, want, r.leader.Alerts())
 			}
 		}
+		apply := func(set rules.Set) {
+			stored, _ := r.store.Get(r.t.Context(), key)
+			r.put(key, stored.Version, set)
+		}
+		if open := route; existed {
+			open.Rules = []rules.Rule{{Matches: route.Rules[0].Matches, Backends: route.Rules[0].Backends}}
+			apply(open)
+		}
 		r.saveBackup()
 		r.deploy("hello", "one")
-		r.put(key, 0, route)
+		apply(route)
 		r.awaitServing(time.Minute, "hello", "hello-00001")
 		r.restore()
 		r.deploy("hello", "two")
@@ -464,13 +479,54 @@ func TestRestore_NewGatewayRefusesWhatALostRouteProtects(t *testing.T) {
 		r.gateways.Gateway("g1").Start()
 		r.elect()
 		expect("without its cache", rules.DenyProtected(rules.Encode(&route)), true)
-		stored, err := r.store.Get(r.t.Context(), key)
-		if err != nil {
-			r.t.Fatal(err)
-		}
-		r.put(key, stored.Version, route)
+		apply(route)
 		expect("once the route is applied", rules.Encode(&route), false)
 	})
+}
+
+func TestRestore_DuringAReleaseCommand(t *testing.T) {
+	for name, tc := range map[string]struct {
+		delay   time.Duration // until the restore
+		code    saga.Code
+		serving string
+	}{
+		"it has ended":                {time.Minute, service.FailureReleaseCommand, "hello-00001"},
+		"another deploy has followed": {2 * time.Minute, service.FailureReleaseCommand, "hello-00001"},
+		"it still runs":               {0, "", "hello-00002"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withVolumes(t, func(r *volumeFixture) {
+				ctx, cancel := context.WithCancel(r.t.Context())
+				defer cancel()
+				var leader atomic.Pointer[replica]
+				leader.Store(r.leader)
+				r.hosts.ServeTasks(ctx, func() hostrpc.JobTasks { return leader.Load() })
+				r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+					if a.RunsRelease() {
+						return hosttest.Behaviour{ExitAfter: 20 * time.Second}
+					}
+					return hosttest.Behaviour{ReadyAfter: time.Second}
+				})
+				r.deploy("hello", "one")
+				r.awaitServing(time.Minute, "hello", "hello-00001")
+				r.write("hello", func(d *service.Desired) { d.Template.ReleaseCommand = []string{"migrate"} })
+				r.within(time.Minute, "the command runs", func() bool { return len(r.hosts.TaskRuns()) == 1 })
+				r.saveBackup()
+				if time.Sleep(tc.delay); tc.delay > time.Minute {
+					r.write("hello", func(d *service.Desired) { d.Template.ReleaseCommand = nil })
+					r.awaitServing(time.Minute, "hello", "hello-00003")
+				}
+				r.loadBackup()
+				r.leader = r.start(options{})
+				leader.Store(r.leader)
+				time.Sleep(time.Minute)
+				if got := r.deploySaga("hello").Code; got != tc.code || len(r.hosts.TaskRuns()) != 1 {
+					r.t.Errorf("the deploy has the code %q after %d runs, want %q\n%s", got, len(r.hosts.TaskRuns()), tc.code, r.dump())
+				}
+				r.awaitServing(time.Minute, "hello", tc.serving)
+			})
+		})
+	}
 }
 
 func TestMayStillRun_LostRevisionEnds(t *testing.T) {

@@ -70,13 +70,6 @@ func invalidEntry(d store.Document, encoded, cause string) routing.Route {
 	return routing.Route{Service: d.Name, Sequence: d.Version, Rules: strings.Replace(encoded, "{", `{"`+cause+`":true,`, 1)}
 }
 
-func (sc *storeCache) hasRuleSet(name string) bool {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	_, found := sc.rules.parents[name]
-	return found
-}
-
 // lostRuleSets returns the names of the sets that have [rules.Set.Lost].
 func (sc *storeCache) lostRuleSets() []string {
 	sc.mu.Lock()
@@ -115,7 +108,7 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 		rs.indexPublic(sets[0], 1, stale)
 	}
 	for _, service := range sets[0].Services {
-		if s.Listeners, s.Services = nil, []string{service}; rs.attached[service] == nil {
+		if s.Listeners, s.Services, s.Lost = nil, []string{service}, ""; rs.attached[service] == nil {
 			rs.attached[service] = map[string]*rules.Set{}
 		}
 		rs.attached[service][s.Name] = new(s)

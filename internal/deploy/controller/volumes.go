@@ -45,14 +45,17 @@ func (sc *storeCache) volumeProblems(state func() *service.ClusterState) map[str
 	return out
 }
 
-// volumeAlerts returns an alert for each managed volume whose data is gone. An unreachable host has its own.
+// volumeAlerts returns an alert for each managed volume whose data is gone or in doubt. An unreachable host has its own.
 func (sc *storeCache) volumeAlerts(cs *service.ClusterState) (out alert.List) {
 	for name, problem := range sc.volumeProblems(func() *service.ClusterState { return cs }) {
 		v := cs.Volume(name)
 		if problem == service.VolumeHostUnreachable && v.Missing {
 			problem = service.VolumeDataMissing
 		}
-		if problem != service.VolumeHostUnreachable {
+		if problem == service.VolumeCopyConflict {
+			out.Add(ReasonVolumeDataLost, "The data of volume {volume} on host {host} may be outdated ({cause}): {advice}.",
+				name, v.Host, problem, cs.LostDataHint(name))
+		} else if problem != service.VolumeHostUnreachable {
 			out.Add(ReasonVolumeDataLost, "The data of volume {volume} was on host {host}, and is gone ({cause}): {advice}.",
 				name, v.Host, problem, cs.LostDataHint(name))
 		}
@@ -98,9 +101,27 @@ func (o *observer) Volume(name string) service.Volume {
 		return service.Volume{Host: host, Managed: true}
 	}
 	if stored.Host != "" || stored.Declared && !reported.Declared {
+		stored.Rival = o.rival(name, stored)
 		return stored
 	}
 	return reported
+}
+
+// rival returns the current [service.Volume.Rival]. A host remains that while it is disconnected.
+func (o *observer) rival(name string, stored service.Volume) string {
+	cs := &o.state
+	if h := cs.Hosts[stored.Rival]; stored.Rival != "" && !cs.IsRetired(stored.Rival) &&
+		(!h.Connected || !h.Reported || slices.Contains(h.ManagedVolumes, name)) {
+		return stored.Rival
+	}
+	undated := o.restoreDetected.Load() && !stored.Created.IsZero() && stored.Created.Before(o.termStart) // a copy of the database
+	if !undated && !cs.LostPeriod.EndedAfter(stored.Created) {
+		return ""
+	}
+	if copies := slices.DeleteFunc(cs.CopiesOfVolume(name, stored.Host), cs.IsRetired); len(copies) > 0 {
+		return copies[len(copies)-1]
+	}
+	return ""
 }
 
 // movedTo returns the host to which a managed volume was moved after the backup that has its record, or "". A copy
@@ -319,11 +340,15 @@ func (r *recovery) recordVolumes(ctx context.Context) {
 	problems := r.cache.volumeProblems(func() *service.ClusterState { return w })
 	names := slices.AppendSeq(slices.Collect(maps.Keys(table.volumes)), maps.Keys(problems))
 	slices.Sort(names)
+	surveyed := r.cluster.checkReconciled(w) == nil
 	for _, name := range slices.Compact(names) {
 		old := r.cache.volume(name)
 		next := o.Volume(name)
 		if w.Hosts[next.Host].Connected && w.Hosts[next.Host].Reported {
 			next.Missing = problems[name] == service.VolumeDataMissing
+		}
+		if surveyed && w.LostPeriod.EndedAfter(next.Created) {
+			next.Surveyed = w.LostPeriod.To
 		}
 		switch home := w.Hosts[next.Host]; {
 		case next.Host == "":

@@ -225,6 +225,7 @@ func (e *explainer) describeRevisions() (out alert.List) {
 					r.Name, v.Path, v.Source()).
 					AppendIf(v.SingleWriter(), " It allows one writer, so the handover is exclusive.").
 					AppendIf(volume.Host != "" && !lost, " Its data is on host {host}.", volume.Host).
+					AppendIf(problem == service.VolumeCopyConflict, " It may be outdated: {advice}.", e.cluster.LostDataHint(v.Name)).
 					AppendIf(lost, " Its data was on host {host}, and is gone: {advice}.", volume.Host, e.cluster.LostDataHint(v.Name)))
 			}
 		}

@@ -2,7 +2,6 @@ package service
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -194,12 +193,8 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 			continue
 		}
 		waking := func(i fleet.Instance) bool {
-			var started int64 // in milliseconds; the ID begins like a ULID
-			for _, digit := range i.ID[:min(len(i.ID), 10)] {
-				started = started<<5 | int64(strings.IndexRune("0123456789ABCDEFGHJKMNPQRSTVWXYZ", digit))
-			}
 			return c.Autoscaling.ScalesToZero() && i.Sleep > 0 && i.State.HasProcess() && i.EarlyExits == 0 &&
-				cs.Now.Sub(time.UnixMilli(started)) < r.Template.EffectiveReadyTimeout()
+				cs.Now.Sub(timeOfULID(i.ID)) < r.Template.EffectiveReadyTimeout()
 		}
 		h.NoRevision = false
 		h.Stopped = len(r.Slots) == 0 && c.Instances == 0 &&

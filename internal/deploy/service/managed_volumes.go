@@ -21,7 +21,8 @@ var (
 const (
 	VolumeHostUnreachable = "HostUnreachable"
 	VolumeHostRetired     = "HostRetired"
-	VolumeDataMissing     = "DataMissing" // its host had it, and no longer does
+	VolumeDataMissing     = "DataMissing"  // its host had it, and no longer does
+	VolumeCopyConflict    = "CopyConflict" // see [Volume.Rival]
 )
 
 // Actions that a host performs on a managed volume.
@@ -58,6 +59,8 @@ func (cs *ClusterState) VolumeProblem(name string) string {
 		return VolumeHostUnreachable
 	case !v.Created.IsZero() && !slices.Contains(cs.Hosts[v.Host].ManagedVolumes, name) && !slices.Contains(cs.Hosts[v.Host].Volumes, name):
 		return VolumeDataMissing
+	case v.Rival != "":
+		return VolumeCopyConflict
 	}
 	return ""
 }
@@ -85,6 +88,11 @@ func (cs *ClusterState) CopiesOfVolume(name, home string) (hosts []string) {
 // that takes the place of a deleted volume.
 func (cs *ClusterState) LostDataHint(name string) string {
 	v := cs.Volume(name)
+	if cs.VolumeProblem(name) == VolumeCopyConflict {
+		return fmt.Sprintf("the copy on host %s is newer if the volume was moved there after the restored backup, so delete neither. "+
+			"Compare volumes/%s in the data directories of %s and %[1]s. Then stop its workloads, and move the outdated one out of that "+
+			"directory, or retire its host if the disk is read-only", v.Rival, name, v.Host)
+	}
 	if copies := cs.CopiesOfVolume(name, v.Host); v.Managed && len(copies) > 0 {
 		return fmt.Sprintf("host %s has a copy, which is current if the volume was moved there after a restored backup. To use that copy, run "+
 			"`fairlead volume delete %s --force`, which forgets only the missing data. To overwrite it, run "+
@@ -102,8 +110,11 @@ func (t Template) StopHint(name string) string {
 }
 
 func (cs *ClusterState) checkDataPresent(name string) error {
-	if v := cs.Volume(name); cs.VolumeProblem(name) == VolumeDataMissing {
-		return fmt.Errorf("host %s no longer has the data of volume %s: %s", v.Host, name, cs.LostDataHint(name))
+	switch host := cs.HostOfVolume(name); cs.VolumeProblem(name) {
+	case VolumeDataMissing:
+		return fmt.Errorf("host %s no longer has the data of volume %s: %s", host, name, cs.LostDataHint(name))
+	case VolumeCopyConflict:
+		return fmt.Errorf("the data of volume %s on host %s may be outdated: %s", name, host, cs.LostDataHint(name))
 	}
 	return nil
 }

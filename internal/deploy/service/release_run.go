@@ -225,7 +225,8 @@ func (p planner) planStopRelease() Work {
 	run, cs := r.Release, p.cluster
 	due := cs.Hosts[run.Slot.Host].Reachable()
 	if run.State == ReleaseRunning {
-		due = p.snapshot.ReleaseCancelled(r) || cs.Now.Sub(run.StartedAt) >= releaseLaunchTimeout && run.Absent(cs)
+		launched := cs.Now.Sub(run.StartedAt) >= releaseLaunchTimeout || cs.LostPeriod.EndedAfter(run.StartedAt)
+		due = p.snapshot.ReleaseCancelled(r) || launched && run.Absent(cs)
 		if w := r.ReleasePodWait(cs); w.Blocked() && cs.PauseReason(run.Slot.Host) == "" {
 			blocked := cs.StrayDuration(SlotKey(run.Slot.ID+string(w.Reason), r.UID))
 			due = due || blocked >= r.Template.EffectiveReadyTimeout() && (!w.Expected || blocked >= MaxPodDelay)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
@@ -26,6 +27,20 @@ type LostPeriod struct {
 
 // Created reports whether the revision or run with the given UID was created in the period.
 func (p LostPeriod) Created(uid string) bool { return p.From <= uid && uid < p.To }
+
+// EndedAfter reports whether t is set, and the store was restored after it.
+func (p LostPeriod) EndedAfter(t time.Time) bool {
+	return p.To != "" && !t.IsZero() && t.Before(timeOfULID(p.To))
+}
+
+// timeOfULID returns the time in an ID that begins like a ULID.
+func timeOfULID(id string) time.Time {
+	var milliseconds int64
+	for _, digit := range id[:min(len(id), 10)] {
+		milliseconds = milliseconds<<5 | int64(strings.IndexRune("0123456789ABCDEFGHJKMNPQRSTVWXYZ", digit))
+	}
+	return time.UnixMilli(milliseconds)
+}
 
 // Restoration has the rules about the differences between records that were restored from a backup and what
 // runs.

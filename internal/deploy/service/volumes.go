@@ -43,6 +43,11 @@ type Volume struct {
 	Created time.Time `json:"created,omitzero"`
 	// Missing means that Host lacked the data of the managed volume when it was last connected.
 	Missing bool `json:"missing,omitempty"`
+	// Rival is another host that has data for the managed volume, if this record is from a restored backup. The volume
+	// may have been moved there since, so no instance starts until only one of them has it.
+	Rival string `json:"rival,omitempty"`
+	// Surveyed is the [LostPeriod.To] of the latest restore after which every host has had the chance to become Rival.
+	Surveyed string `json:"surveyed,omitempty"`
 	// Declared means that a host declares the volume, or did when it was used. It is then never created.
 	Declared bool `json:"declared,omitempty"`
 }
@@ -296,6 +301,11 @@ var ErrHostsReconnecting = errors.New("hosts are still reconnecting")
 // created, and a host that has not reported may write to the volume or have its data.
 func (cs *ClusterState) checkVolumeKnown(v VolumeMount) error {
 	if !v.OnNetwork() && cs.HostOfVolume(v.Name) != "" {
+		if stored := cs.Volume(v.Name); cs.LostPeriod.EndedAfter(stored.Created) && stored.Surveyed != cs.LostPeriod.To && !v.ReadOnly {
+			if err := cs.CheckReconciled(); err != nil { // another host may have newer data
+				return fmt.Errorf("cannot use volume %s yet: %w", v.Name, err)
+			}
+		}
 		return cs.checkDataPresent(v.Name) // the host that has the data admits one writer
 	}
 	if !v.SingleWriter() && !cs.IsNewVolume(v.Name) {

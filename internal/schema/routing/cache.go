@@ -18,6 +18,7 @@ import (
 //   - A new incarnation must send a full table over an authenticated stream.
 //   - Only a tombstone removes a route. A route that is merely absent is served as an "orphan".
 //     The store that issued a route may just omit it if it holds rules or is dispatched from a view.
+//   - Rules with protection also become an orphan if a restore of the store removes or changes that protection.
 //   - If a route is invalid, the service's previous route is served. Other routes still apply.
 //   - An old route that is still served loses any host name that another service claims.
 type TableCache struct {
@@ -51,7 +52,7 @@ func (c *TableCache) EpochOf(incarnation string) view.Epoch {
 	return view.Epoch{}
 }
 
-// Orphaned returns, sorted, the services still served although the received table omits them.
+// Orphaned returns, sorted, the services still served although the received table omits them or their protection.
 func (c *TableCache) Orphaned() []string { return slices.Sorted(maps.Keys(c.orEmpty().orphaned)) }
 
 // Denials returns the result of [rules.DenyProtected] for each orphan that has rules.
@@ -91,7 +92,11 @@ func (c *TableCache) NackReasons() map[string]string {
 	out := make(map[string]string, len(c.rejected)+len(c.orphaned))
 	maps.Copy(out, c.rejected)
 	for s, v := range c.orphaned {
-		out[s] = fmt.Sprintf("%sabsent without a tombstone; still served as of %s", ReasonOrphaned, v)
+		cause := "absent without a tombstone"
+		if c.received.entry(s) != nil {
+			cause = "a restore has undone its protection"
+		}
+		out[s] = fmt.Sprintf("%s%s; still served as of %s", ReasonOrphaned, cause, v)
 	}
 	return out
 }
@@ -145,7 +150,9 @@ func (c *TableCache) Apply(d Delta, opts ApplyOptions) (*TableCache, ApplyResult
 
 	s := newServingBuilder(c.orEmpty())
 	for _, r := range d.Changed {
-		s.add(received.entry(r.Service), opts.Validate)
+		if e := received.entry(r.Service); !s.keepProtection(e, c.Received(), d.To) {
+			s.add(e, opts.Validate)
+		}
 	}
 	gone := d.Dropped
 	if d.Full() {

@@ -47,3 +47,44 @@ func TestLostRules_StayIfTheyProtectAnOrphan(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoredRules_KeepNewerProtection(t *testing.T) {
+	const name, password = "httproute.a", `{"users": {"u": "new"}}`
+	route := func(sequence uint64, protection string) []Route {
+		return []Route{{Service: name, Sequence: sequence, Rules: `[{"rules": [{"matches": [{}], "protection": ` + protection + `}]}]`}}
+	}
+	for title, tc := range map[string]struct {
+		epoch, counter uint64
+		next           []Route
+		kept           bool
+	}{
+		"removed by a user":             {1, 60, route(60, "null"), false},
+		"deleted by a user":             {2, 60, nil, false},
+		"restored without it":           {1001, 60, route(10, "null"), true},
+		"restored with an old password": {1001, 60, route(10, `{"users": {"u": "old"}}`), true},
+		"restored with it":              {1001, 60, route(10, password), false},
+		"restored without the route":    {1001, 60, nil, true},
+		"replaced with an earlier copy": {2, 20, nil, true},
+	} {
+		t.Run(title, func(t *testing.T) {
+			var c *TableCache
+			apply := func(epoch, counter uint64, routes []Route, want []Route, orphan bool) {
+				t.Helper()
+				table := NewTable(view.Version{Incarnation: "i", Epoch: epoch, Counter: counter}, view.Epoch{Incarnation: "i", Number: epoch}, routes)
+				next, _, err := c.Apply(table.FullDelta(), ApplyOptions{Authenticated: true})
+				c = RestoreTable(next.Snapshot(), nil)
+				got := c.Serving().Routes()
+				if err != nil || len(got) != len(want) || len(got) > 0 && got[0].Sequence != want[0].Sequence || (c.Denials()[name] != "") != orphan {
+					t.Fatalf("the gateway serves %v, want %v; denials: %v; error: %v", got, want, c.Denials(), err)
+				}
+			}
+			protected, want := route(50, password), tc.next
+			if apply(1, 50, protected, protected, false); tc.kept {
+				want = protected
+			}
+			apply(tc.epoch, tc.counter, tc.next, want, tc.kept)
+			apply(tc.epoch+1, tc.counter+1, tc.next, want, tc.kept)
+			apply(tc.epoch+1, tc.counter+2, route(tc.counter+2, "null"), route(tc.counter+2, "null"), false)
+		})
+	}
+}

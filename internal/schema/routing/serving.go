@@ -49,6 +49,30 @@ func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 	s.put(e)
 }
 
+// keepProtection makes the served rules an orphan if e, which may be nil, is an earlier record that lacks their
+// protection. Only a restore brings one back. It reports whether it has done so; the next write of the record ends that.
+func (s *servingBuilder) keepProtection(e *entry, oldTable *Table, version view.Version) bool {
+	if e == nil || e.route.Rules == "" || oldTable == nil || oldTable.Version.Incarnation != version.Incarnation {
+		return false
+	}
+	name := e.route.Service
+	before, listed := oldTable.Route(name)
+	if _, isOrphan := s.orphaned[name]; listed && e.route.Sequence >= before.Sequence {
+		return isOrphan && e.route.Sequence == before.Sequence
+	}
+	served, _ := s.t.Route(name)
+	previous, _ := rules.Decode(served.Rules) // they are being served, so they are valid
+	if next, err := rules.Decode(e.route.Rules); !listed || err != nil || rules.KeepsProtection(previous, next) {
+		return false
+	}
+	delete(s.rejected, name)
+	s.orphaned[name] = oldTable.Version
+	return true
+}
+
+// restoredEpochGap is more elections than a client is likely to miss, and fewer than a restore skips.
+const restoredEpochGap = 100
+
 // restrict makes the route that is served in place of a rejected one no more visible than that.
 func (s *servingBuilder) restrict(rejected Route) {
 	if old, _ := s.t.Route(rejected.Service); old.Sequence == 0 && rejected.Rules != "" { // it has no rules but these denials
@@ -78,7 +102,8 @@ func validateRoute(r Route, extraCheck func(Route) error) error {
 
 // dropOrOrphan handles services that have disappeared since oldTable. A service with a tombstone is
 // dropped, and so is one that is no longer exposed as of version. Any other becomes an orphan, which
-// keeps its old route. Rules from this incarnation become one only if they protect another.
+// keeps its old route. Rules from this incarnation become one only if they protect another, or have protection
+// and were lost in a restore.
 // It returns the new orphans, sorted.
 func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, version view.Version) []string {
 	var orphans []string
@@ -95,6 +120,10 @@ func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, versio
 	}
 	orphans = slices.DeleteFunc(orphans, func(name string) bool {
 		r, _ := s.t.Route(name)
+		restored := version.Counter < oldTable.Version.Counter || version.Epoch > oldTable.Version.Epoch+restoredEpochGap
+		if restored && rules.DenyProtected(r.Rules) != "" {
+			return false
+		}
 		deleted := r.Rules != "" && version.Incarnation == oldTable.Version.Incarnation && !s.protectsOrphan(r.Rules)
 		if deleted {
 			s.drop(name)

@@ -23,8 +23,8 @@ type TableSnapshot struct {
 // FallbackRoute is an earlier route that is served in place of a rejected or missing one.
 type FallbackRoute struct {
 	Route Route `json:"route"`
-	// OrphanedAfter is set only if the service is missing from the received table. It is the last table
-	// version that included the service.
+	// OrphanedAfter is set only if the service is missing from the received table, or its protection is. It is the
+	// last table version that included it.
 	OrphanedAfter view.Version `json:"orphaned,omitzero"`
 }
 
@@ -71,11 +71,12 @@ func RestoreTable(s TableSnapshot, validate func(Route) error) *TableCache {
 }
 
 // restoreFallback resumes serving an older route that was saved to disk. It does nothing if that
-// route is invalid, or if receivedTable has a valid route for the same service.
+// route is invalid, or if receivedTable has a valid route for the same service that is to replace it.
 func (s *servingBuilder) restoreFallback(fallback FallbackRoute, receivedTable *Table, validate func(Route) error) {
 	service := fallback.Route.Service
 	_, replaces := s.rejected[service]
-	if (!replaces && receivedTable.entry(service) != nil) || validateRoute(fallback.Route, validate) != nil {
+	keptProtection := fallback.Route.Rules != "" && !fallback.OrphanedAfter.IsZero()
+	if (!replaces && !keptProtection && receivedTable.entry(service) != nil) || validateRoute(fallback.Route, validate) != nil {
 		return
 	}
 	s.put(&entry{route: fallback.Route, digest: DigestOf(fallback.Route)})

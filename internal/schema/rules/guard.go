@@ -259,6 +259,29 @@ func PathSet(service, host, path string) *Set {
 	return &Set{Name: service, Created: Implied, Hosts: []string{host}, Rules: []Rule{rule}}
 }
 
+// KeepsProtection reports whether the sets in next protect the same requests as those in previous, and in the same
+// way. They may protect others too.
+func KeepsProtection(previous, next []*Set) bool {
+	protections := func(sets []*Set) map[string]bool {
+		all := map[string]bool{}
+		for _, s := range sets {
+			for _, r := range s.Rules {
+				if r.Protection != nil {
+					all[Encode(&Set{Hosts: s.Hosts, Listeners: s.Listeners, Rules: []Rule{{Matches: r.Matches, Protection: r.Protection}}})] = true
+				}
+			}
+		}
+		return all
+	}
+	kept := protections(next)
+	for p := range protections(previous) {
+		if !kept[p] {
+			return false
+		}
+	}
+	return true
+}
+
 // DenyProtected returns rules that refuse the requests to which the sets in text, which [Decode] has rejected,
 // seem to apply protection. It returns "" if it finds none.
 func DenyProtected(text string) string {

@@ -43,8 +43,8 @@ type Set struct {
 	// Services lists the services whose callers apply the set to their first port. Calls to a tag do not.
 	Services []string `json:"services,omitempty"`
 	Rules    []Rule   `json:"rules"`
-	// Lost is set only in the store, in a set without rules that stands for a route that a restore has lost. It has
-	// the result of [DenyProtected] for that route.
+	// Lost is set only in the store, if a restore has lost the route or a change to its protection. It has
+	// the result of [DenyProtected] for the lost rules.
 	Lost string `json:"lost,omitempty"`
 }
 
