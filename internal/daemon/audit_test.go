@@ -66,7 +66,7 @@ var auditedCalls = []struct{ method, request, kind string }{
 	{"DeleteResource", `{"kind": "User", "name": "bob"}`, "user"},
 	{"ApplyResources", `{"resources": [{"name": "b", "binding": {"awsRole": "arn:aws:iam::123456789012:role/b", "service": "b"}}]}`, "identity-binding"},
 	{"DeleteResource", `{"kind": "IdentityBinding", "name": "b"}`, "identity-binding"},
-	{"RevokeIdentity", `{"role": "caller", "name": "old"}`, "revoked"},
+	{"RevokeIdentity", `{"role": "caller", "name": "old", "force": true}`, "revoked"},
 	{"DrainHost", `{"name": "h1"}`, "host"},
 	{"UndrainHost", `{"name": "h1"}`, "host"},
 	{"SetSecret", `{"name": "unused", "values": {"pw": "aHVudGVyMg=="}}`, "secret"},
