@@ -7,12 +7,12 @@
 package sqlite
 
 import (
-	"os"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
