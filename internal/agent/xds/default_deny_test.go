@@ -148,7 +148,7 @@ func TestDefaultDeny_RelayRejectsViewThatItHasNeverSeen(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c, dir := newCluster(t), t.TempDir()
-			x := startEnvoy(c, true, dir)
+			startEnvoy(c, true, dir)
 			time.Sleep(10 * time.Second)
 			c.stop("agent")
 			if c.publishListed(tc.listed); !tc.published {
@@ -156,7 +156,7 @@ func TestDefaultDeny_RelayRejectsViewThatItHasNeverSeen(t *testing.T) {
 			}
 			c.startRelay()
 			c.startAgent(dir, "relay")
-			x = c.connect("agent", true, newNode("web-token"))
+			x := c.connect("agent", true, newNode("web-token"))
 			x.subscribe("EDS", "a")
 			for range 30 {
 				time.Sleep(time.Second)
