@@ -188,6 +188,9 @@ func TestHostNames_TenantCannotLieInWait(t *testing.T) {
 		}
 	}
 	wantRefused("at first")
+	if _, err := w.deploy(&pb.DeployRequest{Service: "bank", HostNames: []string{"path.example"}}); !errcode.HasReason(err, reasonHostNameIntercepted) {
+		t.Errorf("the operator's deploy: %v", err)
+	}
 	w.mustApply(claim("bob-b", "path.example"), `"dryRun": true`)
 	w.mustApply(route("path.example", "bob-a"), `"dryRun": true`)
 	for _, host := range []string{"own.example", "path.example/b", "bare.example/api", "other.wild.example"} {
