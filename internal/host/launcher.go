@@ -79,6 +79,7 @@ func (l *launcher) driverFor(t service.Template) driver.Driver {
 
 // prepare checks that the template can run here, and downloads what it needs.
 func (l *launcher) prepare(ctx context.Context, workload string, t service.Template) error {
+	l.dir.CheckDisk() // an exclusive handover stops the old instance next
 	if err := cmp.Or(l.checkTemplate(t), l.dir.Writable()); err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -233,4 +234,26 @@ func TestExclusive_PlatformFailureInterruptsOnlyOnce(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestExclusive_UndoLeavesAHostWhoseDiskHasFailed(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		r.start(options{})
+		r.deployExclusive("hello", "one")
+		r.awaitServing(10*time.Second, "hello", rev1)
+		first := r.live(rev1)[0]
+		r.hosts.SetBehaviour(func(host string, a service.Assignment) hosttest.Behaviour {
+			if a.Slot != "" && (host == first.Host || a.Revision == rev2) {
+				return hosttest.Behaviour{RejectReason: "read-only file system", RejectCode: errcode.Exhausted}
+			}
+			return hosttest.Behaviour{}
+		})
+		r.deployExclusive("hello", "two")
+		time.Sleep(5 * time.Second)
+		r.hosts.SetUnschedulable(first.Host, "read-only file system")
+		r.within(3*time.Minute, "the old revision runs elsewhere", func() bool {
+			live := r.live(rev1)
+			return len(live) == 1 && live[0].Host != first.Host
+		})
+	})
 }
