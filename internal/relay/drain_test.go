@@ -128,7 +128,10 @@ func testReplacement(t *testing.T) {
 		took := time.Since(startTime)
 		r.stop()
 		all[i] = network.startRelay(t, r.address, r.dir, c.address)
-		eventually(t, "the relay is back", func() bool { return len(c.Admission.Params().Relays) == len(all) })
+		eventually(t, "every relay knows that it is back", func() bool { // the next drain would send all clients to the third
+			return len(c.Admission.Params().Relays) == len(all) &&
+				!slices.ContainsFunc(all, func(r *testRelay) bool { return len(r.Server().Admission.Params().Relays) < len(all) })
+		})
 		eventually(t, "all callers have streams", func() bool {
 			return !slices.ContainsFunc(callers, func(x *monitoredClient) bool { return !x.c.Connected() })
 		})
