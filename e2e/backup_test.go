@@ -149,6 +149,14 @@ func TestBackup_RebuildsLostControlPlaneUnderLoad(t *testing.T) {
 	p.must(restore...)
 	p.control.start()
 
+	// A restore does not bring back an older password by itself.
+	caller.waitFor("first 200 OK")
+	eventually(t, "an alert names the route", func() bool { return strings.Contains(p.run("alerts").stdout, "httproute/shop") })
+	if old, kept := p.getAs("hunter2", "shop.example.com", "/admin"), p.getAs("later", "shop.example.com", "/admin"); old != http.StatusUnauthorized ||
+		kept == http.StatusUnauthorized {
+		t.Errorf("before the route is applied, it responds to the older password with %d, and to the later one with %d", old, kept)
+	}
+	p.must("apply", "-f", writeProgram(t, "routes.yaml", routes))
 	eventually(t, "the restored password applies", func() bool {
 		for _, host := range []string{"shop.example.com", "hello.localhost"} {
 			if code := p.getAs("wrong", host, "/admin"); code != http.StatusUnauthorized {
@@ -157,7 +165,6 @@ func TestBackup_RebuildsLostControlPlaneUnderLoad(t *testing.T) {
 		}
 		return p.getAs("hunter2", "shop.example.com", "/admin") == http.StatusOK
 	})
-	caller.waitFor("first 200 OK")
 	p.waitServing("hello", rev1("hello"))
 	for _, host := range []string{"shop.example.com", "hello.localhost"} {
 		if restored, lost := p.getAs("hunter2", host, "/admin"), p.getAs("later", host, "/admin"); restored != http.StatusOK || lost != http.StatusUnauthorized {
