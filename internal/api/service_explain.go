@@ -170,6 +170,7 @@ func (a *serviceAPI) explainSources(ctx context.Context, name string) (lines ale
 	for _, s := range t.GetSources() {
 		lines = append(lines, alert.New("SourceShare", "{name} ({type}): {healthy} of {total} instances are healthy.",
 			s.GetName(), s.GetType(), s.GetHealthy(), s.GetInstances()).
+			AppendIf(s.GetUnknown() > 0, " The health of {unknown} is unknown.", s.GetUnknown()).
 			AppendIf(t.GetWeighted(), " It has {percent}% of the traffic.", s.GetPercent()).
 			AppendIf(s.GetPercent() != s.GetDesiredPercent(), " Its weight asks for {desired}%.", s.GetDesiredPercent()))
 	}

@@ -267,7 +267,8 @@ func (d *deps) sourceTraffic(ctx context.Context, name string) (*pb.SourceTraffi
 	for _, x := range s.sources.List {
 		out.Sources = append(out.Sources, &pb.SourceShare{
 			Name: x.Name, Type: string(x.Type), Tag: x.Tag, Percent: int32(x.Percent), DesiredPercent: int32(desired[x.Name]),
-			Instances: int32(health[x.Name].Instances), Healthy: int32(health[x.Name].Healthy),
+			Instances: int32(health[x.Name].Instances), Healthy: int32(health[x.Name].Healthy - health[x.Name].Unknown),
+			Unknown: int32(health[x.Name].Unknown),
 		})
 	}
 	m, live := d.Leader.Move(name, s.moveVersion)

@@ -102,7 +102,8 @@ type storedSources struct {
 	sources                     policy.Sources
 	move                        rollout.Move
 	sourcesVersion, moveVersion uint64
-	serving                     bool // some source serves; set by sourceHealth
+	// serving has the sources that serve. It is set by sourceHealth.
+	serving []string
 	// doubtful has the sources with traffic and with unhealthy instances, which may serve although their health check
 	// is wrong: not every client reports its outcomes. It is set by sourceHealth.
 	doubtful []string
@@ -192,7 +193,9 @@ func (d *deps) settledSourceHealth(service string) map[string]policy.SourceHealt
 func (d *deps) sourceHealth(old *storedSources, next policy.Sources, owner string) map[string]policy.SourceHealth {
 	current := d.settledSourceHealth(old.service)
 	for name, h := range current {
-		old.serving = old.serving || h.Serves()
+		if h.Serves() {
+			old.serving = append(old.serving, name)
+		}
 		if x, _ := old.sources.Get(name); h.Unhealthy > 0 && (x.Percent > 0 || !old.sources.Weighted) {
 			old.doubtful = append(old.doubtful, name)
 		}
@@ -256,11 +259,20 @@ func checkTraffic(old storedSources, next policy.Sources, health map[string]poli
 	for _, x := range next.List {
 		before, listed := old.sources.Get(x.Name)
 		h, known := health[x.Name]
-		grows := known && listed && !h.Serves() && desired[x.Name] > max(before.Percent, wanted[x.Name])
+		grows := known && listed && desired[x.Name] > max(before.Percent, wanted[x.Name])
 		stranded := (x.Percent > 0 || !next.Weighted) && !slices.ContainsFunc(next.List, serves)
-		if grows && (old.serving || len(old.doubtful) > 0) || stranded && (old.serving || dropsDoubtful) {
+		othersServe := slices.ContainsFunc(old.serving, func(name string) bool { return name != x.Name })
+		switch {
+		case grows && !h.Serves() && (len(old.serving)+len(old.doubtful) > 0), stranded && (len(old.serving) > 0 || dropsDoubtful):
+			if x.Name == "" {
+				return errcode.New(errcode.Invalid, "list the addresses as a source with the weight 0, beside the present one"+anyway,
+					"cannot replace the instances of %s with endpoints that have not been checked", old.service).WithReason("NoHealthyInstances")
+			}
 			return errcode.New(errcode.Invalid, "add it with the weight 0, and wait until `fairlead status "+old.service+"` shows it healthy"+anyway,
 				"cannot send traffic to source %s: it has no healthy instance", x.Name).WithReason("NoHealthyInstances")
+		case grows && othersServe && h.Unknown > 0 && h.Unknown == h.Healthy+h.Answering && before.Percent == 0:
+			return errcode.New(errcode.Invalid, "check the probers with `fairlead cluster doctor`"+anyway,
+				"cannot send traffic to source %s: its health is unknown, because no prober has checked it recently", x.Name).WithReason("HealthUnknown")
 		}
 	}
 	return nil

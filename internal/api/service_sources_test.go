@@ -253,3 +253,25 @@ func TestSources_WrongHealthCheckExcusesNoMove(t *testing.T) {
 		}
 	}
 }
+
+func TestSources_UnknownHealthIsNotHealthy(t *testing.T) {
+	w := newSourcesFixture(t)
+	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))), "a=100 b=0")
+	unknown := policy.SourceHealth{Instances: 1, Healthy: 1, Unknown: 1}
+	for _, current := range []policy.SourceHealth{{Instances: 1, Healthy: 1}, unknown} { // DNS clients report nothing
+		w.health["a"], w.health["b"] = current, unknown
+		for _, err := range []error{w.move("b", 100), w.declare("hello", listing(vm("a", 9), vm("b", 1))), w.declare("hello", listing(vm("b", 1)))} {
+			if !errcode.HasReason(err, "HealthUnknown") {
+				t.Errorf("moving from %+v to an unchecked source: %v", current, err)
+			}
+		}
+	}
+	if traffic, _ := (&deps{Config: w.config}).sourceTraffic(w.ctx, "hello"); traffic.Sources[1].Healthy != 0 || traffic.Sources[1].Unknown != 1 {
+		t.Errorf("status = %v", traffic)
+	}
+	force := &pb.SetTrafficRequest{Service: "hello", Force: true, Traffic: []*pb.TrafficTarget{{Revision: "b", Percent: 100}}}
+	w.wantShares("force", errorOf(w.services.SetTraffic(w.ctx, force)), "a=0 b=100 Watching")
+	w.wantShares("rollback", errorOf(w.services.RollbackService(w.ctx, &pb.RollbackServiceRequest{Service: "hello"})), "a=100 b=0 RolledBack")
+	w.health["a"] = policy.SourceHealth{Instances: 1, Unhealthy: 1}
+	w.wantShares("away from a failed source", w.move("b", 100), "a=0 b=100 Watching")
+}

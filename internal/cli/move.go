@@ -68,7 +68,7 @@ func (f *rolloutFollower) awaitShares() (text string) {
 		}
 		text = sourceSharesText(traffic)
 		resolved, err := f.cl.resolve.Resolve(ctx, &pb.ResolveRequest{Service: f.op.service})
-		if err != nil && !slices.ContainsFunc(traffic.GetSources(), func(s *pb.SourceShare) bool { return s.GetHealthy() > 0 }) {
+		if err != nil && !slices.ContainsFunc(traffic.GetSources(), func(s *pb.SourceShare) bool { return s.GetHealthy()+s.GetUnknown() > 0 }) {
 			return text // it has no view yet
 		}
 		routers, routersErr := f.cl.ListRouters(ctx, &pb.ListRoutersRequest{Service: f.op.service})
@@ -97,7 +97,7 @@ func reflectsShares(v *pb.ResolveResponse, t *pb.SourceTraffic) bool {
 	}
 	return !t.GetWeighted() || !slices.ContainsFunc(t.GetSources(), func(s *pb.SourceShare) bool {
 		used := percents[s.GetName()] > 0 || s.GetType() == "deployed" && percents[""] > 0
-		return used && s.GetPercent() == 0 || !used && s.GetPercent() > 0 && s.GetHealthy() > 0
+		return used && s.GetPercent() == 0 || !used && s.GetPercent() > 0 && s.GetHealthy()+s.GetUnknown() > 0
 	})
 }
 
@@ -122,7 +122,8 @@ func printSourceTraffic(p *printer, t *pb.SourceTraffic) {
 			}
 			text += formatIfSet(", tag %s", s.GetTag()) + ", "
 		}
-		p.line("source         %s%d of %s healthy", text, s.GetHealthy(), countText(s.GetInstances(), "instance"))
+		p.line("source         %s%d of %s healthy%s", text, s.GetHealthy(), countText(s.GetInstances(), "instance"),
+			formatIfSet(", %d unknown", s.GetUnknown()))
 	}
 	if r := t.GetRollout(); r != nil {
 		p.line("move           %s", r.GetMessage())

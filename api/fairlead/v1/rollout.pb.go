@@ -424,9 +424,11 @@ type SourceShare struct {
 	Percent        int32  `protobuf:"varint,3,opt,name=percent,proto3" json:"percent,omitempty"`
 	DesiredPercent int32  `protobuf:"varint,4,opt,name=desired_percent,json=desiredPercent,proto3" json:"desired_percent,omitempty"`
 	Tag            string `protobuf:"bytes,5,opt,name=tag,proto3" json:"tag,omitempty"`
-	// The running instances, and those of them that may receive requests.
+	// The running instances, those of them that are healthy, and those that may receive requests although there is no
+	// recent evidence of their health.
 	Instances     int32 `protobuf:"varint,6,opt,name=instances,proto3" json:"instances,omitempty"`
 	Healthy       int32 `protobuf:"varint,7,opt,name=healthy,proto3" json:"healthy,omitempty"`
+	Unknown       int32 `protobuf:"varint,8,opt,name=unknown,proto3" json:"unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -506,6 +508,13 @@ func (x *SourceShare) GetInstances() int32 {
 func (x *SourceShare) GetHealthy() int32 {
 	if x != nil {
 		return x.Healthy
+	}
+	return 0
+}
+
+func (x *SourceShare) GetUnknown() int32 {
+	if x != nil {
+		return x.Unknown
 	}
 	return 0
 }
@@ -883,7 +892,7 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\rSourceTraffic\x122\n" +
 	"\asources\x18\x01 \x03(\v2\x18.fairlead.v1.SourceShareR\asources\x12\x1a\n" +
 	"\bweighted\x18\x02 \x01(\bR\bweighted\x12.\n" +
-	"\arollout\x18\x03 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"\xc2\x01\n" +
+	"\arollout\x18\x03 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"\xdc\x01\n" +
 	"\vSourceShare\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x18\n" +
@@ -891,7 +900,8 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\x0fdesired_percent\x18\x04 \x01(\x05R\x0edesiredPercent\x12\x10\n" +
 	"\x03tag\x18\x05 \x01(\tR\x03tag\x12\x1c\n" +
 	"\tinstances\x18\x06 \x01(\x05R\tinstances\x12\x18\n" +
-	"\ahealthy\x18\a \x01(\x05R\ahealthy\"\xf3\x01\n" +
+	"\ahealthy\x18\a \x01(\x05R\ahealthy\x12\x18\n" +
+	"\aunknown\x18\b \x01(\x05R\aunknown\"\xf3\x01\n" +
 	"\x0eRevisionSample\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x04R\x06errors\x12+\n" +

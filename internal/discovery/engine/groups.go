@@ -210,13 +210,17 @@ func (m serviceMap) sourceHealth(eval *evaluate.Evaluator, service string) map[s
 		}
 		h := out[name]
 		switch h.Instances++; {
-		case instance.Overridden, rule == eligibility.Standby, rule == eligibility.Starting:
+		case instance.Overridden, rule == eligibility.Standby:
+		case rule == eligibility.Starting:
+			h.Starting++
 		case instance.State.Verdict == eligibility.Ineligible:
 			if h.Unhealthy++; !rule.IsHardFailure() && instance.RequestsSucceed() {
 				h.Answering++
 			}
 		default:
-			h.Healthy++
+			if h.Healthy++; instance.State.Verdict == eligibility.Unknown {
+				h.Unknown++
+			}
 		}
 		out[name] = h
 	}
@@ -238,7 +242,8 @@ func (sh *shard) idleSources(name string, s *serviceState) (idle, failed []strin
 		case source.Percent == 0:
 		case h.Healthy > 0:
 			othersServe = true
-		case h.Unhealthy > 0:
+		// The guard would admit a starting instance as soon as it failed. Deployed instances may need requests to wake.
+		case h.Unhealthy > 0, h.Starting > 0 && source.Type != policy.DeployedSource:
 			failed = append(failed, source.Name)
 			fallthrough
 		default:

@@ -152,3 +152,38 @@ func TestSources_FailedSourceLosesItsShare(t *testing.T) {
 		}
 	})
 }
+
+func TestSources_NewDeadSourceGetsNoShare(t *testing.T) {
+	for _, state := range []string{"closed", "drops"} {
+		withFleet(t, []string{"a"}, 0, 1, func(f *simFleet) {
+			source := func(i, percent int) policy.Source {
+				return policy.Source{
+					Name: fmt.Sprint("s", i), Type: policy.StaticSource, Percent: percent,
+					Endpoints: []policy.Endpoint{{ID: fmt.Sprint("vm", i), Address: vmAddress(i)}},
+				}
+			}
+			share := func() (sum float64) {
+				for _, target := range balance.Targets(f.leader.View("pay"), "", "") {
+					if target.Address == vmAddress(1) {
+						sum += target.Share
+					}
+				}
+				return sum
+			}
+			f.net.set(vmAddress(0), "open")
+			f.net.set(vmAddress(1), state)
+			f.listSources("pay", source(0, 100))
+			f.advance(10 * time.Second)
+			f.listSources("pay", source(0, 50), source(1, 50))
+			for i := range 300 {
+				if f.advance(50 * time.Millisecond); share() > 0 {
+					t.Fatalf("after %d ms, the source whose port is %s has a share", 50*i, state)
+				}
+			}
+			f.net.set(vmAddress(1), "open")
+			if f.advance(time.Minute); share() != 0.5 {
+				t.Errorf("after its recovery, it has the share %v", share())
+			}
+		})
+	}
+}

@@ -71,6 +71,7 @@ func httpCheck() eligibility.Contract {
 
 func TestStatic_ServesWhateverProbersDo(t *testing.T) {
 	healthy, unhealthy := policy.SourceHealth{Instances: 6, Healthy: 6}, policy.SourceHealth{Instances: 6, Unhealthy: 6}
+	unknown := policy.SourceHealth{Instances: 6, Healthy: 6, Unknown: 6}
 	for name, c := range map[string]struct {
 		fault   func(*simFleet)
 		rule    eligibility.Rule
@@ -78,7 +79,7 @@ func TestStatic_ServesWhateverProbersDo(t *testing.T) {
 		health  policy.SourceHealth
 	}{
 		"probes pass":        {func(*simFleet) {}, eligibility.Serving, false, healthy},
-		"prober unreachable": {func(f *simFleet) { f.net.partition("p-a1", true) }, eligibility.NoRecentEvidence, false, healthy},
+		"prober unreachable": {func(f *simFleet) { f.net.partition("p-a1", true) }, eligibility.NoRecentEvidence, false, unknown},
 		"firewall drops":     {func(f *simFleet) { f.net.setFault("p-a1", "hangs") }, eligibility.NoProbePassed, false, unhealthy},
 		"firewall rejects":   {func(f *simFleet) { f.net.setFault("p-a1", "refuses") }, eligibility.NoProbePassed, false, unhealthy},
 		"wrong check": {

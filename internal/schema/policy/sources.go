@@ -79,6 +79,10 @@ type SourceHealth struct {
 	Healthy, Unhealthy int
 	// Answering counts the unhealthy ones whose requests succeed, as they do if the health check is wrong.
 	Answering int
+	// Unknown counts the healthy ones that serve only because there is no evidence against them, as when no prober works.
+	Unknown int
+	// Starting counts those that have no verdict yet.
+	Starting int
 }
 
 // Serves reports whether some instance can be expected to serve requests.
