@@ -172,6 +172,8 @@ func Open(cfg Config) (*Client, error) {
 	return h, nil
 }
 
+func (c *Config) followsGateways() bool { return c.Failover && c.Credential != nil }
+
 func (c *Config) setDefaults() {
 	c.Session = cmp.Or(c.Session, rand.Text())
 	if c.Authenticated == nil {
@@ -372,7 +374,7 @@ func (c *Client) Run(ctx context.Context) error {
 	}
 	start("persisting views", c.persistLoop)
 	start("following refused connections", c.followRefusals)
-	if c.cfg.Failover && c.cfg.Credential != nil {
+	if c.cfg.followsGateways() {
 		start("following the region signal", c.followSignal)
 	}
 	reconnect.Loop{

@@ -28,6 +28,8 @@ type regionRouter struct {
 	replaced map[string]bool
 	unready  []string        // sorted; from the latest complete report, and the partial ones since
 	serving  map[string]bool // the last reported role of each primary and standby
+	restored bool            // these three are from the disk, so they may predate any current view
+	unsaved  bool            // they have changed since they were last written there
 }
 
 const maxReplaced = 1 << 16
@@ -146,7 +148,7 @@ func (r *regionRouter) setSignal(report *federation.GatewayReport) (services []s
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	before, roles := len(r.replaced), maps.Clone(r.serving)
-	if report == nil {
+	if r.restored = false; report == nil {
 		report, r.replaced, r.serving = &federation.GatewayReport{}, nil, nil
 	} else if r.replaced == nil {
 		r.replaced, r.serving = map[string]bool{}, map[string]bool{}
@@ -166,18 +168,54 @@ func (r *regionRouter) setSignal(report *federation.GatewayReport) (services []s
 	if report.Signal.Equal(r.signal) && len(r.replaced) == before && slices.Equal(unready, r.unready) && maps.Equal(roles, r.serving) {
 		return nil
 	}
-	r.signal, r.unready = report.Signal, unready
+	r.signal, r.unready, r.unsaved = report.Signal, unready, true
 	for name, v := range r.views {
 		r.views[name] = routedView{from: v.from}
 	}
 	return slices.Sorted(maps.Keys(r.views))
 }
 
-// status reports whether any service can fail over, and whether a gateway's signal may affect it.
+// restore applies what gateways reported before a restart, since none may be reachable now.
+func (r *regionRouter) restore(path string) (warnings []string) {
+	var report federation.GatewayReport
+	loaded := reportFile.Load(path, &report)
+	if loaded.Found {
+		r.setSignal(&report)
+		r.restored, r.unsaved = true, false
+	}
+	return loaded.Warnings
+}
+
+// persist saves what gateways have reported about instances. The region signal is of no use without a gateway.
+func (r *regionRouter) persist(path string) error {
+	r.mu.Lock()
+	if !r.unsaved {
+		r.mu.Unlock()
+		return nil
+	}
+	report := federation.GatewayReport{Replaced: slices.Collect(maps.Keys(r.replaced)), Unready: r.unready}
+	for digest, serves := range r.serving {
+		if serves {
+			report.Primaries = append(report.Primaries, digest)
+		} else {
+			report.Standbys = append(report.Standbys, digest)
+		}
+	}
+	r.unsaved = false
+	r.mu.Unlock()
+	err := reportFile.Save(path, report)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.unsaved = r.unsaved || err != nil
+	return err
+}
+
+// status reports whether any service can fail over, and whether a signal that a gateway has sent to this process
+// may affect it.
 func (r *regionRouter) status() (inUse, hasSignal bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.views) > 0, len(r.signal.Regions)+len(r.replaced)+len(r.unready)+len(r.serving) > 0
+	return len(r.views) > 0, !r.restored && len(r.signal.Regions)+len(r.replaced)+len(r.unready)+len(r.serving) > 0
 }
 
 func (r *regionRouter) gateways() (addresses []string) {
@@ -194,6 +232,7 @@ func (c *Client) applySignal(s *federation.GatewayReport) {
 	for _, service := range c.regions.setSignal(s) {
 		c.deliver(service, viewdiff.Withdraws)
 	}
+	notify.Signal(c.persistNeeded)
 }
 
 // followSignal applies the gateways' region signal whenever the views are stale, until ctx is done.
@@ -202,6 +241,8 @@ func (c *Client) followSignal(ctx context.Context) {
 		if inUse, _ := c.regions.status(); inUse && c.conn.stale() {
 			c.pollWhileStale(ctx)
 			continue
+		} else if !c.conn.stale() {
+			c.applySignal(nil) // it may have been restored
 		}
 		select {
 		case <-ctx.Done():

@@ -34,10 +34,12 @@ const (
 	viewFileSuffix = ".view"
 	leaderFileName = "marks" // holds the high-water marks of leader epochs, and the region
 	relaysFileName = "relays"
+	reportFileName = "gateway-report"
 )
 
 var (
 	relaysFile = cachefile.Format{Magic: "fairlead-relays", Description: "the relay list", Version: 1}
+	reportFile = cachefile.Format{Magic: "fairlead-gateway-report", Description: "the gateways' report", Version: 1}
 	leaderFile = cachefile.Format{Magic: "fairlead-marks", Description: "the record of the latest known leader", Version: 2}
 	viewFile   = cachefile.Format{
 		Magic: "fairlead-view", Description: "the view", Version: 3, Marshal: marshalView, Unmarshal: unmarshalView,
@@ -66,6 +68,9 @@ func (c *Client) loadCacheFiles() {
 	c.warnings.Add(leaderFile.Load(c.leader.path, &c.leader.record).Warnings...)
 	c.warnings.Add(relaysFile.Load(filepath.Join(c.cfg.Dir, relaysFileName), &c.servers.announced).Warnings...)
 	c.servers.persisted = c.servers.announced
+	if c.cfg.followsGateways() {
+		c.warnings.Add(c.regions.restore(filepath.Join(c.cfg.Dir, reportFileName))...)
+	}
 }
 
 // loadedView is the result of reading one view file.
@@ -182,7 +187,7 @@ func (c *Client) writeCacheFiles() error {
 		errs = append(errs, err)
 	}
 	errs = append(errs, c.leader.persist(), c.servers.persist(), c.table.deleteUnsubscribedFiles())
-	return errors.Join(errs...)
+	return errors.Join(append(errs, c.regions.persist(filepath.Join(c.cfg.Dir, reportFileName)))...)
 }
 
 func (t *serviceTable) unpersistedViews() map[string]*CacheEntry {

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
+	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/testutil/mtlstest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -249,6 +250,69 @@ func TestRegionRouter_KeepsWhatGatewaysReported(t *testing.T) {
 		}
 		if got != step.want {
 			t.Errorf("step %d: %q are in rotation, want %q", i, got, step.want)
+		}
+	}
+}
+
+func TestClient_KeepsWhatGatewaysReportedAcrossARestart(t *testing.T) {
+	for _, tc := range []struct {
+		report federation.GatewayReport
+		want   string
+	}{
+		{federation.GatewayReport{Unready: []string{federation.Digest("a")}}, "bc"},
+		{federation.GatewayReport{Replaced: []string{federation.Digest("b")}}, "ac"},
+		{federation.GatewayReport{Primaries: []string{federation.Digest("s")}, Standbys: []string{federation.Digest("a")}}, "bcs"},
+	} {
+		for _, inUse := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				cfg := Config{Name: "agent", Dir: t.TempDir(), Servers: []string{"control"}, Failover: true}
+				cfg.Credential = mtlstest.NewCA(t, identity.CAOptions{}).Issue("caller/c")
+				c, _ := Open(cfg)
+				restart := func() {
+					c.StopPersisting()
+					c, _ = Open(cfg)
+				}
+				expect := func(when, want string) {
+					got := ""
+					for _, e := range c.View("web").Endpoints {
+						if e.InRotation() {
+							got += e.ID
+						}
+					}
+					if got != want {
+						t.Errorf("%+v, %s: %q are in rotation, want %q", tc.report, when, got, want)
+					}
+				}
+				v := &view.Service{Name: "web", Epoch: view.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}}
+				v.Version, v.Failover.Gateways = view.Version{Incarnation: "i", Epoch: 1, Counter: 1}, []string{"no port:"}
+				for _, id := range "abcs" {
+					e := view.Endpoint{ID: string(id), Address: string(id) + ":80", Weight: view.FullWeight, Verdict: view.Eligible}
+					federation.SetServing(&e, id != 's')
+					v.Endpoints = append(v.Endpoints, e)
+				}
+				c.Subscribe("web")
+				if err := c.apply(viewdiff.NewChange(nil, v)); err != nil {
+					t.Fatal(err)
+				}
+				c.applySignal(&tc.report)
+				if restart(); inUse {
+					c.PublishCached("web")
+				}
+				ctx, cancel := context.WithCancel(t.Context())
+				go c.followSignal(ctx)
+				time.Sleep(time.Minute)
+				expect("without a gateway", tc.want)
+				c.conn.mu.Lock()
+				c.conn.serverAddr, c.conn.relayStale = "control", true
+				c.conn.mu.Unlock()
+				c.conn.setRelayStale(false)
+				synctest.Wait()
+				expect("once the views are current", "abc")
+				cancel()
+				synctest.Wait()
+				restart()
+				expect("after another restart", "abc")
+			})
 		}
 	}
 }
