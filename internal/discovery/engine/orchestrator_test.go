@@ -273,6 +273,16 @@ func expectOverruled(f *clusterFixture, a *fakeCluster) {
 			f.t.Errorf("%s still counts", s.StableName())
 		}
 	}
+	f.restart()
+	for range 100 {
+		if time.Sleep(100 * time.Millisecond); f.leader.View("web") != nil {
+			f.expect(0, "b1 b2")
+		}
+	}
+	f.expect(time.Minute, "b1 b2")
+	a.set(false, pods("a1"))
+	f.restart()
+	f.expect(time.Minute, "a1 b1 b2")
 }
 
 func (f *clusterFixture) expectProblems(want string) {
@@ -389,6 +399,36 @@ func TestOrchestrator(t *testing.T) {
 			f.mustList(policy.Source{Name: "a", Orchestrator: "a", Weight: 50}, policy.Source{Name: "k", Orchestrator: "k", Weight: 50})
 			time.Sleep(time.Minute)
 			expectOverruled(f, a)
+		},
+		"OverruledPodsStayOutUnderANewLeader": func(_ *testing.T, f *clusterFixture, a *fakeCluster) {
+			k := f.clusters["k"]
+			f.add("k", all)
+			f.mustShare("a", "k")
+			f.expect(time.Minute, all)
+			a.set(true, nil)
+			a.reporter.Fail(errors.New("the credential has expired"))
+			time.Sleep(time.Minute)
+			k.declare("a2! a3 a4") // a1 vanishes without terminating
+			f.expect(time.Minute, "a3 a4")
+			for _, down := range []bool{false, true} {
+				k.set(down, k.pods)
+				f.restart()
+				f.expect(10*time.Minute, "a3 a4")
+			}
+			k.set(false, pods("a2 a3 a4"))
+			f.restart()
+			f.expect(5*time.Minute, "a2 a3 a4")
+		},
+		"EjectedPodsOfAnUnreadableSourceStayOutUnderANewLeader": func(_ *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.declare("a1 a2 a3 a4 a5 a6")
+			time.Sleep(time.Minute)
+			a.declare("a1- a2! a3 a4 a5")
+			f.expect(time.Minute, "a3 a4 a5")
+			a.set(true, nil)
+			a.reporter.Fail(errors.New("the credential has expired"))
+			f.expect(10*time.Minute, "a3 a4 a5")
+			f.restart()
+			f.expect(10*time.Minute, "a3 a4 a5")
 		},
 		"PodEndsTheLeaseOfItsAddress": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			id, err := f.leader.Register(t.Context(), lease.Registration{Service: "m", Address: "a5:80", Registrant: ann})

@@ -62,12 +62,12 @@ type Evaluator struct {
 type instance struct {
 	service    *service
 	record     registry.Instance
-	sourceKind uint8        // index into sourceKinds
-	overridden bool         // ejected by an operator
-	duplicate  bool         // see service.markDuplicates
-	stale      *staleCopy   // nil unless its orchestrator cannot be read
-	condition  Condition    // as last reported
-	counted    healthCounts // its part of service.counts
+	sourceKind uint8                // index into sourceKinds
+	overridden bool                 // ejected by an operator
+	duplicate  bool                 // see service.markDuplicates
+	stale      *registry.Overruling // nil unless its orchestrator cannot be read
+	condition  Condition            // as last reported
+	counted    healthCounts         // its part of service.counts
 	state      eligibility.State
 	standing   eligibility.Standing // of state, as of the last call to service.invalidate
 	dueTick    int64                // when to evaluate it next, or 0

@@ -328,20 +328,20 @@ func (e *Evaluator) assemble(s *service) assemble.Result {
 	return s.assembler.Assemble(s.route, e.viewInputs)
 }
 
-// staleCopy records what a readable source has said about the address of an instance whose own source is unreadable.
-type staleCopy struct {
-	overruledBy string // the scope of the source that last called the address unusable, or ""
-	terminated  bool   // that source saw the instance terminate
-}
-
-// SetStale records whether an instance's orchestrator is unreadable, so that its record may be out of date.
-func (e *Evaluator) SetStale(numericID uint32, stale bool) {
-	if x := e.instances[numericID]; x != nil && (x.stale != nil) != stale {
+// SetStale records whether an instance's orchestrator is unreadable, so that its record may be out of date. It returns
+// what the record's Overruled field should now be.
+func (e *Evaluator) SetStale(numericID uint32, stale bool) registry.Overruling {
+	x := e.instances[numericID]
+	if x != nil && (x.stale != nil) != stale {
 		if x.stale = nil; stale {
-			x.stale = &staleCopy{}
+			x.stale = new(x.record.Overruled)
 		}
 		e.dirty[x.service.name] = true
 	}
+	if x == nil || !stale {
+		return registry.Overruling{}
+	}
+	return *x.stale
 }
 
 // overruled returns the instances of unreadable sources whose addresses a readable one calls unready or gone. That
@@ -366,11 +366,11 @@ func (s *service) overruled() map[*instance]bool {
 		}
 		if other := current[x.record.Address]; other != nil {
 			r := &other.record
-			if *x.stale = (staleCopy{}); r.Gone || r.Terminating || !r.Listening || r.EverReady && other.state.Verdict == eligibility.Ineligible {
-				*x.stale = staleCopy{r.Scope, r.Terminating}
+			if *x.stale = (registry.Overruling{}); r.Gone || r.Terminating || !r.Listening || r.EverReady && other.state.Verdict == eligibility.Ineligible {
+				*x.stale = registry.Overruling{Scope: r.Scope, Terminated: r.Terminating}
 			}
 		}
-		out[x] = !x.overridden && (x.stale.terminated || scopes[x.stale.overruledBy])
+		out[x] = !x.overridden && (x.stale.Terminated || scopes[x.stale.Scope])
 	}
 	return out
 }

@@ -94,7 +94,7 @@ func (inv *Inventory) applyListed(sc *scope, i source.Instance, l *source.Listin
 		return old
 	}
 	if old != nil && !l.ReadinessCurrent {
-		x.Distrusted = old.Distrusted
+		x.Distrusted, x.Overruled = old.Distrusted, old.Overruled
 	}
 	record := inv.putReported(sc, x)
 	if l.ReadinessCurrent {

@@ -148,6 +148,10 @@ func (sc *scope) add(x *registry.Instance) {
 func (inv *Inventory) Restore(record *registry.Instance, from *Scope) registry.Instance {
 	x, now := *record, inv.cfg.Eval.Now()
 	inv.scope(from).add(record)
+	if x.Overruled != (registry.Overruling{}) { // the first view must omit it too
+		inv.scope(from).stale = true
+		inv.cfg.Eval.SetStale(x.NumericID, true)
+	}
 	inv.changedServices[x.Service] = true
 	inv.edit(&x, func(n *note) {
 		if n.awaitingReport = from.traits.Deployed || from.traits.Orchestrated(); from.traits.LeaseBased {
@@ -331,7 +335,10 @@ func (inv *Inventory) MarkUnreadable() (unconfirmed map[string]bool) {
 			continue
 		}
 		for _, x := range sc.instances {
-			if inv.cfg.Eval.SetStale(x.NumericID, sc.stale); sc.stale && x.Ephemeral && !x.Gone {
+			if o := inv.cfg.Eval.SetStale(x.NumericID, sc.stale); o != x.Overruled {
+				inv.modify(x, func(x *registry.Instance) { x.Overruled = o }) // the next leader could not find it out
+			}
+			if sc.stale && x.Ephemeral && !x.Gone {
 				if unconfirmed[x.Service] = true; inv.cfg.Eval.State(x.NumericID).PortClosed(inv.cfg.Eval.Now()) {
 					inv.modify(x, func(x *registry.Instance) { x.Distrusted = true })
 				}

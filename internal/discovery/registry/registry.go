@@ -60,6 +60,8 @@ type Instance struct {
 	// Distrusted means that an ephemeral address refused connections while its source could not be read.
 	// Only the source can tell whether it still belongs to the instance.
 	Distrusted bool `json:"distrusted,omitempty"`
+	// Overruled is zero unless its source cannot be read, and another one has called its address unusable.
+	Overruled Overruling `json:"overruled,omitzero"`
 	// Listening is true if the source reports that the instance is serving, and Terminating if it was
 	// asked to stop.
 	Listening   bool `json:"listening,omitempty"`
@@ -68,6 +70,12 @@ type Instance struct {
 	EverReady bool `json:"everReady,omitempty"`
 	// Gone is true if the process has exited or its removal is confirmed.
 	Gone bool `json:"gone,omitempty"`
+}
+
+// Overruling records what a readable source has said about the address of an instance whose own source is unreadable.
+type Overruling struct {
+	Scope      string `json:"scope"`                // of the source that last called the address unusable
+	Terminated bool   `json:"terminated,omitempty"` // that source saw the instance terminate
 }
 
 // Unlisted is the group of an instance that none of its service's sources selects. It gets no traffic.
