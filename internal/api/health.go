@@ -38,15 +38,24 @@ func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes,
 	}
 	revoked := hr.state.Revocations.Contains(identity.ID{Role: identity.Service, Name: c.Service})
 	// An instance without a verdict counts as healthy, so one healthy verdict can stand for all of them.
-	verdicts, anyHealthy := map[string]service.InstanceHealth{}, false
+	verdicts, anyHealthy, doubt := map[string]service.InstanceHealth{}, false, engine.NoDoubt
 	hr.discovery.VisitVerdicts(c.Service, func(s *engine.InstanceStatus) {
+		if s.ProbeDoubt > doubt && c.Serves(s.Revision) {
+			doubt = s.ProbeDoubt
+		}
 		if health := instanceHealth(s); health != service.InstanceHealthy || !anyHealthy {
 			verdicts[s.ID], anyHealthy = health, anyHealthy || health == service.InstanceHealthy
 		}
 	})
 	h := service.DeployedHealth(c, revisions, cluster, verdicts, revoked)
 	h.Restoring = routes.Withheld
+	addDoubt(&h, doubt)
 	return h
+}
+
+func addDoubt(h *service.Health, d engine.ProbeDoubt) {
+	h.ServesDespiteProbes = h.ServesDespiteProbes || d == engine.RequestsSucceed
+	h.ProbersCutOff = h.ProbersCutOff || d == engine.ProbersCutOff
 }
 
 // byInstance returns what describe derives from the verdict of each of a service's instances, by instance ID.
@@ -78,6 +87,7 @@ func (hr *healthReader) addInstances(name string, h service.Health) (_ service.H
 				health, h.IdentityRevoked = service.InstanceUnhealthy, true
 			}
 			h.Add(health)
+			addDoubt(&h, s.ProbeDoubt)
 			provided[s.Group] = true
 		}
 	})

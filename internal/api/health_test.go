@@ -40,6 +40,16 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 			w.configure(func(c *Config) { c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{s}} })
 		}
 	}
+	failProbes := func(doubt engine.ProbeDoubt) func(*fixture) {
+		a := newInstanceStatus("i-a", view.Ineligible, eligibility.FailingProbes, view.FullWeight)
+		b := newInstanceStatus("i-b", view.Ineligible, eligibility.FailingProbes, view.FullWeight)
+		a.Revision, a.ProbeDoubt = "hello-00001", doubt
+		return func(w *fixture) {
+			w.configure(func(c *Config) {
+				c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{a, b}}
+			})
+		}
+	}
 	for name, tc := range map[string]struct {
 		change  func(*fixture)
 		state   fairleadv1.HealthState
@@ -102,6 +112,9 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		}, ready, "", 2},
 		"one is live but not evaluated": {withVerdict(view.Unknown, eligibility.Starting, false), degraded, service.ReasonInstancesNotReady, 1},
 		"one has no evidence":           {withVerdict(view.Unknown, eligibility.NoRecentEvidence, true), unknown, service.ReasonNoEvidence, 1},
+		"all fail probes":               {failProbes(engine.NoDoubt), down, service.ReasonInstancesUnhealthy, 0},
+		"the prober is cut off":         {failProbes(engine.ProbersCutOff), unknown, service.ReasonProbersCutOff, 0},
+		"only probes fail":              {failProbes(engine.RequestsSucceed), degraded, service.ReasonOnlyProbesFail, 0},
 		"one ineligible": {func(w *fixture) {
 			w.configure(func(c *Config) {
 				c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{

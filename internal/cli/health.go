@@ -22,6 +22,8 @@ var healthReasons = map[service.HealthReason]string{
 	service.ReasonWakingUp:            "waking up",
 	service.ReasonCrashLoop:           "crash loop",
 	service.ReasonInstancesUnhealthy:  "instances unhealthy",
+	service.ReasonOnlyProbesFail:      "probes fail, but requests succeed",
+	service.ReasonProbersCutOff:       "its probers reach no instance; no other signal shows a failure",
 	service.ReasonInstancesOverridden: "instances overridden",
 	service.ReasonInstancesNotReady:   "instances not ready",
 	service.ReasonSourceUnreadable:    "source unreadable",

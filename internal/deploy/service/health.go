@@ -30,6 +30,8 @@ const (
 	ReasonIdentityRevoked     HealthReason = "IdentityRevoked"
 	ReasonCrashLoop           HealthReason = "CrashLoop"
 	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
+	ReasonOnlyProbesFail      HealthReason = "OnlyProbesFail"
+	ReasonProbersCutOff       HealthReason = "ProbersCutOff"
 	ReasonInstancesOverridden HealthReason = "InstancesOverridden"
 	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
 	ReasonInstancesNotReady   HealthReason = "InstancesNotReady"
@@ -78,6 +80,9 @@ type Health struct {
 	IdentityRevoked bool
 	// CrashLoop is true if a desired instance is in a crash loop. It counts as unhealthy.
 	CrashLoop bool
+	// ServesDespiteProbes is true if an instance that only probes call unhealthy serves requests. ProbersCutOff is
+	// true if one has probers that reach none of their targets.
+	ServesDespiteProbes, ProbersCutOff bool
 	// Observed is false if this control plane has no current information about the instances.
 	Observed bool
 	// Restoring is true after a restore from backup, until the restored routes are published. Clients
@@ -149,6 +154,10 @@ func (h *Health) State() (HealthState, HealthReason) {
 		return impaired, ReasonHostUnreachable
 	case h.CrashLoop:
 		return impaired, ReasonCrashLoop
+	case h.Unhealthy > 0 && impaired == HealthDown && h.ServesDespiteProbes:
+		return HealthDegraded, ReasonOnlyProbesFail
+	case h.Unhealthy > 0 && impaired == HealthDown && h.ProbersCutOff:
+		return HealthUnknown, ReasonProbersCutOff
 	case h.Unhealthy > 0:
 		return impaired, ReasonInstancesUnhealthy
 	case h.Pending > h.Starting:

@@ -22,8 +22,8 @@ type Probe struct {
 	Prober uint32 // the prober's numeric ID
 	Count  uint16 // number of probes; above 1 only for successes
 	Result ProbeResult
-	// Suspect is set if most of the prober's targets are failing. Its failures then need confirmation
-	// by another prober or signal.
+	// Suspect is set if most of the prober's targets are failing, or it has lost this one's network. Its
+	// failures then need confirmation by another prober or signal.
 	Suspect bool
 }
 

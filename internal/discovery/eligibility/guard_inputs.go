@@ -64,6 +64,14 @@ func (s *State) FailsWithoutProbers(c *Params) bool {
 	return s.Self.recentlyUnready(c, s.EvaluatedAt) || c.isFresh(s.Outcomes.Last, s.EvaluatedAt) && s.Outcomes.failing(c)
 }
 
+// ServesDespiteProbes reports whether the instance still serves requests, although all of its probes fail. Successes
+// from before the failures can be reported late, and then wait for the next probe.
+func (s *State) ServesDespiteProbes(c *Params, nowTick int64) bool {
+	o, since := &s.Outcomes, s.Probes.FailingSince
+	return since != 0 && o.Last > since+clientReactionSeconds+int64(c.ProbeInterval) && c.isFresh(o.Last, nowTick) &&
+		!o.failing(c) && (o.Last > o.LastFailure || o.Last == o.LastHealthy)
+}
+
 // HealthUnknown reports whether the instance is in rotation only for lack of evidence: there is none,
 // or too little to act on its failing requests.
 func (s *State) HealthUnknown(c *Params, nowTick int64) bool {

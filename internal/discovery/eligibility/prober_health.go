@@ -1,5 +1,7 @@
 package eligibility
 
+import "iter"
+
 // ProberHealth tracks one prober's latest results. If most of its targets fail at once, the prober
 // itself is probably broken or partitioned.
 type ProberHealth struct {
@@ -71,6 +73,17 @@ func (h *ProberHealth) ReachesNone(nowTick int64) bool {
 	}
 	failed, total := h.Counts(nowTick)
 	return failed > 0 && failed == total-h.excused
+}
+
+// Targets iterates over the numeric IDs of the targets whose latest probe had outcome o, as of the last call to Counts.
+func (h *ProberHealth) Targets(o TargetOutcome) iter.Seq[uint32] {
+	return func(yield func(uint32) bool) {
+		for id, r := range h.latest {
+			if r.outcome == o && !yield(id) {
+				return
+			}
+		}
+	}
 }
 
 func (h *ProberHealth) severalServicesFail() bool {

@@ -53,6 +53,7 @@ type ProbeState struct {
 	Slots         [2]LatestProbe // latest result from each of the instance's two probers
 	Refused       int64          // tick since which the port is considered closed, or 0
 	LastSuspect   int64          // tick of the last failure that was ignored because its prober seems faulty
+	FailingSince  int64          `json:",omitempty"` // tick since which every probe has failed, or 0
 }
 
 // LatestProbe is the most recent result from one of an instance's two probers.
@@ -147,6 +148,11 @@ func (s *State) Observe(c *Params, e Evidence, nowTick int64) {
 func (p *ProbeState) observe(c *Params, x Probe, nowTick int64) {
 	slot := p.entryFor(x.Prober)
 	slot.At, slot.Result, slot.Suspect = nowTick, x.Result, x.Result != Good && x.Suspect
+	if x.Result == Good {
+		p.FailingSince = 0
+	} else if p.FailingSince == 0 {
+		p.FailingSince = nowTick
+	}
 	if x.Result == Refused {
 		slot.Refusals++
 	} else {

@@ -240,6 +240,15 @@ func (e *Engine) Publishing() bool { return e.currentLeaderState() != nil }
 
 func (e *Engine) currentLeaderState() *leaderState { return e.state.Load() }
 
+// ProbeDoubt is a reason to doubt the failure of an instance that only probes have ejected.
+type ProbeDoubt uint8
+
+const (
+	NoDoubt         ProbeDoubt = iota
+	ProbersCutOff              // its probers reach none of their targets, so the fault may be theirs
+	RequestsSucceed            // it still serves requests
+)
+
 // InstanceStatus describes an instance's health for operators.
 type InstanceStatus struct {
 	evaluate.InstanceStatus
@@ -251,6 +260,8 @@ type InstanceStatus struct {
 	SignalWarnings []string
 	// FailingCheck names the check and its result if a prober's latest probe failed.
 	FailingCheck string
+	// ProbeDoubt is set only by [Engine.VisitVerdicts].
+	ProbeDoubt ProbeDoubt
 	// EnabledSignals has those of the service's health contract that the instance's source can supply.
 	EnabledSignals eligibility.SignalSet
 	// PublishedWeight is the routing weight sent to clients, in thousandths; 0 if it is not listed.
@@ -281,6 +292,13 @@ func (e *Engine) VisitVerdicts(name string, visit func(*InstanceStatus)) (ok boo
 	return e.query(name, func(sh *shard) {
 		var s InstanceStatus
 		for s.InstanceStatus = range sh.eval.Health(name).Statuses(false) {
+			switch s.ProbeDoubt = NoDoubt; {
+			case !s.OnlyProbesFail || s.Gone || s.Terminating:
+			case s.ServesDespiteProbes:
+				s.ProbeDoubt = RequestsSucceed
+			case sh.probes.ProbersCutOff(s.NumericID):
+				s.ProbeDoubt = ProbersCutOff
+			}
 			visit(&s)
 		}
 	})

@@ -1031,3 +1031,99 @@ func TestSourceHealth_CountsUnhealthyInstancesThatAnswer(t *testing.T) {
 		}
 	})
 }
+
+func TestProbers_LostNetworkEjectsOnlyIfNoRequestSucceedsThere(t *testing.T) {
+	for _, fault := range []string{"drops", "closed"} {
+		for _, serves := range []bool{true, false} {
+			withFleet(t, []string{"a"}, 0, 2, func(f *simFleet) {
+				f.zones.edit(func(hosts []fleet.HostState) {
+					for i := range 16 { // a1 to a4 are in 10.1.0.0/16, and a5 is their neighbor
+						x := instanceOf("a", i)
+						x.Address = fmt.Sprintf("10.%d.%d.1:80", map[bool]int{true: 1}[i < 4], i)
+						hosts[0].Instances = append(hosts[0].Instances, x)
+						f.net.set(x.Address, "open")
+					}
+				})
+				r, second := f.leader.NewClientReceiver("gateway/gw"), uint64(0)
+				calls := func(seconds int, succeed bool) {
+					for range seconds {
+						if second++; succeed {
+							r.submit(second, []outcome.Observation{{Instance: "a1", OK: 20}})
+						}
+						f.advance(time.Second)
+					}
+				}
+				set := func(state string, ids string) {
+					for id := range strings.FieldsSeq(ids) {
+						f.net.set(f.status(id).Address, state)
+					}
+				}
+				expect := func(wantEjected string, wantSuspects int) {
+					t.Helper()
+					all, _ := f.leader.InstanceVerdicts("s")
+					var ejected []string
+					for _, s := range all {
+						if s.Verdict == view.Ineligible {
+							ejected = append(ejected, s.ID)
+						}
+					}
+					if strings.Join(ejected, " ") != wantEjected || len(f.suspects()) != wantSuspects {
+						t.Errorf("%s, serves=%t, second %d: ejected %v and suspects %v, want %q and %d",
+							fault, serves, second, ejected, f.suspects(), wantEjected, wantSuspects)
+					}
+				}
+				calls(60, true)
+				set(fault, "a1 a2 a3 a4 a5")
+				if !serves {
+					calls(2, true) // they are reported late
+					for range 40 {
+						if calls(1, false); len(f.suspects()) > 0 {
+							t.Fatalf("%s: the loss of the instances made %v suspect", fault, f.suspects())
+						}
+					}
+					expect("a1 a2 a3 a4 a5", 0)
+					return
+				}
+				calls(25, true)
+				expect("a5", 2)
+				calls(300, true)
+				expect("a5", 2)
+				set("open", "a1 a2 a3 a4")
+				calls(20, true)
+				expect("a5", 0)
+			})
+		}
+	}
+}
+
+func TestVerdicts_ShowWhenOnlyProbesFail(t *testing.T) {
+	withFleet(t, []string{"a"}, 2, 1, func(f *simFleet) {
+		expect := func(when string, want ProbeDoubt) {
+			t.Helper()
+			f.leader.VisitVerdicts("s", func(s *InstanceStatus) {
+				if s.ID == "a1" && (s.Verdict != view.Ineligible || s.ProbeDoubt != want) {
+					t.Errorf("%s: a1 is %v with doubt %d, want ineligible with %d", when, s.Verdict, s.ProbeDoubt, want)
+				}
+			})
+		}
+		r, number := f.leader.NewClientReceiver("gateway/gw"), uint64(0)
+		f.advance(time.Minute)
+		f.net.set("a1:80", "drops")
+		f.advance(time.Minute)
+		expect("the prober reaches a2", NoDoubt)
+		f.net.setFault("p-a1", "hangs")
+		f.advance(time.Minute)
+		expect("the prober reaches nothing", ProbersCutOff)
+		for _, tc := range []struct {
+			seen outcome.Observation
+			want ProbeDoubt
+		}{{outcome.Observation{Instance: "a1", OK: 1}, RequestsSucceed}, {outcome.Observation{Instance: "a1", Failed: 1}, NoDoubt}} {
+			for range 8 {
+				number++
+				r.submit(number, []outcome.Observation{tc.seen})
+				f.advance(5 * time.Second)
+			}
+			expect(fmt.Sprintf("with the requests %+v", tc.seen), tc.want)
+		}
+	})
+}

@@ -239,6 +239,8 @@ type Condition struct {
 	// KnownDown means that its source or its clients confirm that it cannot serve. That includes a static
 	// address that has never served, since nothing says that probers should reach it.
 	KnownDown bool
+	// ServesDespiteProbes means that its requests succeed, although all of its probes fail.
+	ServesDespiteProbes bool
 }
 
 func (inst *instance) currentCondition(now int64) Condition {
@@ -247,6 +249,8 @@ func (inst *instance) currentCondition(now int64) Condition {
 		InRotation: s.InRotation() && !inst.overridden, HealthUnknown: s.Verdict == eligibility.Unknown, Starting: s.Rule.IsStarting(),
 		EnoughTraffic: !p.Static && s.HasEnoughTraffic(p, now),
 		KnownDown:     r.Gone || r.Terminating || r.Expired || p.Static && !s.Ready || s.FailsWithoutProbers(p),
+
+		ServesDespiteProbes: s.ServesDespiteProbes(p, now),
 	}
 }
 

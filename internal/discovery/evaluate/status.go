@@ -25,6 +25,9 @@ type InstanceStatus struct {
 	QuarantinedUntil int64 // tick at which quarantine ends; 0 if not quarantined
 	HealthUnknown    bool  // it is in rotation, but no recent evidence shows that it can serve
 	Duplicate        bool  // views omit it, because another source's instance at its address takes precedence
+	// OnlyProbesFail is set if probes have ejected it, and no other signal says that it fails.
+	OnlyProbesFail      bool
+	ServesDespiteProbes bool // see [Condition]
 }
 
 // Status returns an instance's status, and whether the instance exists.
@@ -42,6 +45,11 @@ func (inst *instance) status(now int64, explain bool) InstanceStatus {
 		Instance: inst.record, Verdict: viewVerdicts[inst.state.Verdict], Rule: inst.state.Rule,
 		Weight: int(inst.state.Weight), Ramp: int(inst.state.SlowStartWeight(params)), Flaps: inst.state.Flaps.Recent(now),
 		Freshness: inst.state.Freshness(params, now), HealthUnknown: inst.state.HealthUnknown(params, now), Duplicate: inst.duplicate,
+	}
+	if r := st.Rule; r == eligibility.FailingProbes || r == eligibility.ProbeConnectionRefused || r == eligibility.NoProbePassed {
+		standing := inst.state.Standing(params)
+		st.OnlyProbesFail = standing.ProbesFail && standing.SignalsAgainst == 1
+		st.ServesDespiteProbes = inst.state.ServesDespiteProbes(params, now)
 	}
 	if explain {
 		st.Explanation = inst.state.Explain(params, now)

@@ -20,17 +20,22 @@ type ProbeReport struct {
 	Instance, Prober uint32 // numeric IDs
 	Result           eligibility.ProbeResult
 	FailedAt         time.Time // zero for a success
+	Suspect          bool      // it is a failure, and the prober has lost the instance's network
 }
 
-// AddProbes calls [Collector.AddProbe] for each report.
+// AddProbes is like [Collector.AddProbe] for each report.
 func (c *Collector) AddProbes(reports []ProbeReport) {
 	for r := range prefetch.Each(reports, func(r *ProbeReport) *instanceBuffer { return c.instances[r.Instance] }) {
-		c.AddProbe(r.Instance, r.Prober, r.Result)
+		c.addProbe(r.Instance, r.Prober, r.Result, r.Suspect)
 	}
 }
 
 // AddProbe records a result from a prober that is assigned to the instance.
 func (c *Collector) AddProbe(numericID, prober uint32, result eligibility.ProbeResult) {
+	c.addProbe(numericID, prober, result, false)
+}
+
+func (c *Collector) addProbe(numericID, prober uint32, result eligibility.ProbeResult, suspect bool) {
 	switch o := c.instances[numericID]; {
 	case o == nil:
 		c.counters.Discarded.Add(outcome.UnknownInstance, 1)
@@ -39,7 +44,7 @@ func (c *Collector) AddProbe(numericID, prober uint32, result eligibility.ProbeR
 	case o.probeCount(prober) >= maxProbesPerTick:
 		c.counters.Discarded.Add(outcome.TooMany, 1)
 	default:
-		o.probes = append(o.probes, eligibility.Probe{Prober: prober, Result: result, Count: 1})
+		o.probes = append(o.probes, eligibility.Probe{Prober: prober, Result: result, Count: 1, Suspect: suspect})
 		if o.batchStart = cmp.Or(o.batchStart, c.tick); result != eligibility.Good || !slices.Contains(o.passingProbers[:], prober) {
 			o.probeChanged = true
 			o.markDirty()
@@ -76,7 +81,7 @@ func (b *instanceBuffer) takeProbes(isSuspect func(prober uint32) bool) (out []e
 			out[i].Count++
 			continue
 		}
-		p.Suspect = !passed && isSuspect(p.Prober)
+		p.Suspect = !passed && (p.Suspect || isSuspect(p.Prober))
 		out = append(out, p)
 	}
 	b.probes, b.probeChanged = b.probes[:0], false

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -116,16 +117,21 @@ type registeredProber struct {
 	trustedAt    int64       // the tick from which its failures count again
 	results      int         // received in this tick
 	lastProbe    time.Time   // zero if no result has arrived
-	suspectSince time.Time   // zero unless most of its probes fail
-	cutOffSince  time.Time   // zero unless all of them do
+	suspectSince time.Time   // zero unless most of its probes fail, or it has lost a network
+	cutOffSince  time.Time   // zero unless all of its probes fail
 	newlySilent  int         // targets that have stopped answering it since any target last answered
 
 	targets   map[uint32]bool // by numeric ID; true if the target is in another zone
 	crossZone int             // number of true values in targets
+
+	lostNetworks map[netip.Prefix]int64 // the tick from which its failures count again in each
 }
 
 func newProber(r ProberRecord) *registeredProber {
-	return &registeredProber{ProberRecord: r, targets: map[uint32]bool{}, health: eligibility.NewProberHealth(ResultTTLTicks)}
+	return &registeredProber{
+		ProberRecord: r, targets: map[uint32]bool{}, health: eligibility.NewProberHealth(ResultTTLTicks),
+		lostNetworks: map[netip.Prefix]int64{},
+	}
 }
 
 // lock takes sc.mu, and applies the updates that were waiting for it.
@@ -289,7 +295,7 @@ func (sc *Scheduler) updateAllUnreachable(numReachable int) {
 	}
 }
 
-// updateSuspects marks the probers whose probes mostly fail as suspect, and logs changes.
+// updateSuspects marks the probers that fail most probes or have lost a network as suspect, and logs changes.
 func (sc *Scheduler) updateSuspects() {
 	for _, m := range sc.sortedProbers() {
 		if !m.health.ReachesNone(sc.lastTick + 1) {
@@ -297,10 +303,11 @@ func (sc *Scheduler) updateSuspects() {
 		} else if m.cutOffSince.IsZero() {
 			m.cutOffSince = sc.cfg.Now()
 		}
-		switch suspect := m.health.Suspect(sc.lastTick + 1); {
+		sc.findLostNetworks(m)
+		switch suspect := m.health.Suspect(sc.lastTick+1) || len(m.lostNetworks) > 0; {
 		case suspect && m.suspectSince.IsZero():
 			m.suspectSince = sc.cfg.Now()
-			sc.cfg.Log.Error("alert: prober is suspect because most of its probes fail; its failures now require confirmation",
+			sc.cfg.Log.Error("alert: prober is suspect; its failures now require confirmation",
 				"prober", m.Name, "zone", m.Zone, "reason", sc.describeProbeFailures(m))
 		case !suspect && !m.suspectSince.IsZero():
 			sc.cfg.Log.Info("prober is no longer suspect", "prober", m.Name, "for", sc.cfg.Now().Sub(m.suspectSince).Round(time.Second))
@@ -329,7 +336,12 @@ func (sc *Scheduler) IsSuspect(prober uint32) bool {
 
 func (sc *Scheduler) describeProbeFailures(m *registeredProber) string {
 	failed, total := m.health.Counts(sc.lastTick + 1)
-	return fmt.Sprintf("%d of %d recently probed targets failed", failed, total)
+	text := fmt.Sprintf("%d of %d recently probed targets failed", failed, total)
+	if len(m.lostNetworks) > 0 {
+		first := slices.MinFunc(slices.Collect(maps.Keys(m.lostNetworks)), netip.Prefix.Compare)
+		text += fmt.Sprintf(", including all in %s, where requests succeed", first)
+	}
+	return text
 }
 
 // ProberState describes a prober for operators.
@@ -342,7 +354,7 @@ type ProberState struct {
 	CrossZone         int       // number of targets in other zones
 	AssignmentVersion uint64    // increases whenever the set of probers changes
 	LastProbe         time.Time // zero if no result has arrived
-	SuspectSince      time.Time // zero unless most of its probes fail
+	SuspectSince      time.Time // zero unless most of its probes fail, or it has lost a network
 	SuspectReason     string
 	// CutOff is set if it has reached no target for cutOffDelay. With few targets, that does not make it suspect.
 	CutOff bool

@@ -231,7 +231,7 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 		}
 		checked := evidence.ProbeReport{Instance: r.Instance, Prober: m.NumericID, Result: r.Result}
 		if r.Result != eligibility.Good {
-			checked.FailedAt = time.Now().Add(-r.Age)
+			checked.FailedAt, checked.Suspect = time.Now().Add(-r.Age), !r.Answered && m.hasLost(x)
 		}
 		m.health.Observe(r.Instance, x.service, x.outcomeOf(r), sc.lastTick+1)
 		if deliveries = append(deliveries, delivery{x.receiver, checked}); !x.isRoutineSuccess(r) && x.assignedTo(m.NumericID) {
@@ -398,6 +398,17 @@ func (sc *Scheduler) FailingCheck(numericID uint32) string {
 		}
 	}
 	return ""
+}
+
+// ProbersCutOff reports whether an instance has probers, and none of them reaches any of its targets.
+func (sc *Scheduler) ProbersCutOff(numericID uint32) bool {
+	sc.lock()
+	defer sc.mu.Unlock()
+	x := sc.targets[numericID]
+	return x != nil && len(x.Probers) > 0 && !slices.ContainsFunc(x.Probers, func(id uint32) bool {
+		m := sc.probersByNumericID[id]
+		return m == nil || m.cutOffSince.IsZero()
+	})
 }
 
 // describeProber returns parenthesized notes on one of a target's probers, or "".
