@@ -229,7 +229,7 @@ func TestStore_RestoreFromBackupKeepsServing(t *testing.T) {
 
 func TestStore_UpServesWhileItIsCorrupt(t *testing.T) {
 	t.Parallel()
-	for name, intact := range map[string]int{"header": 0, "tables": 4096} {
+	for name, intact := range map[string]int{"header": 0, "tables": 4096, "deleted": -1} {
 		t.Run(name, func(t *testing.T) {
 			w, b := newFixture(t), newBackupFiles(t)
 			up := w.up("--min-ready", "200ms")
@@ -242,8 +242,13 @@ func TestStore_UpServesWhileItIsCorrupt(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, _ = rand.Read(content[intact:])
-			if err := os.WriteFile(path, content, 0o600); err != nil {
+			if intact < 0 {
+				err = os.Remove(path)
+			} else {
+				_, _ = rand.Read(content[intact:])
+				err = os.WriteFile(path, content, 0o600)
+			}
+			if err != nil {
 				t.Fatal(err)
 			}
 

@@ -30,7 +30,7 @@ const (
 type localCluster struct {
 	p       *process
 	opts    options.Up
-	control *controlRole // nil if the store is corrupt
+	control *controlRole // nil if the store is corrupt or missing
 	gateway *gatewayRole
 	hosts   []*hostRole
 	probers []*proberRole

@@ -18,7 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 )
 
-// This file keeps `up` serving requests while its store is corrupt.
+// This file keeps `up` serving requests while its store is corrupt or missing.
 
 // errStoreReplaced makes `up` start again with its control plane.
 var errStoreReplaced = errors.New("the store has been restored")
@@ -33,8 +33,11 @@ const (
 // control plane's locks, so a restore can run meanwhile, after which it returns errStoreReplaced.
 func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err error) {
 	p, path := lc.p, filepath.Join(lc.p.Data, dirControl, fileStore)
+	condition := "corrupt"
 	corrupt, err := os.Stat(path)
-	if err != nil {
+	if errors.Is(err, os.ErrNotExist) {
+		condition = "missing"
+	} else if err != nil {
 		return cause
 	}
 	if lc.revoked, err = loadRevocations(p.Data); err != nil {
@@ -46,8 +49,9 @@ func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err
 	}
 	defer func() { err = errors.Join(err, lc.close()) }()
 	outage := errcode.New(errcode.NeedsOperator,
-		"run `fairlead cluster restore FILE --replace --data "+p.Data+"` without stopping `fairlead up`, which then resumes by itself",
-		"the control plane is down, because its store %s is corrupt. Requests are served from cached routes, but nothing can be changed", path,
+		"run `fairlead cluster restore FILE --replace --data "+p.Data+"` without stopping `fairlead up`, which then resumes by itself. "+
+			"To start with an empty store instead, stop it and move "+path+"* away",
+		"the control plane is down, because its store %s is %s. Requests are served from cached routes, but nothing can be changed", path, condition,
 	).WithReason(reasonStoreCorrupt)
 	p.ops.AddCheck("store", func() error { return outage })
 	if lc.opsAddr, err = p.serveOps(lc.opts.Ops); err != nil {

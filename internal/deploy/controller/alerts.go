@@ -122,7 +122,7 @@ type alertSet struct {
 
 type alertKey struct {
 	reason  alert.Reason
-	subject string // the record, service, host or gateway that the alert is about
+	subject string // the record, service, route, host or gateway that the alert is about
 }
 
 // replace makes alerts the active set. Those that were already active keep their start time.
@@ -138,7 +138,7 @@ func (s *alertSet) replace(alerts ...alert.Alert) {
 	s.active = map[alertKey]alert.Alert{}
 	for _, a := range alerts {
 		d := a.Details
-		k := alertKey{a.Reason, cmp.Or(d["record"], d["service"], d["host"], d["gateway"])}
+		k := alertKey{a.Reason, cmp.Or(d["record"], d["service"], d["route"], d["host"], d["gateway"])}
 		if a.Message != previous[k].Message {
 			s.log.Error("alert", "reason", a.Reason, "message", a.Message)
 		}

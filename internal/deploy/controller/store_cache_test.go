@@ -2,10 +2,12 @@ package controller
 
 import (
 	"encoding/json"
+	"log/slog"
 	"strings"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
@@ -97,5 +99,15 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 	u.apply(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: service.KindRoutes.Name, Name: "hello"}}, Deleted: true}}})
 	if got := u.routesText(); got != "unknown" || u.snapshot("hello").Routing().CorruptRoutesMessage() != "" {
 		t.Errorf("routes after deletion = %s, want unknown", got)
+	}
+}
+
+func TestAlertSet_KeepsOneAlertForEachRoute(t *testing.T) {
+	var alerts alert.List
+	alerts.Add(ReasonOrphanedService, "{route}", "httproute/a")
+	alerts.Add(ReasonOrphanedService, "{route}", "httproute/b")
+	s := &alertSet{log: slog.New(slog.DiscardHandler)}
+	if s.replace(alerts...); len(s.list()) != 2 {
+		t.Errorf("active alerts = %v, want both", s.list())
 	}
 }

@@ -23,12 +23,12 @@ func primaryCode(err error) int {
 	return 0
 }
 
-var errTruncated = errors.New("the file is empty, although it has been used")
+var errLost = errors.New("the file is missing or empty, although it has been used")
 
-// IsCorrupt reports whether err indicates a corrupt database.
+// IsCorrupt reports whether err indicates a corrupt database, or one whose file is lost.
 func IsCorrupt(err error) bool {
 	code := primaryCode(err)
-	return code == codes.SQLITE_CORRUPT || code == codes.SQLITE_NOTADB || errors.Is(err, errTruncated)
+	return code == codes.SQLITE_CORRUPT || code == codes.SQLITE_NOTADB || errors.Is(err, errLost)
 }
 
 // classifyError wraps err with store.ErrFull or store.ErrReadOnly, where applicable.
@@ -64,9 +64,11 @@ func (s *Store) withAdvice(cause error) error {
 	case errors.Is(cause, store.ErrGone), errors.Is(cause, store.ErrClosed):
 		return cause
 	case IsCorrupt(cause):
-		return adviceError{cause, "the store file " + s.options.Path + " is corrupt: " +
-			"restore a backup (`fairlead cluster restore FILE --replace`), or empty the store directory. Instances keep running. " +
-			"Stop `fairlead control` for that. Restart `fairlead up` instead, which then serves from its caches during the restore"}
+		condition := " is corrupt: "
+		if errors.Is(cause, errLost) {
+			condition = " is lost: "
+		}
+		return adviceError{cause, "the store file " + s.options.Path + condition + s.restoreAdvice()}
 	case errors.Is(cause, store.ErrFull) && s.ReserveUsedUp():
 		return adviceError{cause, store.ErrFull.Error() + ": free disk space in " + dir + "; the store's reserve is used up"}
 	case errors.Is(cause, store.ErrFull):
@@ -75,6 +77,13 @@ func (s *Store) withAdvice(cause error) error {
 		return adviceError{cause, store.ErrReadOnly.Error() + ": make " + dir + " writable by this user, and check that it is mounted read-write"}
 	}
 	return adviceError{cause, "the store's disk or database failed: check the disk that contains " + dir}
+}
+
+// restoreAdvice tells the operator how to replace a database that cannot be used.
+func (s *Store) restoreAdvice() string {
+	return "restore a backup with `fairlead cluster restore FILE --replace`. If `fairlead control` is running, stop it first; " +
+		"if `fairlead up` is, restart it first. Instances keep running. " +
+		"To start with an empty store instead, stop the process and move " + s.options.Path + "* away"
 }
 
 // adviceError prints advice for the operator before its cause.

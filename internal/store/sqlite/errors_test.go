@@ -107,7 +107,7 @@ func TestStore_ReportsCorruptDatabase(t *testing.T) {
 	wantCorrupt(err)
 }
 
-func TestOpen_RefusesATruncatedFile(t *testing.T) {
+func TestOpen_RefusesATruncatedOrDeletedFile(t *testing.T) {
 	o := Options{Path: filepath.Join(t.TempDir(), "store.db"), ReserveBytes: 1 << 16}
 	if err := os.WriteFile(o.Path, nil, 0o600); err != nil { // as after a crash during the first start
 		t.Fatal(err)
@@ -122,4 +122,17 @@ func TestOpen_RefusesATruncatedFile(t *testing.T) {
 	if _, err := Open(o); !IsCorrupt(err) {
 		t.Errorf("Open = %v, want a corrupt store", err)
 	}
+	if err := os.Remove(o.Path); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := Open(o); !IsCorrupt(err) {
+		t.Fatalf("without the file, Open = %v, want a corrupt store", err)
+	}
+	others, _ := filepath.Glob(o.Path + "*") // the advice for starting with an empty store
+	for _, name := range others {
+		if err := os.Remove(name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	mustOpen(t, o)
 }

@@ -141,8 +141,7 @@ func (s *Store) checkFilesLocked() error {
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("%w; writes are disabled, and existing data is readable only until this process exits: "+
-		"stop it, restore the store directory from a backup or empty it, and restart", err)
+	err = fmt.Errorf("%w; writes are disabled, and existing data is readable only until this process exits: %s", err, s.restoreAdvice())
 	if s.gone.CompareAndSwap(nil, &err) {
 		s.options.Log.Error("the store's files were removed or replaced; writes are disabled", "path", s.options.Path, "error", err)
 	}

@@ -84,7 +84,7 @@ func checkGone(t *testing.T, err error, path string) {
 	if !errors.Is(err, store.ErrGone) {
 		t.Fatalf("got %v, want %v", err, store.ErrGone)
 	}
-	for _, want := range []string{path, "writes are disabled", "stop it", "from a backup"} {
+	for _, want := range []string{path, "writes are disabled", "stop it", "restore a backup"} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("%q does not contain %q", err, want)
 		}

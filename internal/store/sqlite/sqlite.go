@@ -113,10 +113,10 @@ func open(o Options) (_ *Store, err error) {
 		done:          make(chan struct{}),
 		writerDone:    make(chan struct{}),
 	}
-	// SQLite takes an empty file for a new database. The reserve is created after a database is.
+	// SQLite takes a missing or empty file for a new database. The reserve is created after a database is.
 	file, fileErr := os.Stat(o.Path)
-	if _, err := os.Stat(s.reserve.path); err == nil && fileErr == nil && file.Size() == 0 {
-		return nil, errors.Join(s.withAdvice(errTruncated), s.files.close())
+	if _, err := os.Stat(s.reserve.path); err == nil && (errors.Is(fileErr, os.ErrNotExist) || fileErr == nil && file.Size() == 0) {
+		return nil, errors.Join(s.withAdvice(errLost), s.files.close())
 	}
 	if err := s.start(); err != nil {
 		return nil, errors.Join(err, s.files.close())
