@@ -82,7 +82,7 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 			return revoked.Contains(identity.ID{Role: identity.Gateway, Name: name})
 		},
 		Version: "fairlead host " + p.Version, Metrics: p.ops.Registry(), Advertise: advertise,
-		KeepInstances: o.KeepInstances, LeaveTimeout: o.DrainTimeout, Logger: p.log,
+		KeepInstances: o.KeepInstances, BesideStore: o.BesideStore, LeaveTimeout: o.DrainTimeout, Logger: p.log,
 	})
 	if err != nil {
 		return nil, err

@@ -66,7 +66,7 @@ func (sv *supervisor) saveAssignment(a service.Assignment) error {
 	}
 	next.Restarts, next.FailedLaunches = min(next.Restarts, s.rec.Restarts), min(next.FailedLaunches, s.rec.FailedLaunches)
 	next.Assignment.Sleep = max(next.Assignment.Sleep, s.rec.Assignment.Sleep) // a request may just have woken it
-	s.rec = next
+	s.rec, s.unconfirmed = next, false
 	sv.updateSleepLocked(s)
 	for _, inst := range s.instances {
 		sv.table.renewTokenLocked(inst, next.Assignment)

@@ -97,6 +97,9 @@ type Config struct {
 	Images     ImageConfig
 	// KeepInstances leaves instances running when Run returns, so that they can be adopted later.
 	KeepInstances bool
+	// BesideStore means that Dir is on the disk of the control plane's store. No leader can then have ordered a stop
+	// that the disk refused to record, so exclusive slots always start without one.
+	BesideStore bool
 	// LeaveTimeout limits how long shutdown waits for other hosts to take over. Zero disables waiting.
 	LeaveTimeout time.Duration
 	// Metrics is optional.

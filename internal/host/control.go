@@ -99,7 +99,7 @@ func (c *controlClient) run() {
 	outage := logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}
 	conns := &reconnect.ConnCache{Options: c.cfg.DialControl}
 	defer conns.Close()
-	defer c.supervisor.resume(nil)
+	defer c.supervisor.startSupervising()
 	for attempt := 0; c.ctx.Err() == nil && !notify.IsClosed(c.shutdown.stopped) && len(c.cfg.Control) > 0; attempt++ {
 		addr := c.cfg.Control[attempt%len(c.cfg.Control)]
 		err := conns.Use(c.ctx, addr, func(conn *grpc.ClientConn) error { return c.runSession(conn, &outage) })
@@ -119,7 +119,7 @@ func (c *controlClient) run() {
 		if attempt%len(c.cfg.Control) != len(c.cfg.Control)-1 {
 			wait = 0 // the next address may be the leader
 		} else {
-			c.supervisor.resume(nil) // no replica has answered, so the disk is all there is
+			c.supervisor.startSupervising() // no replica has answered, so the disk is all there is
 		}
 		retry.Sleep(c.ctx, wait)
 	}

@@ -50,7 +50,7 @@ func (sv *supervisor) watchTrial(s *slot) {
 		for _, inst := range s.instances {
 			passed = passed || max(inst.liveFor(), inst.lastLiveFor) > r.Assignment.MinReady
 		}
-		if started.IsZero() || sv.table.awaitsPredecessorLocked(s) {
+		if started.IsZero() || s.unconfirmed || sv.table.awaitsPredecessorLocked(s) {
 			started = time.Now()
 		}
 		over := r.Fallback == nil || r.Stop != nil || sv.table.closing

@@ -209,6 +209,10 @@ func (h *Host) Run(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
+	if !h.cfg.BesideStore {
+		h.supervisor.table.holdExclusiveSlots()
+	}
+	h.supervisor.files.setFinal(false)
 	leftovers := h.launcher.volumes.store.Leftovers()
 	h.workers.Go(func() { h.launcher.volumes.discard(leftovers...) })
 	h.credits.Start()
@@ -242,6 +246,7 @@ func (h *Host) Run(ctx context.Context) error {
 	}
 	h.cancel()
 	h.supervisor.slotWorkers.Wait()
+	h.supervisor.files.setFinal(true)
 	return cmp.Or(h.credits.SaveExits(), err)
 }
 

@@ -88,6 +88,23 @@ func (sf *slotFiles) update(name string, change func(*slotRecord) bool) error {
 	return nil
 }
 
+// setFinal saves [slotRecord.Final] for each slot.
+func (sf *slotFiles) setFinal(final bool) {
+	for _, name := range sf.table.slotNames() {
+		sf.table.mu.Lock()
+		s := sf.table.slots[name]
+		want := final && s != nil && !s.unconfirmed && s.rec.Assignment.Template.Exclusive()
+		sf.table.mu.Unlock()
+		err := sf.update(name, func(r *slotRecord) (changed bool) {
+			changed, r.Final = r.Final != want, want
+			return changed
+		})
+		if err != nil {
+			sf.log.Error("cannot save a slot's record", "slot", name, "error", err)
+		}
+	}
+}
+
 // slotRecord is the state of a slot that is saved to disk.
 type slotRecord struct {
 	Assignment service.Assignment `json:"assignment"`
@@ -102,6 +119,8 @@ type slotRecord struct {
 	Inheritable bool `json:"inheritable,omitempty"`
 	// Fallback is the replaced assignment, for as long as [service.StopOnTrial] allows its return.
 	Fallback *service.Assignment `json:"fallback,omitempty"`
+	// Final is set, for an exclusive slot, from a clean shutdown until the next start. It shows that no stop is missing.
+	Final bool `json:"final,omitempty"`
 }
 
 // nextInstance returns the initial record of the slot's next process. For its ID, see [fleet.InstanceID].

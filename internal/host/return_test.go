@@ -5,12 +5,14 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -32,21 +34,37 @@ func (j judge) Attach(stream grpc.BidiStreamingServer[pb.AttachRequest, pb.Attac
 	return nil
 }
 
-func TestRun_AsksLeaderBeforeStartingStoredSlots(t *testing.T) {
-	welcome := func(obsolete bool) func(*pb.HostHello) *pb.AttachResponse {
-		return func(hello *pb.HostHello) *pb.AttachResponse {
-			w := &pb.HostWelcome{Epoch: &pb.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}}
-			for _, s := range hello.GetStoredSlots() {
-				if obsolete && !s.GetRunning() {
-					w.ObsoleteSlots = append(w.ObsoleteSlots, s.GetSlot())
-				}
+// serve starts the replica, and returns its address.
+func (j judge) serve(t *testing.T) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := grpc.NewServer()
+	pb.RegisterHostControlServiceServer(server, j)
+	go func() { _ = server.Serve(l) }()
+	t.Cleanup(server.Stop)
+	return l.Addr().String()
+}
+
+// welcome answers as a leader. If obsolete is set, the host must give up the slots that are not running.
+func welcome(obsolete bool) func(*pb.HostHello) *pb.AttachResponse {
+	return func(hello *pb.HostHello) *pb.AttachResponse {
+		w := &pb.HostWelcome{Epoch: &pb.Epoch{Incarnation: "i", Number: 1, Nonce: "n"}}
+		for _, s := range hello.GetStoredSlots() {
+			if obsolete && !s.GetRunning() {
+				w.ObsoleteSlots = append(w.ObsoleteSlots, s.GetSlot())
 			}
-			return &pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: w}}
 		}
+		return &pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: w}}
 	}
-	standby := func(*pb.HostHello) *pb.AttachResponse {
-		return &pb.AttachResponse{Message: &pb.AttachResponse_Rejection{Rejection: &pb.HostRejection{Reason: "standby"}}}
-	}
+}
+
+func standby(*pb.HostHello) *pb.AttachResponse {
+	return &pb.AttachResponse{Message: &pb.AttachResponse_Rejection{Rejection: &pb.HostRejection{Reason: "standby"}}}
+}
+
+func TestRun_AsksLeaderBeforeStartingStoredSlots(t *testing.T) {
 	hangs := func(*pb.HostHello) *pb.AttachResponse { return nil }
 	for name, tc := range map[string]struct {
 		replicas []judge
@@ -65,15 +83,7 @@ func TestRun_AsksLeaderBeforeStartingStoredSlots(t *testing.T) {
 			r.shutdown(t)
 			var addresses []string
 			for _, j := range tc.replicas {
-				l, err := net.Listen("tcp", "127.0.0.1:0")
-				if err != nil {
-					t.Fatal(err)
-				}
-				server := grpc.NewServer()
-				pb.RegisterHostControlServiceServer(server, j)
-				go func() { _ = server.Serve(l) }()
-				t.Cleanup(server.Stop)
-				addresses = append(addresses, l.Addr().String())
+				addresses = append(addresses, j.serve(t))
 			}
 			r = startHostIn(t, r.dir, func(c *host.Config) { c.Control, c.Timing.FirstContactTimeout = addresses, tc.timeout })
 			if tc.starts {
@@ -85,6 +95,71 @@ func TestRun_AsksLeaderBeforeStartingStoredSlots(t *testing.T) {
 					t.Fatalf("the host started %v", reports)
 				}
 				_, err := os.Stat(filepath.Join(r.dir, "slots", slot+".json"))
+				return os.IsNotExist(err)
+			})
+		})
+	}
+}
+
+// A disk that was read-only lacks the stops of that time, and looks like one that has lost power.
+func TestRun_ExclusiveSlotNeedsALeaderAfterAnUncleanShutdown(t *testing.T) {
+	for name, tc := range map[string]struct {
+		handover                     string
+		clean, besideStore, obsolete bool
+		waits                        bool
+	}{
+		"stopped meanwhile": {handover: service.HandoverExclusive, obsolete: true, waits: true},
+		"still assigned":    {handover: service.HandoverExclusive, waits: true},
+		"clean shutdown":    {handover: service.HandoverExclusive, clean: true},
+		"beside the store":  {handover: service.HandoverExclusive, besideStore: true},
+		"not exclusive":     {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r, template := startHost(t), hosttest.TemplateOf(hosttest.Serves)
+			template.Handover = tc.handover
+			r.assign(t, template)
+			r.awaitLive(t)
+			r.shutdown(t)
+			r = startHostIn(t, r.dir, nil) // the earlier, clean shutdown must not count for the next
+			file := filepath.Join(r.dir, "slots", r.awaitLive(t).GetSlot()+".json")
+			record, err := os.ReadFile(file)
+			if r.shutdown(t); err == nil && !tc.clean {
+				err = os.WriteFile(file, record, 0o600)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			var leads atomic.Bool
+			var refusals atomic.Int32
+			address := judge{answer: func(hello *pb.HostHello) *pb.AttachResponse {
+				if leads.Load() {
+					return welcome(tc.obsolete)(hello)
+				}
+				refusals.Add(1)
+				return standby(hello)
+			}}.serve(t)
+			configure := func(c *host.Config) { c.Control, c.BesideStore = []string{address}, tc.besideStore }
+			for run := 0; run < 2 && tc.waits; run++ { // another restart confirms nothing
+				r.shutdown(t)
+				refusals.Store(0)
+				r = startHostIn(t, r.dir, configure)
+				waitFor(t, "several attempts to connect", func() bool { return refusals.Load() > 10 })
+				if reports := r.Reports(); len(reports) > 0 {
+					t.Fatalf("without a leader, the host started %v", reports)
+				}
+			}
+			if leads.Store(tc.waits); !tc.waits {
+				r = startHostIn(t, r.dir, configure)
+			}
+			if !tc.obsolete {
+				r.awaitLive(t)
+				return
+			}
+			waitFor(t, "the slot is deleted", func() bool {
+				if reports := r.Reports(); len(reports) > 0 {
+					t.Fatalf("the host started %v", reports)
+				}
+				_, err := os.Stat(file)
 				return os.IsNotExist(err)
 			})
 		})

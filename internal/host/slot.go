@@ -37,6 +37,8 @@ type slot struct {
 	wokeAt time.Time
 	// wakeUnsaved is true if a request woke the slot, and its file does not show that yet.
 	wakeUnsaved bool
+	// unconfirmed keeps the slot from starting a process until a leader has judged it. See holdExclusiveSlots.
+	unconfirmed bool
 }
 
 func newSlot(r slotRecord) *slot {
@@ -242,7 +244,7 @@ func (sv *supervisor) supervise(s *slot) {
 		sv.table.mu.Lock()
 		sv.updateSleepLocked(s)
 		action := s.nextActionLocked(sv.table.closing, time.Now())
-		action.start = action.start && !sv.table.awaitsPredecessorLocked(s)
+		action.start = action.start && !s.unconfirmed && !sv.table.awaitsPredecessorLocked(s)
 		if stop := action.stop; stop != nil && stop.state == fleet.InstanceLive && stop.rec.Assignment.Template.Exclusive() && sv.launcher.paused() != "" {
 			action = slotAction{wait: sv.cfg.Timing.CheckInterval} // it keeps serving, because no successor could start
 		}

@@ -104,12 +104,37 @@ func (t *slotTable) storedSlots() (out []*pb.StoredSlot) {
 	return out
 }
 
-// resume stops the slots with the given IDs, and then starts supervising. Until then, no process is started.
+// holdExclusiveSlots makes exclusive slots wait for a leader unless the host shut down cleanly. A disk that was read-only
+// lacks the stops of that time, so their service may now run elsewhere. It cannot if it still runs here. See ADR 0032.
+func (t *slotTable) holdExclusiveSlots() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	running := map[string]bool{}
+	for _, s := range t.slots {
+		if slices.ContainsFunc(s.instances, (*instance).running) {
+			running[s.rec.Assignment.Service] = true
+		}
+	}
+	for _, s := range t.slots {
+		a := &s.rec.Assignment
+		s.unconfirmed = a.Template.Exclusive() && !a.RunsTasks() && !s.rec.Final && s.rec.Stop == nil && !running[a.Service]
+	}
+}
+
+// resume applies a leader's judgment of the stored slots: it stops those with the given IDs, and lets the others run.
 func (sv *supervisor) resume(obsolete []string) {
 	for _, id := range obsolete {
 		sv.log.Info("giving up a slot that is no longer assigned", "slot", id)
 	}
 	sv.stopSlots(obsolete, "the slot was given up while the host was down")
+	sv.table.mu.Lock()
+	for _, s := range sv.table.slots {
+		if s.unconfirmed && !slices.Contains(obsolete, s.name) { // even if its stop could not be saved
+			s.unconfirmed = false
+			s.wakeSupervisor()
+		}
+	}
+	sv.table.mu.Unlock()
 	sv.startSupervising()
 }
 
@@ -123,6 +148,10 @@ func (sv *supervisor) startSupervising() {
 	}
 	close(sv.started)
 	for _, s := range sv.table.slots {
+		if s.unconfirmed && s.rec.Stop == nil {
+			sv.log.Warn("an exclusive instance starts only once the control plane is reachable: "+
+				"the host did not shut down cleanly, so the service may have moved", "slot", s.name)
+		}
 		sv.updateSleepLocked(s) // so that the first report includes dormant slots
 		sv.slotWorkers.Go(func() { sv.supervise(s) })
 	}

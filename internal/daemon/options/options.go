@@ -233,6 +233,7 @@ type Host struct {
 	Advertise     string `placeholder:"IP" help:"Where gateways and hosts reach this host's instances. Required unless --control is local. Default: 127.0.0.1."`
 	Ops           string `placeholder:"ADDR" default:"127.0.0.1:7704" help:"Listen address for /healthz, /readyz and /metrics."`
 	KeepInstances bool   `help:"Leave instances running on shutdown. They are adopted on the next start."`
+	BesideStore   bool   `kong:"-"` // the embedded store is in the same data directory
 
 	DrainTimeout time.Duration `default:"60s" help:"How long shutdown waits for instances to move to other hosts. 0 stops them immediately."`
 	Runtime      Runtime       `embed:"" group:"Kubernetes runtime"`
