@@ -30,8 +30,6 @@ const (
 	measureTimeout = 2 * time.Second
 	// volumeReportDelay is how long the leader may take to learn that a host has created or deleted a volume.
 	volumeReportDelay = 2 * time.Second
-	// reasonUnusedCopy marks data that a host has, although the volume is on another.
-	reasonUnusedCopy = "UnusedCopy"
 )
 
 // volumeAPI implements VolumeAPIService.
@@ -143,7 +141,7 @@ func (a volumeAPI) ListVolumes(ctx context.Context, _ *pb.ListVolumesRequest) (*
 		}
 		out.Volumes = append(out.Volumes, status)
 		for _, host := range copies[name] {
-			problem := reasonUnusedCopy
+			problem := service.VolumeUnusedCopy
 			if v.Rival != "" && (status.Problem == service.VolumeCopyConflict || status.Problem == service.VolumeHostUnreachable) {
 				problem = service.VolumeCopyConflict
 			}
@@ -163,7 +161,7 @@ func (a volumeAPI) measure(ctx context.Context, volumes []*pb.VolumeStatus) {
 	var group errgroup.Group
 	group.SetLimit(8)
 	for _, v := range volumes {
-		if !v.Managed || v.Host == "" || v.Problem != "" && v.Problem != reasonUnusedCopy && v.Problem != service.VolumeCopyConflict {
+		if !v.Managed || v.Host == "" || v.Problem != "" && v.Problem != service.VolumeUnusedCopy && v.Problem != service.VolumeCopyConflict {
 			continue
 		}
 		group.Go(func() error {
@@ -265,7 +263,9 @@ func (a volumeAPI) DeleteVolume(ctx context.Context, req *pb.DeleteVolumeRequest
 	case len(s.users[name]) > 0 && (!lost || !req.GetForce()):
 		hint := "delete them, or deploy them without the volume; to replace its data instead, stop them and run `fairlead volume import " +
 			name + " FILE --force`"
-		if lost {
+		if lost && len(s.CopiesOfVolume(name, v.Host)) > 0 {
+			hint = s.LostDataHint(name)
+		} else if lost {
 			hint = "it has no data; to let them start with a new one, add --force"
 		}
 		return nil, errcode.New(errcode.Conflict, hint, "cannot delete volume %s: these workloads mount it: %s", name, strings.Join(s.users[name], ", ")).
@@ -322,7 +322,7 @@ func (a volumeAPI) ImportVolume(ctx context.Context, stream *connect.ClientStrea
 	}
 	if s.VolumeProblem(name) != "" && next.GetHost() == "" && len(s.CopiesOfVolume(name, old.Host)) > 0 {
 		return nil, errcode.New(errcode.Conflict, s.LostDataHint(name),
-			"cannot import volume %s without --host: another host may have newer data", name).WithReason(reasonUnusedCopy)
+			"cannot import volume %s without --host: another host may have newer data", name).WithReason(service.VolumeUnusedCopy)
 	}
 	err = a.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: service.VolumeImport, Force: force}, func() (*pb.SessionInput, error) {
 		if next == nil {

@@ -15,6 +15,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
@@ -225,8 +226,25 @@ func (cmd *volumeDeleteCmd) Run(c *invocation, cl *client) error {
 	if err := cmd.resolve(c, cl, true); err != nil {
 		return err
 	}
+	before, _ := cl.volumes.ListVolumes(c.ctx, &pb.ListVolumesRequest{}) // it only affects the message
 	req := &pb.DeleteVolumeRequest{Volume: cmd.Name, Force: cmd.Force}
-	return callAndPrint(c, cl.volumes.DeleteVolume, req, func(*pb.DeleteVolumeResponse) { c.out.line("volume %s deleted", cmd.Name) })
+	return callAndPrint(c, cl.volumes.DeleteVolume, req, func(*pb.DeleteVolumeResponse) {
+		if host := hostOfUnusedCopy(before, cmd.Name); host != "" {
+			c.out.line("volume %s now uses the copy on host %s; its previous data is given up", cmd.Name, host)
+		} else {
+			c.out.line("volume %s deleted", cmd.Name)
+		}
+	})
+}
+
+// hostOfUnusedCopy returns the host whose copy would take the place of the named volume if that were deleted, or "".
+func hostOfUnusedCopy(list *pb.ListVolumesResponse, name string) (host string) {
+	for _, v := range list.GetVolumes() {
+		if v.GetName() == name && v.GetProblem() == service.VolumeUnusedCopy {
+			host = max(host, v.GetHost())
+		}
+	}
+	return host
 }
 
 // noteKeptVolumes tells the user that deleting a workload with this template has left its volumes.
@@ -240,7 +258,12 @@ func noteKeptVolumes(c *invocation, t *pb.Template) {
 func warnOfLostVolumes(c *invocation, cl *client, host string) {
 	resp, _ := cl.volumes.ListVolumes(c.ctx, &pb.ListVolumesRequest{}) // the host is retired either way
 	for _, v := range resp.GetVolumes() {
-		if v.GetManaged() && v.GetHost() == host {
+		switch other := hostOfUnusedCopy(resp, v.GetName()); {
+		case !v.GetManaged() || v.GetHost() != host || v.GetProblem() == service.VolumeUnusedCopy:
+		case other != "":
+			fmt.Fprintf(c.env.Stderr, "warning: Volume %s was on this host, but host %s has a copy, which may be newer. "+
+				"To use that copy, run `fairlead volume delete %[1]s --force`.\n", sanitize(v.GetName()), sanitize(other))
+		default:
 			fmt.Fprintf(c.env.Stderr, "warning: The data of volume %s is on this host, in DATA/host/%s/volumes/%[1]s/data. "+
 				"To use it again, run `fairlead volume import %[1]s FILE|DIR --force`.\n", sanitize(v.GetName()), host)
 		}

@@ -25,6 +25,9 @@ const (
 	VolumeCopyConflict    = "CopyConflict" // see [Volume.Rival]
 )
 
+// VolumeUnusedCopy marks data that a host has, although the volume is on another.
+const VolumeUnusedCopy = "UnusedCopy"
+
 // Actions that a host performs on a managed volume.
 const (
 	VolumeExport  = "export"
