@@ -202,6 +202,66 @@ func TestManagedVolume_MoveSurvivesARestore(t *testing.T) {
 	}
 }
 
+func TestRestore_KeepsAnExclusiveInstanceThatWasReplaced(t *testing.T) {
+	restart := func(r *volumeFixture) { r.restart("solo") }
+	drain := func(r *volumeFixture) {
+		if err := r.leader.DrainHost(r.t.Context(), "a", true); err != nil {
+			r.t.Fatal(err)
+		}
+	}
+	for name, tc := range map[string]struct {
+		volume    string
+		instances int
+		replace   func(r *volumeFixture)
+		late      []string
+	}{
+		"restarted":                   {"", 1, restart, nil},
+		"several instances":           {"", 2, restart, nil},
+		"managed volume":              {"x", 1, restart, nil},
+		"declared volume":             {localVolume, 1, restart, nil},
+		"moved":                       {networkVolume, 1, drain, nil},
+		"moved, and old host is late": {networkVolume, 1, drain, []string{"a"}},
+		"moved, and new host is late": {"", 1, drain, []string{"b"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withVolumes(t, func(r *volumeFixture) {
+				defer r.forbidOverlap(tc.instances)()
+				running := func() (ids []string) {
+					time.Sleep(5 * time.Minute)
+					for _, i := range r.hosts.Running() {
+						ids = append(ids, i.ID)
+					}
+					return slices.Sorted(slices.Values(ids))
+				}
+				r.write("solo", func(d *service.Desired) {
+					if d.Instances, d.Template.Handover = tc.instances, service.HandoverExclusive; tc.volume != "" {
+						d.Template = volumeTemplate(tc.volume)
+					}
+				})
+				first := running()
+				r.saveBackup()
+				tc.replace(r)
+				replaced := running()
+				r.restore(tc.late...)
+				for _, host := range tc.late {
+					r.hosts.Connect(host)
+				}
+				if got := running(); len(got) != tc.instances || slices.Equal(first, replaced) || !slices.Equal(got, replaced) {
+					t.Fatalf("running: %v, want %v, which replaced %v\n%s", got, replaced, first, r.dump())
+				}
+				r.awaitServing(time.Second, "solo", "solo-00001")
+				if problem := r.leader.NeedsOperator("solo"); problem != "" || len(r.leader.Alerts()) > 0 {
+					t.Errorf("alerts remain: %q, %v", problem, r.leader.Alerts())
+				}
+				restart(r)
+				if got := running(); len(got) != tc.instances || slices.Contains(replaced, got[0]) {
+					t.Errorf("after a restart, running: %v, want others than %v\n%s", got, replaced, r.dump())
+				}
+			})
+		})
+	}
+}
+
 func TestManagedVolume_RestoreWaitsWhileTwoHostsHaveData(t *testing.T) {
 	for name, tc := range map[string]struct {
 		shared  bool

@@ -146,7 +146,7 @@ func (o *observer) movedTo(name string, stored service.Volume) string {
 	return ""
 }
 
-// followVolumes moves the slots of work.Revision to the host that has its volumes.
+// followVolumes moves the slots of work.Revision to the host that has its volumes, or their replacements.
 func (rp *repairer) followVolumes(ctx context.Context, work service.Work) error {
 	rev, cs, host := rp.op.snapshot().Revision(work.Revision), rp.op.clusterState(), ""
 	if rev.Value, host = rev.Value.FollowVolumes(cs); host == "" {

@@ -168,35 +168,60 @@ func (r Revision) UnrecordedSlots(host string, cs *ClusterState) (slots []Slot) 
 
 // FollowVolumes returns r with its slots on the host that has its managed volumes, and that host. It keeps the
 // instances that already run there. host is "" if no slot must or can move, or if scaling will move them off a lost host.
+// Without such a move, it applies [Revision.keepReplacements].
 func (r Revision) FollowVolumes(cs *ClusterState) (_ Revision, host string) {
 	if len(r.Template.AllVolumes()) == 0 {
-		return r, ""
+		return r.keepReplacements(cs)
 	}
 	away := cs.SlotsAwayFromVolumes(r.Template, r.Slots)
 	if len(away) == 0 {
-		return r, ""
+		return r.keepReplacements(cs)
 	}
 	_, host = cs.VolumeGroup(r.Template.VolumeNames(), nil)
-	running, next := r.UnrecordedSlots(host, cs), r.Evict(away)
+	running := r.UnrecordedSlots(host, cs)
 	if len(running) == 0 && !cs.Hosts[away[0].Host].Connected || cs.CheckVolumeHost(r.Template, host) != nil {
 		return r, ""
 	}
-	for _, slot := range running { // scaling stops any surplus
-		index, _ := routing.SlotIndex(r.Name, slot.ID)
-		next.Slots, next.NextIndex = append(next.Slots, slot), max(next.NextIndex, index+1)
-	}
-	if next, err := next.Grow(len(r.Slots), cs); err == nil {
+	if next, err := r.Evict(away).withSlots(running).Grow(len(r.Slots), cs); err == nil {
 		return next, host
 	}
 	return r, ""
 }
 
-// planFollowVolumes plans to move slots whose volumes turn out to be on another host, as they may after a restore.
+// keepReplacements returns an exclusive r with the slots that have replaced its own since it was backed up, and the
+// host of one of them, or "" if there are none. To start the recorded slots instead would interrupt the service.
+func (r Revision) keepReplacements(cs *ClusterState) (_ Revision, host string) {
+	if !r.Exclusive() {
+		return r, ""
+	}
+	replaced := filter(r.Slots, func(s Slot) bool { return len(r.Processes(s.ID, cs)) == 0 })
+	var running []Slot
+	for _, i := range cs.InstancesOf(r.Service) {
+		if len(replaced) > 0 && !cs.IsRetired(i.Host) && cs.CheckVolumeHost(r.Template, i.Host) == nil {
+			running = append(running, SlotsExcept(r.UnrecordedSlots(i.Host, cs), running)...)
+		}
+	}
+	if len(running) == 0 {
+		return r, ""
+	}
+	return r.Evict(replaced[:min(len(replaced), len(running))]).withSlots(running), running[0].Host
+}
+
+// withSlots returns r with slots that it did not record. Scaling stops any surplus.
+func (r Revision) withSlots(slots []Slot) Revision {
+	for _, slot := range slots {
+		index, _ := routing.SlotIndex(r.Name, slot.ID)
+		r.Slots, r.NextIndex = append(slices.Clip(r.Slots), slot), max(r.NextIndex, index+1)
+	}
+	return r
+}
+
+// planFollowVolumes plans to move slots whose volumes or instances turn out to be elsewhere, as they may after a restore.
 func (p planner) planFollowVolumes() Work {
 	for i := range p.snapshot.Revisions {
 		if r := &p.snapshot.Revisions[i].Value; len(r.Slots) > 0 && p.snapshot.Catalog.Value.KeepsRunning(r.Name) {
 			if _, host := r.FollowVolumes(p.cluster); host != "" {
-				return Work{Kind: WorkFollowVolumes, Revision: r.Name, Reason: fmt.Sprintf("the data of %s is on host %s", r.Name, host)}
+				return Work{Kind: WorkFollowVolumes, Revision: r.Name, Reason: fmt.Sprintf("the data or an instance of %s is on host %s", r.Name, host)}
 			}
 		}
 	}

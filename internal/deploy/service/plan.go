@@ -24,7 +24,7 @@ const (
 	WorkRepairRoutes     = "repair-routes"  // republish the last successfully applied routes
 	WorkRepairSlots      = "repair-slots"   // reassign slots that are missing on their hosts
 	WorkRenumberSlots    = "renumber-slots" // give up slot IDs that a revision newer than the backup uses
-	WorkFollowVolumes    = "follow-volumes" // move slots to the host that has their volumes
+	WorkFollowVolumes    = "follow-volumes" // move slots to the host that has their volumes or replacements
 	WorkEndRestart       = "end-restart"    // stop the extra processes of an interrupted restart
 	WorkReplaceLost      = "replace-lost"   // replace some of the instances on lost hosts
 	WorkMoveFailing      = "move-failing"   // replace instances that fail because of their host
