@@ -129,8 +129,10 @@ func (e Endings) Add(r audit.Record) {
 // IsAccount reports whether a document is the record of a user.
 func IsAccount(key store.Key) bool { return key.Kind == kindUser.Name }
 
-// Apply returns a user's record from the backup with the ended tokens revoked, and the IDs of the other active ones
-// that the store that is being replaced does not confirm.
+// Apply keeps a restore from bringing back tokens that were revoked after the backup. d is a user's record in the
+// backup, and replaced is the store that the restore overwrites. Apply returns d with a token revoked if e or replaced
+// shows that it was revoked, or e that its user was removed. unconfirmed has the IDs of the tokens that stay active
+// although replaced has no readable record of them; they may have been revoked too.
 func (e Endings) Apply(ctx context.Context, d store.Document, replaced store.Getter) (_ store.Document, unconfirmed []string) {
 	u, err := kindUser.Decode(d.Body)
 	if err != nil || u == nil {

@@ -16,8 +16,9 @@ import (
 // This file limits the ports that a group's processes can bind, with a BPF program on the kernel's bind hooks. These apply
 // to every protocol and kind of system call. They need root and a cgroup v2, but none of its controllers.
 
-// PortGroup returns the group whose ports [Group.LimitPorts] can limit for an instance, without creating it. With
-// cgroup v2, that is also the group that has its resource limits. h may be nil.
+// PortGroup returns the v2 cgroup in which an instance must run so that [Group.LimitPorts] can restrict the ports that
+// it binds. It does not create the cgroup. If h is a v2 hierarchy, this is the cgroup that also enforces the instance's
+// memory and CPU limits. If h is v1 or nil, it is a separate one, directly under the root of the v2 mount.
 func (h *Hierarchy) PortGroup(instanceID string) Group {
 	switch {
 	case h != nil && h.unified:

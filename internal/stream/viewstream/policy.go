@@ -147,8 +147,9 @@ func (s *Server) allowLocked(sub *subscriber, t *topic, h *subscription) {
 	t.subscriptions.add(h)
 }
 
-// ClaimedServices returns the services of which a subscriber claims a cached view that this server has neither
-// confirmed nor rejected.
+// ClaimedServices returns the services for which a subscriber says that it has a cached view, and is still waiting to
+// learn whether it may keep that view. The server has not told it, because it has no view of the service yet or has denied
+// the subscription. To make such subscribers drop the view, call [Server.RejectClaims].
 func (s *Server) ClaimedServices() (services []string) {
 	s.index.mu.Lock()
 	defer s.index.mu.Unlock()
