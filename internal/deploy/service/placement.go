@@ -183,7 +183,7 @@ func RevokedHostAdvice(host string) string {
 
 // NextMove returns the next slot to move to spread r evenly over zones and hosts, and its new host. ok is
 // false if r is balanced, forbids old and new instances to overlap, or has a host that is unreachable
-// or draining.
+// or draining. It is also false if the best host is a last resort, such as one that has refused r.
 func (r Revision) NextMove(cs *ClusterState) (from Slot, to fleet.Host, ok bool) {
 	unsettled := func(s Slot) bool { return !cs.Hosts[s.Host].Reachable() || cs.DrainReason(s.Host) != "" }
 	if r.Exclusive() || r.Template.KubernetesRuntime() != "" || r.evenlySpread(cs) || slices.ContainsFunc(r.Slots, unsettled) {
@@ -191,8 +191,10 @@ func (r Revision) NextMove(cs *ClusterState) (from Slot, to fleet.Host, ok bool)
 	}
 	surplus := surplusSlots(r.Slots, 1, nil)
 	from = surplus[0]
-	to, err := newPlacer(r.Evict(surplus), cs).next()
-	return from, to, err == nil && r.improvesSpread(from, to) && cs.ZoneLimits.withheld(to.Zone) <= cs.ZoneLimits.withheld(from.Zone)
+	hosts := newPlacer(r.Evict(surplus), cs)
+	to, err := hosts.next()
+	suitable := err == nil && !hosts.filter.avoids(to.Name) && !hosts.filter.lacksRuntime(to.Name)
+	return from, to, suitable && r.improvesSpread(from, to) && cs.ZoneLimits.withheld(to.Zone) <= cs.ZoneLimits.withheld(from.Zone)
 }
 
 // evenlySpread reports whether no host has two of r's slots, and no zone has two more than another.

@@ -46,6 +46,41 @@ func TestNextMove_FindsUnevenPlacement(t *testing.T) {
 	}
 }
 
+func TestSpreadWarnings_OmitUnsuitableHost(t *testing.T) {
+	for name, spoil := range map[string]func(*ClusterState, *Revision, *fleet.HostState){
+		"":     func(*ClusterState, *Revision, *fleet.HostState) {},
+		"full": func(_ *ClusterState, _ *Revision, b *fleet.HostState) { b.UnschedulableReason = "the disk is full" },
+		"memory": func(_ *ClusterState, r *Revision, b *fleet.HostState) {
+			r.Template.Resources.MemoryBytes, b.MemoryBytes = 2<<30, 1<<30
+		},
+		"CPU": func(_ *ClusterState, r *Revision, b *fleet.HostState) {
+			r.Template.Resources.MilliCPURequest, b.MilliCPU = 2000, 1000
+		},
+		"too small": func(w *ClusterState, r *Revision, _ *fleet.HostState) {
+			w.Failures.DoesNotFit(*r, "b", 100<<20, time.Time{})
+		},
+		"failing": func(w *ClusterState, r *Revision, _ *fleet.HostState) {
+			w.Failures.Fail(*r, "b", "it crashes", time.Time{})
+		},
+	} {
+		for _, fullOwn := range []bool{false, true} { // then b is the last resort
+			w, r := twoHosts(), Revision{Name: "hello-00001", Service: "hello"}
+			for i := range 3 {
+				r.Slots = append(r.Slots, Slot{ID: fleet.SlotID(r.Name, i), Host: "a", Zone: "a"})
+			}
+			a, b := w.Hosts["a"], w.Hosts["b"]
+			if w.Failures = new(FailureLog); fullOwn {
+				a.UnschedulableReason = "the disk is full"
+			}
+			spoil(w, &r, &b)
+			w.Hosts["a"], w.Hosts["b"] = a, b
+			if got := r.SpreadWarnings(w); (got != nil) != (name == "") {
+				t.Errorf("spare host %q, own host full %t: warnings = %q", name, fullOwn, got)
+			}
+		}
+	}
+}
+
 func TestSpreadWarnings_NameSpareHost(t *testing.T) {
 	w := twoHosts()
 	r := Revision{Name: "hello-00001", Service: "hello"}
