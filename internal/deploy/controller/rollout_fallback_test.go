@@ -381,6 +381,19 @@ func TestAutoRollback_FirstRequestsAfterTheWindow(t *testing.T) {
 	})
 }
 
+func TestAutoRollback_InconclusiveResultCountsComparedRequests(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.set(rolloutHealth{fewCompared: true})
+		r.releaseAndServe("two")
+		r.traffic("hello", service.Target{Revision: rev1, Percent: 10}, service.Target{Revision: rev2, Percent: 90})
+		time.Sleep(watchPeriod + time.Minute)
+		events := list[alert.Event](r.fixture, alert.KindEvent.Name, "hello")
+		if !slices.ContainsFunc(events, func(e alert.Event) bool { return strings.Contains(e.Text, " 2 of the 100 ") }) {
+			t.Errorf("no result has the number of compared requests: %v", events)
+		}
+	})
+}
+
 // Requests for a revision without instances reach none, so no client reports their failure.
 func TestAutoRollback_InstancesThatDoNotStartAgain(t *testing.T) {
 	never, slowly := hosttest.Behaviour{NeverListens: true}, hosttest.Behaviour{ReadyAfter: 40 * time.Second}

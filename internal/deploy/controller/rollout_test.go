@@ -38,6 +38,7 @@ type rolloutHealth struct {
 	fewErrors   bool   // too few for a suspicion
 	pastErrors  bool   // they have stopped, but the suspicion remains
 	idle        bool   // no requests arrive
+	fewCompared bool   // the baseline has had only two requests
 	bad         string // the revisions that fail their requests
 	bothFailing bool
 	pastOutage  bool   // the baseline failed while it had the traffic, so failures raise no suspicion
@@ -105,6 +106,9 @@ func (r *rolloutFixture) Compare(k canary.Key, o canary.Options) canary.Result {
 	out := canary.Result{Compared: n, Revision: canary.Summary{Requests: n}, Baseline: canary.Summary{Requests: n}, BothFailing: h.bothFailing, Undecided: h.undecided, Dissenter: h.dissenter}
 	if h.fails(k.Revision) {
 		out.Revision.Errors = n / 2
+	}
+	if h.fewCompared {
+		out.Compared, out.Baseline.Requests = 2, 2
 	}
 	switch out.Bypassed = h.bypassed && k.Revision == rev2; {
 	case r.share(k.Revision) == 0 || r.share(k.Baseline) == 0:

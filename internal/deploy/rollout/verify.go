@@ -253,9 +253,14 @@ func (j *judge) watchResult(obstacle string, past canary.Summary, split, over bo
 	case !over:
 		return j.explain(service.ReasonWatching, "%s is rolled back to %s if it crashes or fails requests in the next %s.",
 			j.Revision, j.Baseline, max(j.watchLeft, time.Second).Round(time.Second))
-	case a.Compared < service.DefaultMinRequests || j.crashes.down:
-		return j.explain(service.ReasonInconclusive, "%s did not crash repeatedly, but its %d requests are too few to rule out a regression. "+
-			"It is still rolled back if its next ones fail.", j.Revision, a.Revision.Requests)
+	case j.crashes.down:
+		return j.explain(service.ReasonInconclusive, "%s cannot be verified while none of its instances is ready.", j.Revision)
+	case a.Compared < service.DefaultMinRequests:
+		// This is not all that the revision has served: it omits canary steps, and what an earlier leader counted.
+		lack := onRoute(a.Revision.Route, fmt.Sprintf("only %d of the %d requests needed to rule out a regression could be compared with %s",
+			a.Compared, service.DefaultMinRequests, j.reference()))
+		return j.explain(service.ReasonInconclusive, "%s did not crash repeatedly, but %s. It is still rolled back if its next requests fail.",
+			j.Revision, lack)
 	}
 	next := j.explain(service.ReasonVerified, "%s showed no regression against %s (%d requests, error rate %s).",
 		j.Revision, j.reference(), a.Revision.Requests, errorRateText(a.Revision))
