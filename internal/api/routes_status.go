@@ -1,18 +1,23 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -122,7 +127,8 @@ func shadowedRules(snapshot *table.Snapshot, s *rules.Set) func(func(int, string
 	}
 }
 
-// routesNaming describes the routes that lead to a service, are attached to it or ask it for authentication.
+// routesNaming describes the routes that lead to a service, are attached to it or ask it for authentication, and
+// then the paths of its host names that go elsewhere.
 func (d *deps) routesNaming(ctx context.Context, name string) (lines alert.List) {
 	user := d.authorizer.permissions(ctx)
 	for row := range table.All(d.Store.Snapshot(), rules.Kind, "") {
@@ -144,5 +150,72 @@ func (d *deps) routesNaming(ctx context.Context, name string) (lines alert.List)
 			AppendIf(protects(s, name), " It protects {protected}.", name).
 			AppendIf(!attached && leading == 0, " It asks {service} to authenticate requests.", name))
 	}
+	return append(lines, d.divertedPaths(ctx, user, name)...)
+}
+
+// divertedPaths describes the paths of a service's host names that routes, or other services' host names, send elsewhere.
+func (d *deps) divertedPaths(ctx context.Context, user *permissions, name string) (lines alert.List) {
+	snapshot, own := d.Store.Snapshot(), map[string][]string{naming.LocalHost(name): {""}} // paths by host
+	var sets []*rules.Set
+	for claim := range table.All(snapshot, service.KindHostName, "") {
+		if host, path := naming.CutPath(claim.Name); claim.Value.Service == name {
+			own[host] = append(own[host], path)
+		} else if path != "" && claim.Err == nil {
+			sets = append(sets, rules.PathSet(claim.Value.Service, host, path))
+		}
+	}
+	for row := range table.All(snapshot, rules.Kind, "") {
+		if len(row.Value.Listeners) > 0 {
+			sets = append(sets, &row.Value)
+		}
+	}
+	for _, s := range sets {
+		byBackend := pathsByBackend(s, own)
+		delete(byBackend, name)
+		for _, backend := range slices.Sorted(maps.Keys(byBackend)) {
+			paths := byBackend[backend]
+			if visible, _ := user.allows(ctx, rbac.ReadServices, backend); !visible {
+				backend = "another team's service"
+			}
+			line := alert.New("PathRoutedElsewhere", "{paths}: requests go to {backend}, because of ", paths, backend)
+			if s.Created == rules.Implied {
+				lines = append(lines, line.Append("its host name."))
+			} else {
+				lines = append(lines, line.Append("{route}.", user.describeRoute(ctx, s.Name)))
+			}
+		}
+	}
 	return lines
+}
+
+// pathsByBackend returns, for each back end of s, its matches that lie within the given paths of each host. A set
+// for a wildcard or for any host takes nothing from a more specific name.
+func pathsByBackend(s *rules.Set, within map[string][]string) map[string][]string {
+	out := map[string][]string{}
+	for _, host := range s.Hosts {
+		for i := 0; i < len(s.Rules) && len(within[host]) > 0; i++ {
+			r := &s.Rules[i]
+			for _, m := range r.Matches {
+				text := host + cmp.Or(m.Path, "/")
+				if m.PathType == rules.Regexp {
+					text = host + " matching " + m.Path
+				} else if !slices.ContainsFunc(within[host], func(p string) bool { return strings.HasPrefix(m.Path+"/", p+"/") }) {
+					continue
+				}
+				if m.Method != "" || len(m.Headers)+len(m.Query) > 0 || leadsToSeveral(r) {
+					text += " (in part)"
+				}
+				for _, b := range r.Backends {
+					if b.Weight > 0 && !slices.Contains(out[b.Service], text) {
+						out[b.Service] = append(out[b.Service], text)
+					}
+				}
+			}
+		}
+	}
+	return out
+}
+
+func leadsToSeveral(r *rules.Rule) bool {
+	return slices.ContainsFunc(r.Backends, func(b rules.Backend) bool { return b.Service != r.Backends[0].Service })
 }

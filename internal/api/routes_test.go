@@ -257,6 +257,29 @@ func TestRoutes_ArePrunedBeforeTheirServices(t *testing.T) {
 	}
 }
 
+func TestRoutes_StatusListsPathsThatGoElsewhere(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(deploys("web", `"instances": 1, "hostNames": ["a.example", "b.example/web"]`))
+	w.mustApply(deploys("api", `"instances": 1, "hostNames": ["a.example/api", "b.example/api", "c.example/api"]`))
+	prefix := func(path string) string {
+		return `"rules": [{"matches": [{"path": {"value": "` + path + `"}}], "backendRefs": [{"name": "api"}]}]`
+	}
+	w.mustApply(resources(
+		httpRoute("inside", onHost("b.example"), prefix("/web/v2")), httpRoute("outside", onHost("b.example"), prefix("/website")),
+		httpRoute("own", onHost("a.example"), toBackend("web")), httpRoute("wildcard", onHost("*.a.example"), prefix("/w")),
+	))
+	s, err := w.services.GetStatus(w.ctx, &pb.GetStatusRequest{Service: "web"})
+	var got []string
+	for _, line := range s.GetNamedBy() {
+		if d := line.GetDetails(); line.GetReason() == "PathRoutedElsewhere" {
+			got = append(got, d["paths"]+" "+d["backend"]+" "+d["route"])
+		}
+	}
+	if want := []string{"a.example/api api ", "b.example/web/v2 api httproute/inside"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %q (%v), want %q", got, err, want)
+	}
+}
+
 func TestRoutes_Status(t *testing.T) {
 	w := newResourceFixture(t)
 	w.mustApply(deploys("web", `"instances": 1`), resources(httpRoute("old", onHost("a.example"), toBackend("web"))))
