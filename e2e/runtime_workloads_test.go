@@ -220,10 +220,16 @@ func TestRuntime_OneNamespaceCannotStopTheOthers(t *testing.T) {
 	}
 	c.replaceRuntime()
 	c.deployPods("web", "--env", "LABEL=3")
-	eventually(t, "the status blames the permission, and no crash", func() bool {
-		out := c.run("status", "own").stdout
-		return strings.Contains(out, "add the permission") && !strings.Contains(out, "crash")
-	})
+	c.awaitLive("own", 1)
+	if code, _, _ := c.get("own", "/"); code != http.StatusOK {
+		t.Errorf("a pod that only the leader remembers returned status %d", code)
+	}
+	if out := c.run("status", "own").stdout; strings.Contains(out, "crash") {
+		t.Errorf("the status blames a crash:\n%s", out)
+	}
+	if out := c.run("get", "hosts").stdout; !strings.Contains(out, "namespaces: team") {
+		t.Errorf("the denial is not shown:\n%s", out)
+	}
 
 	c.node.Apply(binding)
 	if err := c.runtime.wait(); err == nil {

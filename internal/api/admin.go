@@ -237,13 +237,13 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *fairleadv1.ListHostsRequest
 		reported, reserved := w.Hosts[h.Name], reservations.OnHost(h.Name)
 		status.MemoryBytes, status.ReservedMemoryBytes = reported.MemoryBytes, reserved.MemoryBytes
 		status.MilliCpu, status.ReservedMilliCpu, status.Labels = reported.MilliCPU, reserved.MilliCPU, reported.Labels
-		out.Hosts = append(out.Hosts, status)
+		out.Hosts, out.Notes = append(out.Hosts, status), append(out.Notes, conditionsProto(service.HostWarnings(reported))...)
 	}
 	byService := make(map[string]service.Catalog, len(catalogs))
 	for _, c := range catalogs {
 		byService[c.Service] = c
 	}
-	out.Notes = placementWarnings(revisions, byService, w)
+	out.Notes = append(out.Notes, placementWarnings(revisions, byService, w)...)
 	return out, nil
 }
 

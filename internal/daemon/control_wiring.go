@@ -120,6 +120,7 @@ func (c *controlRole) wireComponents() {
 		ObsoleteSlots: func(persisted view.Epoch, stored []fleet.Instance) []string {
 			return c.deploy.ObsoleteSlots(persisted, stored)
 		},
+		AssignmentOf: func(i fleet.Instance) (service.Assignment, bool) { return c.deploy.AssignmentOf(i) },
 	})
 	c.gateways = routestream.New(routestream.Config{
 		PeerName: peerName, Log: c.p.log.With("component", "stream"),

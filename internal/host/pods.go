@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
@@ -18,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
+	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -123,6 +125,57 @@ func (l *launcher) findPods(ctx context.Context, records map[string]instanceReco
 		found = append(found, f)
 	}
 	return found, nil
+}
+
+// assumePods takes over the pods that only the leader knows of, because the host has lost its state directory and cannot
+// read their namespace. That must precede the first report, which would otherwise take them out of service.
+func (sv *supervisor) assumePods(pods []*pb.UnreadablePod) {
+	known := sv.table.slotNames()
+	var found []foundInstance
+	for _, p := range pods {
+		r := recordOfPod(p)
+		if slices.Contains(known, r.Assignment.Slot) || !r.Pod.IP.IsValid() || r.Check(r.ID) != nil || !statedir.SafeName.MatchString(r.ID) {
+			continue
+		}
+		r.Dir = sv.dir.Path(dirWork, r.ID)
+		sv.launcher.pods.Assume(r.ID, r.Assignment, r.Pod)
+		if proc, err := sv.launcher.pods.Adopt(sv.launcher.ref(r)); err == nil {
+			found = append(found, foundInstance{rec: r, restored: true, proc: proc})
+		}
+	}
+	lost := map[string]bool{}
+	for _, f := range found {
+		lost[f.rec.Assignment.Slot] = true
+	}
+	// A slot that was supervised before it had its instance would start another.
+	sv.starting.Lock()
+	defer sv.starting.Unlock()
+	sv.files.addMissingSlots(inferSlots(found, lost, sv.cfg.Name))
+	for _, f := range found {
+		sv.adoptRunning(f)
+	}
+	sv.table.mu.Lock()
+	defer sv.table.mu.Unlock()
+	for name := range lost {
+		if s := sv.table.slots[name]; notify.IsClosed(sv.started) && !sv.table.closing {
+			sv.slotWorkers.Go(func() { sv.supervise(s) })
+		}
+	}
+}
+
+// recordOfPod rebuilds an instance's record from what the leader knows. Its Pod has no IP if an address is invalid.
+func recordOfPod(p *pb.UnreadablePod) instanceRecord {
+	last := p.GetReport()
+	addr, _ := netip.ParseAddrPort(last.GetAddress())
+	r := instanceRecord{
+		ID: last.GetId(), Assignment: assignmentFromProto(p.GetAssignment()), Restarts: int(last.GetRestarts()), Port: int(addr.Port()),
+		Pod: kube.Location{IP: addr.Addr(), Node: last.GetNode(), Zone: last.GetZone()}, Announced: true, Boot: podBootID,
+	}
+	if r.Assignment.Template.MTLS {
+		own, _ := netip.ParseAddrPort(last.GetPodAddress())
+		r.Pod.IP, r.Pod.NodeIP, r.BackendPort = own.Addr(), addr.Addr(), int(own.Port())
+	}
+	return r
 }
 
 // podTokens returns the assignment tokens that a host with an empty state directory would find.

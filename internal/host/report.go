@@ -2,6 +2,7 @@ package host
 
 import (
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -110,7 +111,9 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 		}
 	}
 	if inst.rec.Port != 0 && (inst.rec.Boot != podBootID || inst.podStatus.IP.IsValid()) {
-		r.Address = inst.addr.String()
+		if r.Address = inst.addr.String(); inst.rec.Boot == podBootID && inst.rec.BackendPort != 0 {
+			r.PodAddress = netip.AddrPortFrom(inst.podStatus.IP, uint16(inst.rec.BackendPort)).String()
+		}
 	}
 	if inst.state == fleet.InstanceDormant {
 		r.Pid, r.Detail, r.ExitStatus, r.PreviousExit, r.EarlyExits = 0, "starts with the next request", "", "", 0

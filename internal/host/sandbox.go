@@ -21,13 +21,14 @@ import (
 
 // sandbox chooses the user and the cgroup that confine each instance.
 type sandbox struct {
-	users          *users.Allocator  // nil if processes run as the host's user
-	cgroups        *cgroup.Hierarchy // nil if limits cannot be enforced
-	noLimitsReason string
-	limitsPorts    bool // with cgroups, because shims cannot limit every protocol
-	memoryBytes    int64
-	runsContainers bool
-	oomKills       prometheus.Counter
+	users              *users.Allocator  // nil if processes run as the host's user
+	cgroups            *cgroup.Hierarchy // nil if limits cannot be enforced
+	noLimitsReason     string
+	noPortLimitsReason string
+	limitsPorts        bool // with cgroups, because shims cannot limit every protocol
+	memoryBytes        int64
+	runsContainers     bool
+	oomKills           prometheus.Counter
 }
 
 func newSandbox(cfg Config, usersDir string, metrics promauto.Factory) *sandbox {
@@ -54,6 +55,7 @@ func newSandbox(cfg Config, usersDir string, metrics promauto.Factory) *sandbox 
 	if tcp, udp := shim.CanLimitPorts(); !udp {
 		err := s.cgroups.CheckPortLimits()
 		if s.limitsPorts = err == nil; !s.limitsPorts && !tcp {
+			s.noPortLimitsReason = err.Error()
 			cfg.Logger.Warn("isolated processes can take the ports of Fairlead and of other instances while those restart", "cause", err,
 				"hint", "use cgroup v2, or Linux 6.7 or later with Landlock enabled, or let only trusted users deploy to this host")
 		}

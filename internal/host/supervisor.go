@@ -48,7 +48,8 @@ type supervisor struct {
 	// handoverMu orders exclusive assignments, and the undoing of a handover, with all other commands.
 	handoverMu sync.RWMutex
 
-	started chan struct{} // closed, with table.mu held, when supervision starts
+	starting sync.Mutex    // keeps supervision from starting while assumePods adds slots
+	started  chan struct{} // closed, with table.mu held, when supervision starts
 }
 
 // slotTable is the state of the host's slots and instances in memory, and what the leader has yet to learn
@@ -141,6 +142,8 @@ func (sv *supervisor) resume(obsolete []string) {
 // startSupervising starts a goroutine for each slot, which keeps the slot's instance running. Slots
 // that are assigned later get one too. Only the first call has an effect.
 func (sv *supervisor) startSupervising() {
+	sv.starting.Lock()
+	defer sv.starting.Unlock()
 	sv.table.mu.Lock()
 	defer sv.table.mu.Unlock()
 	if notify.IsClosed(sv.started) {

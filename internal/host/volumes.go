@@ -66,12 +66,14 @@ func (v *writtenVolumes) among(declared []string) []string {
 func (sv *supervisor) capacity() *pb.HostCapacity {
 	c, box := sv.launcher.diskCapacity(), sv.launcher.sandbox
 	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = box.memoryBytes, box.noLimitsReason, !box.runsContainers
+	c.NoPortLimitsReason = box.noPortLimitsReason
 	if c.PausedReason = sv.launcher.paused(); sv.launcher.pods == nil {
 		c.MilliCpu, c.Labels = sv.cfg.MilliCPU, sv.cfg.Labels
 	}
 	c.Volumes, c.ManagedVolumes = slices.Sorted(maps.Keys(sv.cfg.Volumes)), sv.launcher.volumes.store.Names()
 	if pods := sv.launcher.pods; pods != nil {
 		c.Volumes, c.ManagedVolumes = pods.Volumes()
+		c.DeniedNamespaces = pods.Denied()
 	}
 	if len(c.Volumes)+len(c.ManagedVolumes) == 0 {
 		return c

@@ -388,9 +388,13 @@ type HostCapacity struct {
 	// The volumes that the host has created in its own data directory.
 	ManagedVolumes []string `protobuf:"bytes,11,rep,name=managed_volumes,json=managedVolumes,proto3" json:"managed_volumes,omitempty"`
 	// Why a Kubernetes runtime cannot use its API server. It still accepts commands, and acts on them later.
-	PausedReason  string `protobuf:"bytes,12,opt,name=paused_reason,json=pausedReason,proto3" json:"paused_reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PausedReason string `protobuf:"bytes,12,opt,name=paused_reason,json=pausedReason,proto3" json:"paused_reason,omitempty"`
+	// Why a host that isolates services cannot keep their processes off others' ports.
+	NoPortLimitsReason string `protobuf:"bytes,13,opt,name=no_port_limits_reason,json=noPortLimitsReason,proto3" json:"no_port_limits_reason,omitempty"`
+	// The namespaces that a Kubernetes runtime was not allowed to read when it started.
+	DeniedNamespaces []string `protobuf:"bytes,14,rep,name=denied_namespaces,json=deniedNamespaces,proto3" json:"denied_namespaces,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *HostCapacity) Reset() {
@@ -505,6 +509,20 @@ func (x *HostCapacity) GetPausedReason() string {
 		return x.PausedReason
 	}
 	return ""
+}
+
+func (x *HostCapacity) GetNoPortLimitsReason() string {
+	if x != nil {
+		return x.NoPortLimitsReason
+	}
+	return ""
+}
+
+func (x *HostCapacity) GetDeniedNamespaces() []string {
+	if x != nil {
+		return x.DeniedNamespaces
+	}
+	return nil
 }
 
 // VolumeWriter is a writable mount of a slot that has a process or may start one.
@@ -776,7 +794,9 @@ type InstanceReport struct {
 	Node string `protobuf:"bytes,161,opt,name=node,proto3" json:"node,omitempty"`
 	Zone string `protobuf:"bytes,162,opt,name=zone,proto3" json:"zone,omitempty"` // Of the node. Empty means the host's.
 	// A reason code, such as Unschedulable, while the pod has yet to start. The detail has Kubernetes' message.
-	WaitReason    string `protobuf:"bytes,163,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
+	WaitReason string `protobuf:"bytes,163,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
+	// The pod's own address. Set only with mutual TLS, when address is that of its node's proxy.
+	PodAddress    string `protobuf:"bytes,164,opt,name=pod_address,json=podAddress,proto3" json:"pod_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1052,6 +1072,13 @@ func (x *InstanceReport) GetZone() string {
 func (x *InstanceReport) GetWaitReason() string {
 	if x != nil {
 		return x.WaitReason
+	}
+	return ""
+}
+
+func (x *InstanceReport) GetPodAddress() string {
+	if x != nil {
+		return x.PodAddress
 	}
 	return ""
 }
@@ -1546,8 +1573,10 @@ type HostWelcome struct {
 	Relays []string `protobuf:"bytes,2,rep,name=relays,proto3" json:"relays,omitempty"`
 	// The IDs of the hello's stored slots that the host must give up.
 	ObsoleteSlots []string `protobuf:"bytes,3,rep,name=obsolete_slots,json=obsoleteSlots,proto3" json:"obsolete_slots,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The pods that a runtime last reported as live in the namespaces that it now cannot read.
+	UnreadablePods []*UnreadablePod `protobuf:"bytes,4,rep,name=unreadable_pods,json=unreadablePods,proto3" json:"unreadable_pods,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *HostWelcome) Reset() {
@@ -1601,6 +1630,66 @@ func (x *HostWelcome) GetObsoleteSlots() []string {
 	return nil
 }
 
+func (x *HostWelcome) GetUnreadablePods() []*UnreadablePod {
+	if x != nil {
+		return x.UnreadablePods
+	}
+	return nil
+}
+
+// UnreadablePod is what a runtime that has lost its state directory needs to keep serving a pod.
+type UnreadablePod struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Assignment    *AssignCommand         `protobuf:"bytes,1,opt,name=assignment,proto3" json:"assignment,omitempty"`
+	Report        *InstanceReport        `protobuf:"bytes,2,opt,name=report,proto3" json:"report,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnreadablePod) Reset() {
+	*x = UnreadablePod{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnreadablePod) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnreadablePod) ProtoMessage() {}
+
+func (x *UnreadablePod) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnreadablePod.ProtoReflect.Descriptor instead.
+func (*UnreadablePod) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *UnreadablePod) GetAssignment() *AssignCommand {
+	if x != nil {
+		return x.Assignment
+	}
+	return nil
+}
+
+func (x *UnreadablePod) GetReport() *InstanceReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
 type HostRejection struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Reason        string                 `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -1611,7 +1700,7 @@ type HostRejection struct {
 
 func (x *HostRejection) Reset() {
 	*x = HostRejection{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[15]
+	mi := &file_fairlead_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1623,7 +1712,7 @@ func (x *HostRejection) String() string {
 func (*HostRejection) ProtoMessage() {}
 
 func (x *HostRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[15]
+	mi := &file_fairlead_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1636,7 +1725,7 @@ func (x *HostRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostRejection.ProtoReflect.Descriptor instead.
 func (*HostRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *HostRejection) GetReason() string {
@@ -1664,7 +1753,7 @@ type GatewayList struct {
 
 func (x *GatewayList) Reset() {
 	*x = GatewayList{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[16]
+	mi := &file_fairlead_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1765,7 @@ func (x *GatewayList) String() string {
 func (*GatewayList) ProtoMessage() {}
 
 func (x *GatewayList) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[16]
+	mi := &file_fairlead_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1778,7 @@ func (x *GatewayList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayList.ProtoReflect.Descriptor instead.
 func (*GatewayList) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GatewayList) GetEpoch() *Epoch {
@@ -1716,7 +1805,7 @@ type GatewayAddress struct {
 
 func (x *GatewayAddress) Reset() {
 	*x = GatewayAddress{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[17]
+	mi := &file_fairlead_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1728,7 +1817,7 @@ func (x *GatewayAddress) String() string {
 func (*GatewayAddress) ProtoMessage() {}
 
 func (x *GatewayAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[17]
+	mi := &file_fairlead_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1741,7 +1830,7 @@ func (x *GatewayAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayAddress.ProtoReflect.Descriptor instead.
 func (*GatewayAddress) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GatewayAddress) GetName() string {
@@ -1776,7 +1865,7 @@ type HostCommand struct {
 
 func (x *HostCommand) Reset() {
 	*x = HostCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[18]
+	mi := &file_fairlead_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1788,7 +1877,7 @@ func (x *HostCommand) String() string {
 func (*HostCommand) ProtoMessage() {}
 
 func (x *HostCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[18]
+	mi := &file_fairlead_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1801,7 +1890,7 @@ func (x *HostCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostCommand.ProtoReflect.Descriptor instead.
 func (*HostCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HostCommand) GetId() string {
@@ -1900,7 +1989,7 @@ type PrepareCommand struct {
 
 func (x *PrepareCommand) Reset() {
 	*x = PrepareCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	mi := &file_fairlead_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +2001,7 @@ func (x *PrepareCommand) String() string {
 func (*PrepareCommand) ProtoMessage() {}
 
 func (x *PrepareCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	mi := &file_fairlead_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +2014,7 @@ func (x *PrepareCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareCommand.ProtoReflect.Descriptor instead.
 func (*PrepareCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PrepareCommand) GetRevision() string {
@@ -1980,7 +2069,7 @@ type AssignCommand struct {
 
 func (x *AssignCommand) Reset() {
 	*x = AssignCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	mi := &file_fairlead_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1992,7 +2081,7 @@ func (x *AssignCommand) String() string {
 func (*AssignCommand) ProtoMessage() {}
 
 func (x *AssignCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	mi := &file_fairlead_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2005,7 +2094,7 @@ func (x *AssignCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignCommand.ProtoReflect.Descriptor instead.
 func (*AssignCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AssignCommand) GetSlot() string {
@@ -2144,7 +2233,7 @@ type TaskSource struct {
 
 func (x *TaskSource) Reset() {
 	*x = TaskSource{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	mi := &file_fairlead_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2156,7 +2245,7 @@ func (x *TaskSource) String() string {
 func (*TaskSource) ProtoMessage() {}
 
 func (x *TaskSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	mi := &file_fairlead_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2169,7 +2258,7 @@ func (x *TaskSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskSource.ProtoReflect.Descriptor instead.
 func (*TaskSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TaskSource) GetQueue() string {
@@ -2217,7 +2306,7 @@ type LeaseJobTaskRequest struct {
 
 func (x *LeaseJobTaskRequest) Reset() {
 	*x = LeaseJobTaskRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	mi := &file_fairlead_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2229,7 +2318,7 @@ func (x *LeaseJobTaskRequest) String() string {
 func (*LeaseJobTaskRequest) ProtoMessage() {}
 
 func (x *LeaseJobTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	mi := &file_fairlead_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2242,7 +2331,7 @@ func (x *LeaseJobTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseJobTaskRequest.ProtoReflect.Descriptor instead.
 func (*LeaseJobTaskRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LeaseJobTaskRequest) GetAssignmentToken() string {
@@ -2265,7 +2354,7 @@ type LeaseJobTaskResponse struct {
 
 func (x *LeaseJobTaskResponse) Reset() {
 	*x = LeaseJobTaskResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	mi := &file_fairlead_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2277,7 +2366,7 @@ func (x *LeaseJobTaskResponse) String() string {
 func (*LeaseJobTaskResponse) ProtoMessage() {}
 
 func (x *LeaseJobTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	mi := &file_fairlead_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2290,7 +2379,7 @@ func (x *LeaseJobTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseJobTaskResponse.ProtoReflect.Descriptor instead.
 func (*LeaseJobTaskResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LeaseJobTaskResponse) GetLease() string {
@@ -2326,7 +2415,7 @@ type FinishJobTaskRequest struct {
 
 func (x *FinishJobTaskRequest) Reset() {
 	*x = FinishJobTaskRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[24]
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2338,7 +2427,7 @@ func (x *FinishJobTaskRequest) String() string {
 func (*FinishJobTaskRequest) ProtoMessage() {}
 
 func (x *FinishJobTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[24]
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2351,7 +2440,7 @@ func (x *FinishJobTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobTaskRequest.ProtoReflect.Descriptor instead.
 func (*FinishJobTaskRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FinishJobTaskRequest) GetAssignmentToken() string {
@@ -2383,7 +2472,7 @@ type FinishJobTaskResponse struct {
 
 func (x *FinishJobTaskResponse) Reset() {
 	*x = FinishJobTaskResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2395,7 +2484,7 @@ func (x *FinishJobTaskResponse) String() string {
 func (*FinishJobTaskResponse) ProtoMessage() {}
 
 func (x *FinishJobTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2408,7 +2497,7 @@ func (x *FinishJobTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobTaskResponse.ProtoReflect.Descriptor instead.
 func (*FinishJobTaskResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
 // StopCommand withdraws and drains a slot's instance, then terminates it, by force if necessary.
@@ -2427,7 +2516,7 @@ type StopCommand struct {
 
 func (x *StopCommand) Reset() {
 	*x = StopCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2439,7 +2528,7 @@ func (x *StopCommand) String() string {
 func (*StopCommand) ProtoMessage() {}
 
 func (x *StopCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2452,7 +2541,7 @@ func (x *StopCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopCommand.ProtoReflect.Descriptor instead.
 func (*StopCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *StopCommand) GetSlot() string {
@@ -2503,7 +2592,7 @@ type ReleaseCommand struct {
 
 func (x *ReleaseCommand) Reset() {
 	*x = ReleaseCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[27]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2515,7 +2604,7 @@ func (x *ReleaseCommand) String() string {
 func (*ReleaseCommand) ProtoMessage() {}
 
 func (x *ReleaseCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[27]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2528,7 +2617,7 @@ func (x *ReleaseCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseCommand.ProtoReflect.Descriptor instead.
 func (*ReleaseCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReleaseCommand) GetEmpty() bool {
@@ -2571,7 +2660,7 @@ type LogRequest struct {
 
 func (x *LogRequest) Reset() {
 	*x = LogRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[28]
+	mi := &file_fairlead_v1_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2583,7 +2672,7 @@ func (x *LogRequest) String() string {
 func (*LogRequest) ProtoMessage() {}
 
 func (x *LogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[28]
+	mi := &file_fairlead_v1_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2596,7 +2685,7 @@ func (x *LogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogRequest.ProtoReflect.Descriptor instead.
 func (*LogRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LogRequest) GetId() string {
@@ -2689,7 +2778,7 @@ type SendLogRequest struct {
 
 func (x *SendLogRequest) Reset() {
 	*x = SendLogRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[29]
+	mi := &file_fairlead_v1_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2701,7 +2790,7 @@ func (x *SendLogRequest) String() string {
 func (*SendLogRequest) ProtoMessage() {}
 
 func (x *SendLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[29]
+	mi := &file_fairlead_v1_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2714,7 +2803,7 @@ func (x *SendLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendLogRequest.ProtoReflect.Descriptor instead.
 func (*SendLogRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SendLogRequest) GetId() string {
@@ -2762,7 +2851,7 @@ type LogLine struct {
 
 func (x *LogLine) Reset() {
 	*x = LogLine{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[30]
+	mi := &file_fairlead_v1_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2774,7 +2863,7 @@ func (x *LogLine) String() string {
 func (*LogLine) ProtoMessage() {}
 
 func (x *LogLine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[30]
+	mi := &file_fairlead_v1_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2787,7 +2876,7 @@ func (x *LogLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLine.ProtoReflect.Descriptor instead.
 func (*LogLine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LogLine) GetInstance() string {
@@ -2847,7 +2936,7 @@ type SendLogResponse struct {
 
 func (x *SendLogResponse) Reset() {
 	*x = SendLogResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[31]
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2859,7 +2948,7 @@ func (x *SendLogResponse) String() string {
 func (*SendLogResponse) ProtoMessage() {}
 
 func (x *SendLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[31]
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2872,7 +2961,7 @@ func (x *SendLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendLogResponse.ProtoReflect.Descriptor instead.
 func (*SendLogResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
 // SessionStart asks the host to call Session with this ID, and to perform an action in that call.
@@ -2895,7 +2984,7 @@ type SessionStart struct {
 
 func (x *SessionStart) Reset() {
 	*x = SessionStart{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2907,7 +2996,7 @@ func (x *SessionStart) String() string {
 func (*SessionStart) ProtoMessage() {}
 
 func (x *SessionStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2920,7 +3009,7 @@ func (x *SessionStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionStart.ProtoReflect.Descriptor instead.
 func (*SessionStart) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SessionStart) GetId() string {
@@ -2999,7 +3088,7 @@ type VolumeCommand struct {
 
 func (x *VolumeCommand) Reset() {
 	*x = VolumeCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3011,7 +3100,7 @@ func (x *VolumeCommand) String() string {
 func (*VolumeCommand) ProtoMessage() {}
 
 func (x *VolumeCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3024,7 +3113,7 @@ func (x *VolumeCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeCommand.ProtoReflect.Descriptor instead.
 func (*VolumeCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *VolumeCommand) GetVolume() string {
@@ -3059,7 +3148,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	mi := &file_fairlead_v1_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3071,7 +3160,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	mi := &file_fairlead_v1_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3084,7 +3173,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SessionRequest) GetId() string {
@@ -3110,7 +3199,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[35]
+	mi := &file_fairlead_v1_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3211,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[35]
+	mi := &file_fairlead_v1_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3224,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SessionResponse) GetInput() *SessionInput {
@@ -3158,7 +3247,7 @@ type FetchSecretRequest struct {
 
 func (x *FetchSecretRequest) Reset() {
 	*x = FetchSecretRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[36]
+	mi := &file_fairlead_v1_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3170,7 +3259,7 @@ func (x *FetchSecretRequest) String() string {
 func (*FetchSecretRequest) ProtoMessage() {}
 
 func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[36]
+	mi := &file_fairlead_v1_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3183,7 +3272,7 @@ func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FetchSecretRequest) GetName() string {
@@ -3216,7 +3305,7 @@ type FetchSecretResponse struct {
 
 func (x *FetchSecretResponse) Reset() {
 	*x = FetchSecretResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[37]
+	mi := &file_fairlead_v1_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3228,7 +3317,7 @@ func (x *FetchSecretResponse) String() string {
 func (*FetchSecretResponse) ProtoMessage() {}
 
 func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[37]
+	mi := &file_fairlead_v1_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3241,7 +3330,7 @@ func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FetchSecretResponse) GetValues() map[string][]byte {
@@ -3260,7 +3349,7 @@ type FetchArtifactRequest struct {
 
 func (x *FetchArtifactRequest) Reset() {
 	*x = FetchArtifactRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[38]
+	mi := &file_fairlead_v1_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3272,7 +3361,7 @@ func (x *FetchArtifactRequest) String() string {
 func (*FetchArtifactRequest) ProtoMessage() {}
 
 func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[38]
+	mi := &file_fairlead_v1_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3285,7 +3374,7 @@ func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactRequest.ProtoReflect.Descriptor instead.
 func (*FetchArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FetchArtifactRequest) GetDigest() string {
@@ -3304,7 +3393,7 @@ type FetchArtifactResponse struct {
 
 func (x *FetchArtifactResponse) Reset() {
 	*x = FetchArtifactResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[39]
+	mi := &file_fairlead_v1_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3316,7 +3405,7 @@ func (x *FetchArtifactResponse) String() string {
 func (*FetchArtifactResponse) ProtoMessage() {}
 
 func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[39]
+	mi := &file_fairlead_v1_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3329,7 +3418,7 @@ func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactResponse.ProtoReflect.Descriptor instead.
 func (*FetchArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FetchArtifactResponse) GetChunk() []byte {
@@ -3373,7 +3462,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x12!\n" +
 	"\frevision_uid\x18\x04 \x01(\tR\vrevisionUid\x12\x18\n" +
-	"\arunning\x18\x05 \x01(\bR\arunning\"\xc9\x04\n" +
+	"\arunning\x18\x05 \x01(\bR\arunning\"\xa9\x05\n" +
 	"\fHostCapacity\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x121\n" +
@@ -3388,7 +3477,9 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\tmilli_cpu\x18\n" +
 	" \x01(\x03R\bmilliCpu\x12'\n" +
 	"\x0fmanaged_volumes\x18\v \x03(\tR\x0emanagedVolumes\x12#\n" +
-	"\rpaused_reason\x18\f \x01(\tR\fpausedReason\x1a9\n" +
+	"\rpaused_reason\x18\f \x01(\tR\fpausedReason\x121\n" +
+	"\x15no_port_limits_reason\x18\r \x01(\tR\x12noPortLimitsReason\x12+\n" +
+	"\x11denied_namespaces\x18\x0e \x03(\tR\x10deniedNamespaces\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc6\x01\n" +
@@ -3407,7 +3498,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xae\t\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xd0\t\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -3451,7 +3542,9 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04node\x18\xa1\x01 \x01(\tR\x04node\x12\x13\n" +
 	"\x04zone\x18\xa2\x01 \x01(\tR\x04zone\x12 \n" +
 	"\vwait_reason\x18\xa3\x01 \x01(\tR\n" +
-	"waitReason\"M\n" +
+	"waitReason\x12 \n" +
+	"\vpod_address\x18\xa4\x01 \x01(\tR\n" +
+	"podAddress\"M\n" +
 	"\x17InstanceStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +
@@ -3486,11 +3579,17 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\theartbeat\x18\x05 \x01(\v2\x1a.fairlead.v1.HostHeartbeatH\x00R\theartbeat\x12:\n" +
 	"\trejection\x18\x06 \x01(\v2\x1a.fairlead.v1.HostRejectionH\x00R\trejection\x125\n" +
 	"\asession\x18\a \x01(\v2\x19.fairlead.v1.SessionStartH\x00R\asessionB\t\n" +
-	"\amessage\"v\n" +
+	"\amessage\"\xbb\x01\n" +
 	"\vHostWelcome\x12(\n" +
 	"\x05epoch\x18\x01 \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x16\n" +
 	"\x06relays\x18\x02 \x03(\tR\x06relays\x12%\n" +
-	"\x0eobsolete_slots\x18\x03 \x03(\tR\robsoleteSlots\"?\n" +
+	"\x0eobsolete_slots\x18\x03 \x03(\tR\robsoleteSlots\x12C\n" +
+	"\x0funreadable_pods\x18\x04 \x03(\v2\x1a.fairlead.v1.UnreadablePodR\x0eunreadablePods\"\x80\x01\n" +
+	"\rUnreadablePod\x12:\n" +
+	"\n" +
+	"assignment\x18\x01 \x01(\v2\x1a.fairlead.v1.AssignCommandR\n" +
+	"assignment\x123\n" +
+	"\x06report\x18\x02 \x01(\v2\x1b.fairlead.v1.InstanceReportR\x06report\"?\n" +
 	"\rHostRejection\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\"p\n" +
@@ -3639,7 +3738,7 @@ func file_fairlead_v1_host_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_host_proto_rawDescData
 }
 
-var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AttachRequest)(nil),           // 0: fairlead.v1.AttachRequest
 	(*HostHello)(nil),               // 1: fairlead.v1.HostHello
@@ -3656,43 +3755,44 @@ var file_fairlead_v1_host_proto_goTypes = []any{
 	(*HostHeartbeat)(nil),           // 12: fairlead.v1.HostHeartbeat
 	(*AttachResponse)(nil),          // 13: fairlead.v1.AttachResponse
 	(*HostWelcome)(nil),             // 14: fairlead.v1.HostWelcome
-	(*HostRejection)(nil),           // 15: fairlead.v1.HostRejection
-	(*GatewayList)(nil),             // 16: fairlead.v1.GatewayList
-	(*GatewayAddress)(nil),          // 17: fairlead.v1.GatewayAddress
-	(*HostCommand)(nil),             // 18: fairlead.v1.HostCommand
-	(*PrepareCommand)(nil),          // 19: fairlead.v1.PrepareCommand
-	(*AssignCommand)(nil),           // 20: fairlead.v1.AssignCommand
-	(*TaskSource)(nil),              // 21: fairlead.v1.TaskSource
-	(*LeaseJobTaskRequest)(nil),     // 22: fairlead.v1.LeaseJobTaskRequest
-	(*LeaseJobTaskResponse)(nil),    // 23: fairlead.v1.LeaseJobTaskResponse
-	(*FinishJobTaskRequest)(nil),    // 24: fairlead.v1.FinishJobTaskRequest
-	(*FinishJobTaskResponse)(nil),   // 25: fairlead.v1.FinishJobTaskResponse
-	(*StopCommand)(nil),             // 26: fairlead.v1.StopCommand
-	(*ReleaseCommand)(nil),          // 27: fairlead.v1.ReleaseCommand
-	(*LogRequest)(nil),              // 28: fairlead.v1.LogRequest
-	(*SendLogRequest)(nil),          // 29: fairlead.v1.SendLogRequest
-	(*LogLine)(nil),                 // 30: fairlead.v1.LogLine
-	(*SendLogResponse)(nil),         // 31: fairlead.v1.SendLogResponse
-	(*SessionStart)(nil),            // 32: fairlead.v1.SessionStart
-	(*VolumeCommand)(nil),           // 33: fairlead.v1.VolumeCommand
-	(*SessionRequest)(nil),          // 34: fairlead.v1.SessionRequest
-	(*SessionResponse)(nil),         // 35: fairlead.v1.SessionResponse
-	(*FetchSecretRequest)(nil),      // 36: fairlead.v1.FetchSecretRequest
-	(*FetchSecretResponse)(nil),     // 37: fairlead.v1.FetchSecretResponse
-	(*FetchArtifactRequest)(nil),    // 38: fairlead.v1.FetchArtifactRequest
-	(*FetchArtifactResponse)(nil),   // 39: fairlead.v1.FetchArtifactResponse
-	nil,                             // 40: fairlead.v1.HostCapacity.LabelsEntry
-	nil,                             // 41: fairlead.v1.HostHeartbeat.UsageEntry
-	nil,                             // 42: fairlead.v1.FetchSecretResponse.ValuesEntry
-	(*Epoch)(nil),                   // 43: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),     // 44: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),   // 45: google.protobuf.Timestamp
-	(*Template)(nil),                // 46: fairlead.v1.Template
-	(*DisruptionBudget)(nil),        // 47: fairlead.v1.DisruptionBudget
-	(*ExecCommand)(nil),             // 48: fairlead.v1.ExecCommand
-	(*SessionOutput)(nil),           // 49: fairlead.v1.SessionOutput
-	(*SessionInput)(nil),            // 50: fairlead.v1.SessionInput
-	(*ResourceUsage)(nil),           // 51: fairlead.v1.ResourceUsage
+	(*UnreadablePod)(nil),           // 15: fairlead.v1.UnreadablePod
+	(*HostRejection)(nil),           // 16: fairlead.v1.HostRejection
+	(*GatewayList)(nil),             // 17: fairlead.v1.GatewayList
+	(*GatewayAddress)(nil),          // 18: fairlead.v1.GatewayAddress
+	(*HostCommand)(nil),             // 19: fairlead.v1.HostCommand
+	(*PrepareCommand)(nil),          // 20: fairlead.v1.PrepareCommand
+	(*AssignCommand)(nil),           // 21: fairlead.v1.AssignCommand
+	(*TaskSource)(nil),              // 22: fairlead.v1.TaskSource
+	(*LeaseJobTaskRequest)(nil),     // 23: fairlead.v1.LeaseJobTaskRequest
+	(*LeaseJobTaskResponse)(nil),    // 24: fairlead.v1.LeaseJobTaskResponse
+	(*FinishJobTaskRequest)(nil),    // 25: fairlead.v1.FinishJobTaskRequest
+	(*FinishJobTaskResponse)(nil),   // 26: fairlead.v1.FinishJobTaskResponse
+	(*StopCommand)(nil),             // 27: fairlead.v1.StopCommand
+	(*ReleaseCommand)(nil),          // 28: fairlead.v1.ReleaseCommand
+	(*LogRequest)(nil),              // 29: fairlead.v1.LogRequest
+	(*SendLogRequest)(nil),          // 30: fairlead.v1.SendLogRequest
+	(*LogLine)(nil),                 // 31: fairlead.v1.LogLine
+	(*SendLogResponse)(nil),         // 32: fairlead.v1.SendLogResponse
+	(*SessionStart)(nil),            // 33: fairlead.v1.SessionStart
+	(*VolumeCommand)(nil),           // 34: fairlead.v1.VolumeCommand
+	(*SessionRequest)(nil),          // 35: fairlead.v1.SessionRequest
+	(*SessionResponse)(nil),         // 36: fairlead.v1.SessionResponse
+	(*FetchSecretRequest)(nil),      // 37: fairlead.v1.FetchSecretRequest
+	(*FetchSecretResponse)(nil),     // 38: fairlead.v1.FetchSecretResponse
+	(*FetchArtifactRequest)(nil),    // 39: fairlead.v1.FetchArtifactRequest
+	(*FetchArtifactResponse)(nil),   // 40: fairlead.v1.FetchArtifactResponse
+	nil,                             // 41: fairlead.v1.HostCapacity.LabelsEntry
+	nil,                             // 42: fairlead.v1.HostHeartbeat.UsageEntry
+	nil,                             // 43: fairlead.v1.FetchSecretResponse.ValuesEntry
+	(*Epoch)(nil),                   // 44: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),     // 45: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),   // 46: google.protobuf.Timestamp
+	(*Template)(nil),                // 47: fairlead.v1.Template
+	(*DisruptionBudget)(nil),        // 48: fairlead.v1.DisruptionBudget
+	(*ExecCommand)(nil),             // 49: fairlead.v1.ExecCommand
+	(*SessionOutput)(nil),           // 50: fairlead.v1.SessionOutput
+	(*SessionInput)(nil),            // 51: fairlead.v1.SessionInput
+	(*ResourceUsage)(nil),           // 52: fairlead.v1.ResourceUsage
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
@@ -3700,71 +3800,74 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	11, // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
 	12, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	5,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
-	43, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
+	44, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
 	3,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
 	2,  // 7: fairlead.v1.HostHello.stored_slots:type_name -> fairlead.v1.StoredSlot
 	4,  // 8: fairlead.v1.HostCapacity.volume_writers:type_name -> fairlead.v1.VolumeWriter
-	40, // 9: fairlead.v1.HostCapacity.labels:type_name -> fairlead.v1.HostCapacity.LabelsEntry
+	41, // 9: fairlead.v1.HostCapacity.labels:type_name -> fairlead.v1.HostCapacity.LabelsEntry
 	7,  // 10: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
-	44, // 11: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
+	45, // 11: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
 	8,  // 12: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
 	9,  // 13: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
 	10, // 14: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
 	3,  // 15: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
-	45, // 16: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
-	41, // 17: fairlead.v1.HostHeartbeat.usage:type_name -> fairlead.v1.HostHeartbeat.UsageEntry
+	46, // 16: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
+	42, // 17: fairlead.v1.HostHeartbeat.usage:type_name -> fairlead.v1.HostHeartbeat.UsageEntry
 	14, // 18: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
-	18, // 19: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
-	16, // 20: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
-	28, // 21: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
+	19, // 19: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
+	17, // 20: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
+	29, // 21: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
 	12, // 22: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
-	15, // 23: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
-	32, // 24: fairlead.v1.AttachResponse.session:type_name -> fairlead.v1.SessionStart
-	43, // 25: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
-	43, // 26: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
-	17, // 27: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
-	43, // 28: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
-	19, // 29: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
-	20, // 30: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
-	26, // 31: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
-	27, // 32: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
-	46, // 33: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
-	46, // 34: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	44, // 35: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
-	21, // 36: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
-	26, // 37: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
-	47, // 38: fairlead.v1.AssignCommand.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	44, // 39: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
-	44, // 40: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	45, // 41: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
-	30, // 42: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	45, // 43: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	48, // 44: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
-	33, // 45: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
-	20, // 46: fairlead.v1.SessionStart.new_instance:type_name -> fairlead.v1.AssignCommand
-	49, // 47: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
-	50, // 48: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
-	42, // 49: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	51, // 50: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
-	0,  // 51: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	38, // 52: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	36, // 53: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	29, // 54: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	34, // 55: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
-	22, // 56: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	24, // 57: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	13, // 58: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	39, // 59: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	37, // 60: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	31, // 61: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	35, // 62: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
-	23, // 63: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	25, // 64: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	58, // [58:65] is the sub-list for method output_type
-	51, // [51:58] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	16, // 23: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
+	33, // 24: fairlead.v1.AttachResponse.session:type_name -> fairlead.v1.SessionStart
+	44, // 25: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
+	15, // 26: fairlead.v1.HostWelcome.unreadable_pods:type_name -> fairlead.v1.UnreadablePod
+	21, // 27: fairlead.v1.UnreadablePod.assignment:type_name -> fairlead.v1.AssignCommand
+	7,  // 28: fairlead.v1.UnreadablePod.report:type_name -> fairlead.v1.InstanceReport
+	44, // 29: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
+	18, // 30: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
+	44, // 31: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
+	20, // 32: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
+	21, // 33: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
+	27, // 34: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
+	28, // 35: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
+	47, // 36: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
+	47, // 37: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
+	45, // 38: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
+	22, // 39: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
+	27, // 40: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
+	48, // 41: fairlead.v1.AssignCommand.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	45, // 42: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	45, // 43: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	46, // 44: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	31, // 45: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
+	46, // 46: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	49, // 47: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
+	34, // 48: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
+	21, // 49: fairlead.v1.SessionStart.new_instance:type_name -> fairlead.v1.AssignCommand
+	50, // 50: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
+	51, // 51: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
+	43, // 52: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	52, // 53: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
+	0,  // 54: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	39, // 55: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	37, // 56: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	30, // 57: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	35, // 58: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
+	23, // 59: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	25, // 60: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	13, // 61: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	40, // 62: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	38, // 63: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	32, // 64: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	36, // 65: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
+	24, // 66: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	26, // 67: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	61, // [61:68] is the sub-list for method output_type
+	54, // [54:61] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }
@@ -3793,14 +3896,14 @@ func file_fairlead_v1_host_proto_init() {
 		(*AttachResponse_Rejection)(nil),
 		(*AttachResponse_Session)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[18].OneofWrappers = []any{
+	file_fairlead_v1_host_proto_msgTypes[19].OneofWrappers = []any{
 		(*HostCommand_Prepare)(nil),
 		(*HostCommand_Assign)(nil),
 		(*HostCommand_Stop)(nil),
 		(*HostCommand_Release)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[28].OneofWrappers = []any{}
-	file_fairlead_v1_host_proto_msgTypes[32].OneofWrappers = []any{
+	file_fairlead_v1_host_proto_msgTypes[29].OneofWrappers = []any{}
+	file_fairlead_v1_host_proto_msgTypes[33].OneofWrappers = []any{
 		(*SessionStart_Exec)(nil),
 		(*SessionStart_Volume)(nil),
 	}
@@ -3810,7 +3913,7 @@ func file_fairlead_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_host_proto_rawDesc), len(file_fairlead_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   43,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

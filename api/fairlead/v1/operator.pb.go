@@ -1906,7 +1906,7 @@ type GetStatusResponse struct {
 	Regions []*Condition `protobuf:"bytes,160,rep,name=regions,proto3" json:"regions,omitempty"`
 	// Unset if the latest revision replaced no other.
 	Rollout *Rollout `protobuf:"bytes,60,opt,name=rollout,proto3" json:"rollout,omitempty"`
-	// The HTTPRoutes and GRPCRoutes that name the service.
+	// The routes that name the service, and what takes paths of its host names.
 	NamedBy       []*Condition   `protobuf:"bytes,161,rep,name=named_by,json=namedBy,proto3" json:"named_by,omitempty"`
 	Usage         *ResourceUsage `protobuf:"bytes,32,opt,name=usage,proto3" json:"usage,omitempty"` // The sum over all instances. Unset if no host has measured it.
 	unknownFields protoimpl.UnknownFields

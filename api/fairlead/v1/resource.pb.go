@@ -1392,7 +1392,7 @@ type ServiceSettingsStatus struct {
 	Regions       []*Condition    `protobuf:"bytes,5,rep,name=regions,proto3" json:"regions,omitempty"`                                  // How its requests are divided between regions.
 	BoundSources  []string        `protobuf:"bytes,6,rep,name=bound_sources,json=boundSources,proto3" json:"bound_sources,omitempty"`    // The sources and namespaces to which its name is bound.
 	SourceTraffic *SourceTraffic  `protobuf:"bytes,7,opt,name=source_traffic,json=sourceTraffic,proto3" json:"source_traffic,omitempty"` // Unset unless the service lists sources.
-	NamedBy       []*Condition    `protobuf:"bytes,8,rep,name=named_by,json=namedBy,proto3" json:"named_by,omitempty"`                   // The HTTPRoutes and GRPCRoutes that name the service.
+	NamedBy       []*Condition    `protobuf:"bytes,8,rep,name=named_by,json=namedBy,proto3" json:"named_by,omitempty"`                   // The routes that name the service, and what takes paths of its host names.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -62,6 +62,8 @@ var stringRules = map[string]stringRule{
 	"previous_exit":                  singleLine(maxTextBytes),
 	"reason":                         singleLine(maxTextBytes),
 	"no_limits_reason":               singleLine(maxTextBytes),
+	"no_port_limits_reason":          singleLine(maxTextBytes),
+	"paused_reason":                  singleLine(maxTextBytes),
 	"unschedulable_reason":           singleLine(maxTextBytes),
 	"error":                          multiLine(maxTextBytes),
 	"error_hint":                     multiLine(maxTextBytes),

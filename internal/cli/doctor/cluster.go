@@ -52,7 +52,7 @@ func checkCluster(ctx context.Context, r *report, dial func(context.Context) (AP
 	if hosts, err := call(ctx, api.Admin.ListHosts); err != nil {
 		r.unanswered("hosts", "hosts", err)
 	} else {
-		checkHosts(r, hosts.GetHosts())
+		checkHosts(r, hosts.GetHosts(), hosts.GetNotes())
 	}
 	if alerts, err := call(ctx, api.Alerts.ListAlerts); err != nil {
 		r.unanswered("certificates", "the cluster's certificates", err)
@@ -161,7 +161,12 @@ func checkGateways(r *report, gateways []*pb.GatewayStatus) {
 	checkConnected(r, "gateways", "GatewayUnreachable", len(gateways), unreachable)
 }
 
-func checkHosts(r *report, hosts []*pb.HostStatus) {
+func checkHosts(r *report, hosts []*pb.HostStatus, notes []*pb.Condition) {
+	for _, reason := range []string{"PortLimitsUnavailable", "NamespaceDenied"} {
+		if i := slices.IndexFunc(notes, func(n *pb.Condition) bool { return n.GetReason() == reason }); i >= 0 {
+			r.warn("hosts", reason, notes[i].GetMessage(), "Run `fairlead get hosts` for all affected hosts.")
+		}
+	}
 	hosts = slices.DeleteFunc(hosts, func(h *pb.HostStatus) bool { return h.GetState() == "left" || h.GetState() == "revoked" })
 	var unreachable, unschedulable []string
 	for _, h := range hosts {

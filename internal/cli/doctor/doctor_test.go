@@ -54,6 +54,7 @@ type fakeAPI struct {
 	condition     string
 	gateways      []*pb.GatewayStatus
 	hosts         []*pb.HostStatus
+	hostNotes     []*pb.Condition
 	alerts        []*pb.Alert
 }
 
@@ -78,7 +79,7 @@ func (f *fakeAPI) ListGateways(context.Context, *pb.ListGatewaysRequest) (*pb.Li
 }
 
 func (f *fakeAPI) ListHosts(context.Context, *pb.ListHostsRequest) (*pb.ListHostsResponse, error) {
-	return &pb.ListHostsResponse{Hosts: append(f.hosts, &pb.HostStatus{Connected: true})}, nil
+	return &pb.ListHostsResponse{Hosts: append(f.hosts, &pb.HostStatus{Connected: true}), Notes: f.hostNotes}, nil
 }
 
 func (f *fakeAPI) ListAlerts(context.Context, *pb.ListAlertsRequest) (*pb.ListAlertsResponse, error) {
@@ -102,6 +103,10 @@ func TestCheckCluster(t *testing.T) {
 		"full store":   {fakeAPI{condition: "StoreFull"}, "failed StoreFull"},
 		"gateways":     {fakeAPI{gateways: []*pb.GatewayStatus{{}, {Connected: true, PersistError: "x"}}}, "failed GatewayPersistFailed, failed GatewayUnreachable"},
 		"hosts":        {fakeAPI{hosts: []*pb.HostStatus{{}, {Connected: true, UnschedulableReason: "x"}}}, "warning HostUnschedulable, failed HostUnreachable"},
+		"host warnings": {
+			fakeAPI{hostNotes: []*pb.Condition{{Reason: "UnevenPlacement"}, {Reason: "PortLimitsUnavailable", Message: "text"}, {Reason: "NamespaceDenied", Message: "text"}}},
+			"warning PortLimitsUnavailable, warning NamespaceDenied",
+		},
 		"stopped host": {fakeAPI{hosts: []*pb.HostStatus{{State: "left"}}}, ""},
 		"certificates": {fakeAPI{alerts: []*pb.Alert{expired, expired, {Reason: "CanaryInconclusive"}, {Reason: "CAExpiring", Message: "text"}}}, "failed CertificateExpired, warning CAExpiring"},
 	} {

@@ -263,9 +263,11 @@ func loopbackAlerts(cs *service.ClusterState) (out alert.List) {
 }
 
 // unschedulableAlerts returns an alert for each host that refuses new instances, as it does when its
-// disk is full, and for each paused runtime. They are not kept in an alertSet, which would log each change of the free space.
+// disk is full, for each paused runtime, and for each of [service.HostWarnings]. They are not kept in an alertSet,
+// which would log each change of the free space.
 func unschedulableAlerts(w *service.ClusterState) (out alert.List) {
 	for name, h := range w.Hosts {
+		out = append(out, service.HostWarnings(h)...)
 		if h.Connected && h.PausedReason != "" {
 			out.Add(ReasonRuntimePaused, "Runtime {host} cannot start or stop pods: {cause}. Its pods keep running, and changes wait.", name, h.PausedReason)
 		}

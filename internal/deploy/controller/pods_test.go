@@ -397,3 +397,22 @@ func TestRuntime_EmptyStoreDeletesNoPod(t *testing.T) {
 		}
 	})
 }
+
+func TestRuntime_AssignmentOfRunningPod(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.startWithRuntime(options{})
+		r.deployOn("k", "one")
+		r.awaitServing(20*time.Second, "hello", rev1)
+		pod := r.live(rev1)[0]
+		if a, ok := c.AssignmentOf(pod); !ok || a.Slot != pod.Slot || a.RevisionUID != pod.RevisionUID || !runs(a, "one") {
+			t.Errorf("assignment = %+v, %t", a, ok)
+		}
+		removed, recreated, foreign := pod, pod, pod
+		removed.Slot, recreated.RevisionUID, foreign.Host = rev1+".9", "other", "a"
+		for _, i := range []fleet.Instance{removed, recreated, foreign} {
+			if _, ok := c.AssignmentOf(i); ok {
+				t.Errorf("%+v has an assignment", i)
+			}
+		}
+	})
+}

@@ -239,6 +239,25 @@ func (c *Controller) ObsoleteSlots(hostEpoch view.Epoch, stored []fleet.Instance
 	return ids
 }
 
+// AssignmentOf returns the assignment for which a pod of a service was started. ok is false if its slot may no longer
+// receive traffic.
+func (c *Controller) AssignmentOf(i fleet.Instance) (a service.Assignment, ok bool) {
+	t := c.term.Load()
+	if t == nil {
+		return a, false
+	}
+	s := t.cache.snapshot(i.Service)
+	rev := s.Revision(i.Revision).Value
+	inSlot := func(slot service.Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host }
+	if !rev.Owns(i) || !rev.Template.HasPort() || !slices.ContainsFunc(rev.ActiveSlots(), inSlot) {
+		return a, false
+	}
+	a = rev.Assignment(i.Slot, c.cfg.MinReady)
+	a.RestartGeneration, a.Sleep = i.RestartGeneration, i.Sleep
+	a.ProbeHostNames, a.Budget = s.ProbeHostNames(), t.cache.policy(i.Service).Value.DisruptionBudget
+	return a, true
+}
+
 // unreportedHostAdvice returns advice about a host that has not reported since a store restore.
 func unreportedHostAdvice(host string) string {
 	return fmt.Sprintf("host %s has not reported since the store was restored and may run an instance; "+

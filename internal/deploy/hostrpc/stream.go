@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -73,6 +74,9 @@ func (s *Server) Attach(st attachStream) error {
 	}
 	obsolete := s.cfg.ObsoleteSlots(hostEpoch, storedSlots(hello))
 	welcome := &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.cfg.Relays(), ObsoleteSlots: obsolete}
+	if welcome.UnreadablePods, err = s.unreadablePods(h.Name, hello.GetCapacity().GetDeniedNamespaces()); err != nil {
+		return st.Send(rejectionMessage(err.Error()))
+	}
 	if err := st.Send(&pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: welcome}}); err != nil {
 		return err
 	}
@@ -84,6 +88,33 @@ func (s *Server) Attach(st attachStream) error {
 	received := make(chan error, 1)
 	go func() { received <- s.receiveLoop(st, c) }() // exits when this handler returns
 	return s.sendLoop(st, c, received)
+}
+
+// unreadablePods returns the pods that a runtime last reported as live in the denied namespaces, and that still have a slot.
+func (s *Server) unreadablePods(host string, denied []string) (pods []*pb.UnreadablePod, _ error) {
+	s.mu.Lock()
+	entry := s.hosts[host]
+	s.mu.Unlock()
+	if entry == nil || len(denied) == 0 {
+		return nil, nil
+	}
+	for _, i := range entry.listing.Load().instances {
+		if namespace, _, _ := strings.Cut(i.Pod, "/"); i.State != fleet.InstanceLive || !slices.Contains(denied, namespace) {
+			continue
+		}
+		a, ok := s.cfg.AssignmentOf(*i)
+		if !ok {
+			continue
+		}
+		assign, err := s.AssignCommand(host, a)
+		if err != nil {
+			return nil, err
+		}
+		pods = append(pods, &pb.UnreadablePod{Assignment: assign, Report: &pb.InstanceReport{
+			Id: i.ID, Address: i.Address, PodAddress: i.PodAddress, Node: i.Node, Zone: i.Zone, Restarts: int32(i.Restarts),
+		}})
+	}
+	return pods, nil
 }
 
 // storedSlots presents each slot in a hello as an instance, which is dormant unless it is running.

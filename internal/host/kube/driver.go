@@ -192,6 +192,9 @@ func (d *Driver) Load(ctx context.Context) (records map[string][]byte, err error
 // again, to take over the pods there. Until it does, no pod is created in that namespace.
 func (d *Driver) Outdated() <-chan struct{} { return d.outdated }
 
+// Denied returns the namespaces that Load has skipped, sorted.
+func (d *Driver) Denied() []string { return slices.Sorted(maps.Keys(d.skipped)) }
+
 // concernsOneNamespace reports whether err denies access to a namespace other than the default. That namespace's
 // administrator can cause this, so it must not hold up the workloads of the others.
 func (d *Driver) concernsOneNamespace(err error) bool {

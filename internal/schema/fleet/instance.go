@@ -110,6 +110,8 @@ type Instance struct {
 	// Pod, as NAMESPACE/NAME, and Node are set on a Kubernetes runtime, where Pid is not.
 	Pod  string `json:"pod,omitempty"`
 	Node string `json:"node,omitempty"`
+	// PodAddress is set for a pod with mutual TLS, whose Address is that of its node's proxy.
+	PodAddress string `json:"podAddress,omitempty"`
 	// WaitReason is set while the pod has yet to start. Detail then has Kubernetes' message.
 	WaitReason WaitReason `json:"waitReason,omitempty"`
 	// Task is true for an attempt at a task of a job. Service and Revision then name the job and its run.
