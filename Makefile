@@ -118,6 +118,7 @@ lint: ## gofumpt, go vet, staticcheck (bench too), buf lint, buf breaking
 	@bad=$$($(TOOL) gofumpt -l $$(git ls-files '*.go' | grep -v '\.pb\.go$$' | grep -v connect/)); \
 	  if [ -n "$$bad" ]; then echo "not gofumpt'ed (run: make format):"; echo "$$bad"; exit 1; fi
 	go vet -tags $(ALL_TAGS) ./...
+	go vet -tags slow ./e2e && go vet -tags slow,privileged ./e2e
 	$(TOOL) staticcheck -tags $(ALL_TAGS) ./...
 	cd bench && go vet $(BENCH_PKGS) && go tool -modfile=../tools/go.mod staticcheck $(BENCH_PKGS)
 	$(TOOL) buf lint

@@ -17,6 +17,15 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
+func runTool(t *testing.T, dir, program string, args ...string) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd.Dir = dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", cmd, err, out)
+	}
+}
+
 // runAction runs the steps of action.yml as a GitHub runner would, and returns their output.
 func runAction(t *testing.T, with map[string]string) (string, error) {
 	t.Helper()

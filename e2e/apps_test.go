@@ -130,15 +130,6 @@ func copyTestdata(t *testing.T, name string) (dir string) {
 	return dir
 }
 
-func runTool(t *testing.T, dir, program string, args ...string) {
-	t.Helper()
-	cmd := exec.CommandContext(t.Context(), program, args...)
-	cmd.Dir = dir
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v\n%s", cmd, err, out)
-	}
-}
-
 func runsAsRoot(t *testing.T, pid int) bool {
 	t.Helper()
 	var stat syscall.Stat_t
