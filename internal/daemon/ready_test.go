@@ -52,7 +52,7 @@ func TestControl_AlertsWhenStoreFileIsReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, out, errs := fairlead(t, data, "cluster", "info")
-	wantContains(t, out+errs, "StoreUnhealthy", "is not the file that this process opened", "and restart")
+	wantContains(t, out+errs, "StoreUnhealthy", "is not the file that this process opened", "cluster restore")
 }
 
 func TestReadyz_ListsEachCheck(t *testing.T) {
