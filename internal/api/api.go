@@ -295,6 +295,8 @@ type deps struct {
 	failover   failoverPolicies
 	forwards   callCounts
 	execs      callCounts
+	// hostNameCommit is held during a commit that changes host names, so that only other replicas can conflict with it.
+	hostNameCommit chan struct{}
 }
 
 // newDeps applies the defaults of c, and builds the shared components.
@@ -307,6 +309,7 @@ func newDeps(c Config) *deps {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
 	d := &deps{Config: c, authorizer: authorizer{store: c.Store, registry: c.ImageRegistry}, auditor: Auditor{c.Audit, c.Store}}
+	d.hostNameCommit = make(chan struct{}, 1)
 	d.state = &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations, Leader: c.Leader,
 		Standby: func() bool { return !c.Leader.Leading() },

@@ -43,17 +43,10 @@ func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		rule, isUser, err := userRule(identity.PeerFromContext(ctx), req.Spec().Procedure)
 		if err != nil {
 			return nil, err
-		}
-		user := a.permissions(ctx)
-		if m, deploys := req.Any().(*fairleadv1.DeployRequest); !isUser {
-			if deploys && user.deploysAnything() { // a tenant can intercept the operator's host names too
-				err = user.checkHostNames(ctx, m.GetService(), m.GetHostNames())
-			}
-			if err != nil {
-				return nil, err
-			}
+		} else if !isUser {
 			return next(ctx, req)
 		}
+		user := a.permissions(ctx)
 		if err := user.authorize(ctx, rule, req.Any()); err != nil {
 			return nil, err
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
@@ -27,6 +28,7 @@ type hostUse struct {
 	route      *rules.Set // nil for a service
 	alias      bool       // the public listeners do not serve it
 	tenant     string     // see [service.HostNameClaim]; for a route, it is read on demand
+	version    uint64     // of its record
 }
 
 func routeUse(s *rules.Set, host string) hostUse {
@@ -53,7 +55,7 @@ func (u hostUse) intercepts(later hostUse) bool {
 	case u.route == nil && later.route != nil && slices.Contains(later.route.References(), u.name):
 		return false
 	case u.host != later.host:
-		return later.matches(u.host)
+		return later.matches(u.host) || u.matches(later.host) // a route's protection covers the paths below its wildcard
 	}
 	return u.route != nil || u.path != "" && strings.HasPrefix(u.path, later.path+"/")
 }
@@ -72,22 +74,69 @@ func hostUses(ctx context.Context, db store.Store) (uses []hostUse, _ error) {
 	for _, d := range claims {
 		claim, _ := service.KindHostName.Decode(d.Body) // a corrupt one names no service, and so needs an unscoped grant
 		host, path := naming.CutPath(d.Name)
-		uses = append(uses, hostUse{host: host, path: path, name: claim.Service, tenant: claim.Tenant})
+		uses = append(uses, hostUse{host: host, path: path, name: claim.Service, tenant: claim.Tenant, version: d.Version})
 	}
 	policies, _, policiesErr := db.List(ctx, store.Query{Kind: policy.Kind.Name})
 	for _, d := range policies {
 		p, _ := policy.Kind.Decode(d.Body) // a corrupt policy has no aliases
 		for _, alias := range p.Aliases {
-			uses = append(uses, hostUse{host: alias, name: d.Name, alias: true})
+			uses = append(uses, hostUse{host: alias, name: d.Name, alias: true, version: d.Version})
 		}
 	}
-	sets, setsErr := records.List(ctx, db, rules.Kind, "")
-	for i, s := range sets {
-		for j := 0; j < len(s.Hosts) && len(s.Listeners) > 0; j++ {
-			uses = append(uses, routeUse(&sets[i], s.Hosts[j]))
+	sets, _, setsErr := db.List(ctx, store.Query{Kind: rules.Kind.Name})
+	for _, d := range sets {
+		s, corrupt := rules.Kind.Decode(d.Body)
+		for j := 0; corrupt == nil && j < len(s.Hosts) && len(s.Listeners) > 0; j++ {
+			u := routeUse(&s, s.Hosts[j])
+			u.version = d.Version
+			uses = append(uses, u)
 		}
 	}
 	return uses, cmp.Or(err, policiesErr, setsErr)
+}
+
+// kindHostNameChange has one record, which every commit that depends on the other host names rewrites.
+var kindHostNameChange = kind.New[struct{}]("hostname-change")
+
+// hostNameWatch has the host names whose overlaps a batch has checked. No record's version covers such a check,
+// because it also depends on the records that do not exist.
+type hostNameWatch struct {
+	since uint64 // the version of kindHostNameChange before the batch
+	hosts []string
+}
+
+type hostNameWatchKey struct{}
+
+// watchHostName makes ctx's batch, if any, start again if an overlapping name is added or changed before it commits.
+func watchHostName(ctx context.Context, host string) {
+	if w, ok := ctx.Value(hostNameWatchKey{}).(*hostNameWatch); ok {
+		w.hosts = append(w.hosts, host)
+	}
+}
+
+// stage returns a [store.ConflictError] if an overlapping name has changed. Otherwise it makes the batch's commit depend on there
+// being no further change. batch has the batch's transaction, and ctx has none.
+func (w *hostNameWatch) stage(ctx, batch context.Context, db store.Store) error {
+	_, version, _, err := records.Get(ctx, db, kindHostNameChange, apikind.Singleton)
+	var uses []hostUse
+	if err = records.IgnoreCorrupt(err); err == nil && version != w.since {
+		uses, err = hostUses(ctx, db)
+	}
+	for _, u := range uses {
+		overlaps := func(host string) bool {
+			return u.host == host || u.isAbove(host) || hostUse{host: host}.isAbove(u.host)
+		}
+		if u.version > w.since && slices.ContainsFunc(w.hosts, overlaps) {
+			return &store.ConflictError{Key: records.Key(kindHostNameChange, apikind.Singleton), Expected: w.since, Current: store.Document{Version: version}}
+		}
+	}
+	if err != nil {
+		return err
+	}
+	var tx records.Tx
+	tx.Essential = true // the batch's other writes decide
+	records.Put(&tx, kindHostNameChange, apikind.Singleton, version, struct{}{})
+	return tx.Commit(batch, db)
 }
 
 func (p *permissions) deploysAnything() bool {
@@ -105,7 +154,7 @@ func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []s
 	for _, text := range hosts {
 		host, path := naming.CutPath(text)
 		u := hostUse{host: host, path: path, name: name}
-		if err == nil && !slices.ContainsFunc(uses, func(other hostUse) bool { other.tenant = ""; return other == u }) {
+		if err == nil && !slices.ContainsFunc(uses, func(other hostUse) bool { other.tenant, other.version = "", 0; return other == u }) {
 			err = p.checkNewHost(ctx, u, uses)
 		}
 	}
@@ -113,6 +162,7 @@ func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []s
 }
 
 func (p *permissions) checkNewHost(ctx context.Context, u hostUse, uses []hostUse) error {
+	watchHostName(ctx, u.host)
 	if p.deploysAnything() {
 		return p.checkIntercepted(ctx, u, uses)
 	}
@@ -226,7 +276,8 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 }
 
 // checkKeptHosts authorizes a change to a route for the host names that it has. Like a service, it may keep them.
-// But other rules could take the requests, or end the protection, of whatever shares one of the names.
+// But other rules could take the requests, or end the protection, of whatever shares one of the names, and
+// authenticate the requests for the paths and routes below a wildcard.
 func (p *permissions) checkKeptHosts(ctx context.Context, s *rules.Set) error {
 	if len(s.Listeners) == 0 || p.deploysAnything() {
 		return nil
@@ -238,8 +289,12 @@ func (p *permissions) checkKeptHosts(ctx context.Context, s *rules.Set) error {
 		if owner := workloadpb.LocalHostOwner(host); owner != "" {
 			err = cmp.Or(err, p.check(ctx, rbac.DeployServices, owner))
 		}
-		sharing := slices.DeleteFunc(slices.Clone(uses), func(other hostUse) bool { return other.host != host })
-		err = cmp.Or(err, p.checkOverlaps(ctx, routeUse(s, host), sharing))
+		watchHostName(ctx, host)
+		u := routeUse(s, host)
+		sharing := slices.DeleteFunc(slices.Clone(uses), func(other hostUse) bool {
+			return other.host != host && !(u.isAbove(other.host) && (other.route != nil || other.path != ""))
+		})
+		err = cmp.Or(err, p.checkOverlaps(ctx, u, sharing))
 	}
 	return err
 }

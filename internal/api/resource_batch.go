@@ -47,6 +47,7 @@ type batch struct {
 	ctx    context.Context // has the transaction
 	dryRun bool
 	user   *permissions
+	names  hostNameWatch
 
 	audited   []context.Context // one for each change, with its record
 	ends      []func(error)
@@ -58,7 +59,9 @@ type batch struct {
 func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*batch) error) (err error) {
 	for range maxBatchAttempts {
 		staging, txn := a.Store.Begin(ctx)
-		b := &batch{resourceAPI: a, ctx: staging, dryRun: dryRun, user: a.authorizer.permissions(ctx)}
+		b := &batch{resourceAPI: a, dryRun: dryRun, user: a.authorizer.permissions(ctx)}
+		b.ctx = context.WithValue(staging, hostNameWatchKey{}, &b.names)
+		_, b.names.since, _, _ = records.Get(staging, a.Store, kindHostNameChange, apikind.Singleton) // zero is safe
 		if err = stage(b); err == nil && !dryRun {
 			err = b.commit(ctx, txn)
 		}
@@ -73,6 +76,17 @@ func (b *batch) commit(ctx context.Context, txn *table.Txn) error {
 	defer b.artifacts.PauseGC()()
 	for _, t := range b.templates {
 		if err := b.artifacts.CheckUploaded(ctx, t); err != nil {
+			return err
+		}
+	}
+	if len(b.names.hosts) > 0 && b.Store.Staged(b.ctx) > 0 {
+		select {
+		case b.hostNameCommit <- struct{}{}:
+			defer func() { <-b.hostNameCommit }()
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		if err := b.names.stage(b.Store.At(ctx, nil), b.ctx, b.Store); err != nil {
 			return err
 		}
 	}

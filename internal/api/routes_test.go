@@ -9,9 +9,12 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
+	"google.golang.org/protobuf/encoding/protojson"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -173,12 +176,13 @@ func TestHostNames_TenantCannotLieInWait(t *testing.T) {
 	w.mustApply(deploys("api", `"hostNames": ["own.example/api"]`), bob(""))
 	tenant := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"bob-*"}})
 	tenant.mustApply(deploys("bob-a", `"hostNames": ["path.example/a/login", "bare.example", "login.wild.example"]`))
-	tenant.mustApply(resources(httpRoute("bob-r", onHost("route.example"), toBackend("bob-a"))))
+	tenant.mustApply(resources(httpRoute("bob-r", onHost("route.example"), toBackend("bob-a")), httpRoute("bob-w", onHost("*.all.wild.example"), toBackend("bob-a"))))
 	claim := func(name, host string) string { return deploys(name, `"hostNames": ["`+host+`"]`) }
 	route := func(host, backend string) string { return resources(httpRoute("r", onHost(host), toBackend(backend))) }
 	intercepted := []string{
 		claim("bank", "path.example"), claim("bank", "path.example/a"), claim("bank", "route.example"), claim("bank", "route.example/x"),
 		claim("bank", "*.wild.example"), route("path.example", "api"), route("route.example", "api"),
+		claim("bank", "shop.all.wild.example/api"), claim("bank", "shop.all.wild.example"), route("a.b.all.wild.example", "api"),
 	}
 	wantRefused := func(when string) {
 		for _, request := range intercepted {
@@ -208,6 +212,65 @@ func TestHostNames_TenantCannotLieInWait(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantRefused("without the user")
+}
+
+func TestHostNames_TenantCannotProtectPathsBelowItsWildcard(t *testing.T) {
+	w := newResourceFixture(t)
+	wildcard := func(fields ...string) string {
+		return resources(httpRoute("bob-r", append(fields, onHost("*.wild.example"), toBackend("bob-a"))...))
+	}
+	w.mustApply(deploys("bob-a", `"instances": 1`))
+	w.mustApply(deploys("shop", `"hostNames": ["shop.wild.example"]`), wildcard())
+	tenant := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"bob-*"}})
+	tenant.mustApply(wildcard(authenticatedBy("bob-a")), `"dryRun": true`)
+	w.mustApply(deploys("bank", `"hostNames": ["bank.wild.example/api"]`))
+	if _, err := tenant.apply(wildcard(authenticatedBy("bob-a"))); !errcode.HasReason(err, errcode.ReasonPermissionDenied) {
+		t.Errorf("adding forwardAuth above another service's path: %v", err)
+	}
+}
+
+// The second request commits between the first one's checks and its commit.
+func TestHostNames_ConcurrentClaims(t *testing.T) {
+	grant := rbac.Grant{Role: rbac.Deployer, Services: []string{"bob-*"}}
+	login := deploys("bob-a", `"hostNames": ["shop.example/login"]`)
+	operatorDeploys := func(host string) func(resourceFixture) {
+		return func(w resourceFixture) { w.mustDeploy(&pb.DeployRequest{Service: "shop", HostNames: []string{host}}) }
+	}
+	for name, c := range map[string]struct {
+		tenantFirst bool
+		first       string
+		second      func(resourceFixture)
+		want        string
+	}{
+		"path, then deploy":  {true, login, operatorDeploys("shop.example"), errcode.ReasonPermissionDenied},
+		"route, then deploy": {true, resources(httpRoute("bob-r", onHost("*.shop.example"), toBackend("bob-b"))), operatorDeploys("a.shop.example/x"), errcode.ReasonPermissionDenied},
+		"deploy, then path": {
+			false, deploys("shop", `"hostNames": ["shop.example"]`), func(w resourceFixture) { w.as(grant).mustApply(login) }, reasonHostNameIntercepted,
+		},
+		"unrelated names": {true, login, operatorDeploys("other.example"), ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w, req := newResourceFixture(t), &pb.ApplyResourcesRequest{}
+			w.mustDeploy(&pb.DeployRequest{Service: "bob-b"})
+			if err := protojson.Unmarshal([]byte("{"+c.first+"}"), req); err != nil {
+				t.Fatal(err)
+			}
+			ctx, attempts := identity.ContextWithPeer(w.ctx, identity.LocalOperator(identity.DefaultTrustDomain, "ann")), 0
+			if c.tenantFirst {
+				ctx = asUser(w.ctx, grant)
+			}
+			err := w.api.resources.transact(ctx, false, func(b *batch) error {
+				_, err := b.apply(req)
+				if attempts++; attempts == 1 && err == nil {
+					c.second(w)
+				}
+				return err
+			})
+			if c.want == "" && (err != nil || attempts != 1) || c.want != "" && (attempts != 2 || !errcode.HasReason(err, c.want)) {
+				t.Errorf("after %d attempts: %v, want %q", attempts, err, c.want)
+			}
+		})
+	}
 }
 
 func TestRoutes_DoNotPassToANewOwner(t *testing.T) {

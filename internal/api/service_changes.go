@@ -41,11 +41,13 @@ func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *f
 			return nil, err
 		}
 	}
-	if (len(routes) > 0 || template.Application != "") && !request.Batch {
+	if (len(routes) > 0 || template.Application != "" || len(req.GetHostNames()) > 0) && !request.Batch {
 		request.Batch = true
 		err = a.release(ctx, template.Application, func(b *batch) (err error) {
 			b.templates = append(b.templates, template)
-			resp, err = a.deploy(b.ctx, request, req)
+			if err = b.user.checkHostNames(b.ctx, name, req.GetHostNames()); err == nil {
+				resp, err = a.deploy(b.ctx, request, req)
+			}
 			return err
 		})
 		return resp, err

@@ -13,12 +13,10 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
-	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -379,9 +377,6 @@ func sameSelections(a, b *pb.ServiceSettings, orchestrated bool) bool {
 // listsDeployed reports whether r is the settings of a service that lists its deployment as a source.
 func listsDeployed(r *pb.Resource) bool { return sourcesOf(r.GetService()).Has(policy.DeployedSource) }
 
-// kindAliasChange has one record, which every new alias rewrites, so that two services cannot take it at once.
-var kindAliasChange = kind.New[struct{}]("alias-change")
-
 // storeAliases returns the canonical form of a service's aliases, and reserves those that are new.
 func (h *serviceSettings) storeAliases(ctx context.Context, name string, aliases, old []string) (out []string, _ error) {
 	for _, alias := range aliases {
@@ -396,11 +391,10 @@ func (h *serviceSettings) storeAliases(ctx context.Context, name string, aliases
 	if out = slices.Compact(slices.Sorted(slices.Values(out))); len(out) == 0 || slices.Equal(out, old) {
 		return out, nil
 	}
-	_, version, _, lockErr := records.Get(ctx, h.Store, kindAliasChange, apikind.Singleton)
-	uses, err := hostUses(ctx, h.Store)
-	if err = cmp.Or(lockErr, err); err != nil {
-		return nil, err
+	for _, alias := range out {
+		watchHostName(ctx, alias)
 	}
+	uses, err := hostUses(ctx, h.Store)
 	for _, u := range uses {
 		switch {
 		case !slices.Contains(out, u.host) || slices.Contains(old, u.host):
@@ -410,7 +404,5 @@ func (h *serviceSettings) storeAliases(ctx context.Context, name string, aliases
 			return nil, errcode.New(errcode.Invalid, "first remove it there", "%s is already a host name of %s", u.host, setRef(u.route.Name))
 		}
 	}
-	var tx records.Tx
-	records.Put(&tx, kindAliasChange, apikind.Singleton, version, struct{}{})
-	return out, tx.Commit(ctx, h.Store)
+	return out, err
 }
