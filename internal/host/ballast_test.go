@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -57,6 +58,11 @@ func TestBallast_AllowsRestartAndStopOnFullDisk(t *testing.T) {
 }
 
 func TestStop_OnReadOnlyDisk(t *testing.T) {
+	t.Run("serving", func(t *testing.T) { testStopOnReadOnlyDisk(t, false) })
+	t.Run("during a handover", func(t *testing.T) { testStopOnReadOnlyDisk(t, true) })
+}
+
+func testStopOnReadOnlyDisk(t *testing.T, handover bool) {
 	h, err := host.New(config(filepath.Join(t.TempDir(), "host")))
 	if err != nil {
 		t.Fatal(err)
@@ -72,10 +78,21 @@ func TestStop_OnReadOnlyDisk(t *testing.T) {
 	template := hosttest.TemplateOf(hosttest.Serves)
 	template.Handover = service.HandoverExclusive
 	r.assign(t, template)
-	slot := r.awaitLive(t).GetSlot()
+	stops := []service.Stop{{Slot: r.awaitLive(t).GetSlot()}}
+	if handover {
+		next := assignment(hosttest.TemplateOf(hosttest.NeverListens))
+		next.Slot, next.Revision, next.Template.ReadyTimeout = "hello-00002.0", "hello-00002", time.Hour
+		next.Template.Handover, next.Replaces = service.HandoverExclusive, []service.Stop{{Slot: stops[0].Slot, Reason: service.StopOnTrial}}
+		if err := r.Assign(next); err != nil {
+			t.Fatal(err)
+		}
+		stops = append(stops, service.Stop{Slot: next.Slot})
+	}
 	readOnly.Store(true)
-	if err := r.Stop(service.Stop{Slot: slot}); err != nil {
-		t.Fatal(err)
+	for _, stop := range stops {
+		if err := r.Stop(stop); err != nil {
+			t.Fatal(err)
+		}
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
 }

@@ -105,7 +105,7 @@ func (sf *slotFiles) dropFallback(st service.Stop) error {
 	defer sf.lock(heir.name)()
 	next := sf.table.record(heir)
 	if next.Fallback = nil; next.Stop == nil { // otherwise its file may already have been removed
-		if err := sf.dir.Write(slotFile(heir.name), next); err != nil {
+		if err := sf.dir.Write(slotFile(heir.name), next); err != nil && sf.dir.Writable() == nil { // see slotFiles.update
 			return err
 		}
 	}

@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // share deploys two instances that share the volumes, without waiting.
@@ -258,6 +260,21 @@ func TestRestore_KeepsAnExclusiveInstanceThatWasReplaced(t *testing.T) {
 					t.Errorf("after a restart, running: %v, want others than %v\n%s", got, replaced, r.dump())
 				}
 			})
+		})
+	}
+}
+
+// A host can have seen the leader's own epoch number if one backup is restored twice.
+func TestRestore_ReturningHostDoesNotStartASecondCopy(t *testing.T) {
+	for handover, wantObsolete := range map[string]int{service.HandoverExclusive: 1, "": 0} {
+		withVolumes(t, func(r *volumeFixture) {
+			r.write("solo", func(d *service.Desired) { d.Instances, d.Template.Handover = 1, handover })
+			r.awaitServing(time.Minute, "solo", "solo-00001")
+			slot := r.hosts.Running()[0]
+			slot.Host, slot.State = "returning", fleet.InstanceDormant
+			if got := r.leader.ObsoleteSlots(view.Epoch{Number: 1002}, []fleet.Instance{slot}); len(got) != wantObsolete {
+				t.Errorf("handover %q: the obsolete slots are %v, want %d", handover, got, wantObsolete)
+			}
 		})
 	}
 }

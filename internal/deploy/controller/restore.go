@@ -224,15 +224,15 @@ func (c *Controller) ObsoleteSlots(hostEpoch view.Epoch, stored []fleet.Instance
 	if t == nil || len(stored) == 0 {
 		return nil
 	}
-	// If the host knows more than the store does, the store is no evidence against its slots.
-	if e := t.leadership.Epoch(); hostEpoch != e && (hostEpoch.Incarnation != e.Incarnation || hostEpoch.Number >= t.leadership.FirstEpoch) {
-		return nil
-	}
+	// If the host knows more than the store does, the store alone is no evidence against its slots.
+	e := t.leadership.Epoch()
+	hostKnowsMore := hostEpoch != e && (hostEpoch.Incarnation != e.Incarnation || hostEpoch.Number >= t.leadership.FirstEpoch)
 	w := t.cluster.clusterState()
 	settled := time.Since(t.cluster.termStart) >= reportTimeout // gateways have had time to reveal a restore
 	for _, i := range stored {
 		mayBeRouted := i.State.HasProcess() || w.LostPeriod.Created(i.RevisionUID)
-		if (settled || !mayBeRouted) && t.cache.snapshot(i.Service).Restoration().ObsoleteSlot(i, w) {
+		r := t.cache.snapshot(i.Service).Restoration()
+		if (r.WouldOverlap(i, w) || !hostKnowsMore && (settled || !mayBeRouted)) && r.ObsoleteSlot(i, w) {
 			ids = append(ids, i.Slot)
 		}
 	}

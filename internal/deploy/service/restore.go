@@ -80,6 +80,13 @@ func (s Restoration) ObsoleteSlot(i fleet.Instance, cs *ClusterState) bool {
 	return !wanted || unused || !slices.ContainsFunc(r.Slots, func(slot Slot) bool { return slot.ID == i.Slot && slot.Host == i.Host })
 }
 
+// WouldOverlap reports whether a host's slot i, which has no process, would start an exclusive service that runs on
+// another host.
+func (s Restoration) WouldOverlap(i fleet.Instance, cs *ClusterState) bool {
+	return !i.State.HasProcess() && s.Desired.Value.Template.Exclusive() &&
+		slices.ContainsFunc(cs.InstancesOf(s.Service), func(other fleet.Instance) bool { return other.Host != i.Host && other.State.HasProcess() })
+}
+
 // UnrecordedInstances returns the running instances whose revision is not in the store. After a backup is
 // restored, these are the instances that were deployed since the backup.
 func (s Restoration) UnrecordedInstances(cs *ClusterState) []fleet.Instance {

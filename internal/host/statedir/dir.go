@@ -116,7 +116,12 @@ func (d *Dir) noteWrite(err error) {
 // only if there is a doubt. Call it periodically.
 func (d *Dir) CheckDisk() {
 	d.Ballast.Refill()
-	if d.writeErr.Load() != nil || errors.Is(unix.Access(d.Root, unix.W_OK), unix.EROFS) {
+	// After an error, newer kernels refuse writes to ext4 without marking the mount read-only, so access(2) does not show it.
+	f, err := os.OpenFile(d.lock.Name(), os.O_WRONLY, 0)
+	if err == nil {
+		_ = f.Close()
+	}
+	if d.writeErr.Load() != nil || errors.Is(err, unix.EROFS) || errors.Is(err, unix.EIO) {
 		d.noteWrite(d.WriteFile(d.Path("probe"), []byte("\n")))
 	}
 	if d.Writable() == nil {
