@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -105,6 +106,8 @@ type storedSources struct {
 	// doubtful has the sources with traffic and with unhealthy instances, which may serve although their health check
 	// is wrong: not every client reports its outcomes. It is set by sourceHealth.
 	doubtful []string
+	// unprobed is set, by sourceHealth, if no prober works.
+	unprobed bool
 }
 
 // readSources returns a service's sources and latest move. A corrupt move counts as none.
@@ -198,6 +201,10 @@ func (d *deps) sourceHealth(old *storedSources, next policy.Sources, owner strin
 			old.doubtful = append(old.doubtful, name)
 		}
 	}
+	probers, _, observing := d.Discovery.Probers()
+	old.unprobed = observing && !slices.ContainsFunc(probers, func(p scheduler.ProberState) bool {
+		return p.Connected && !p.CutOff && p.SuspectSince.IsZero()
+	})
 	before := old.sources.List
 	for _, t := range map[string][]policy.SourceType{
 		ownership.Host: {policy.DeployedSource}, ownership.Lease: {policy.RegisteredSource},
@@ -260,6 +267,9 @@ func checkTraffic(old storedSources, next policy.Sources, health map[string]poli
 		grows := known && listed && desired[x.Name] > max(before.Percent, wanted[x.Name])
 		stranded := (x.Percent > 0 || !next.Weighted) && !slices.ContainsFunc(next.List, serves)
 		othersServe := slices.ContainsFunc(old.serving, func(name string) bool { return name != x.Name })
+		unknown := grows && before.Percent == 0 && h.Unknown > 0 && h.Unknown == h.Healthy+h.Answering
+		// A new address serves after a few seconds unless a probe has failed. Other types of instance report their readiness.
+		unchecked := !known && old.unprobed && x.Type == policy.StaticSource && (desired[x.Name] > 0 || !next.Weighted)
 		switch {
 		case grows && !h.Serves() && (len(old.serving)+len(old.doubtful) > 0), stranded && (len(old.serving) > 0 || dropsDoubtful):
 			if x.Name == "" {
@@ -268,7 +278,7 @@ func checkTraffic(old storedSources, next policy.Sources, health map[string]poli
 			}
 			return errcode.New(errcode.Invalid, "add it with the weight 0, and wait until `fairlead status "+old.service+"` shows it healthy"+anyway,
 				"cannot send traffic to source %s: it has no healthy instance", x.Name).WithReason("NoHealthyInstances")
-		case grows && othersServe && h.Unknown > 0 && h.Unknown == h.Healthy+h.Answering && before.Percent == 0:
+		case othersServe && (unknown || unchecked):
 			return errcode.New(errcode.Invalid, "check the probers with `fairlead cluster doctor`"+anyway,
 				"cannot send traffic to source %s: its health is unknown, because no prober has checked it recently", x.Name).WithReason("HealthUnknown")
 		}

@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
@@ -274,4 +276,28 @@ func TestSources_UnknownHealthIsNotHealthy(t *testing.T) {
 	w.wantShares("rollback", errorOf(w.services.RollbackService(w.ctx, &pb.RollbackServiceRequest{Service: "hello"})), "a=100 b=0 RolledBack")
 	w.health["a"] = policy.SourceHealth{Instances: 1, Unhealthy: 1}
 	w.wantShares("away from a failed source", w.move("b", 100), "a=0 b=100 Watching")
+}
+
+func TestSources_NewAddressesNeedAProber(t *testing.T) {
+	for name, c := range map[string]struct {
+		probers []scheduler.ProberState
+		refused bool
+	}{
+		"none":         {nil, true},
+		"disconnected": {[]scheduler.ProberState{{}}, true},
+		"suspect":      {[]scheduler.ProberState{{Connected: true, SuspectSince: time.Now()}}, true},
+		"cut off":      {[]scheduler.ProberState{{Connected: true, CutOff: true}}, true},
+		"one works":    {[]scheduler.ProberState{{}, {Connected: true}}, false},
+	} {
+		w := newSourcesFixture(t)
+		w.configure(func(config *Config) {
+			config.Discovery = &fakeDiscovery{sourceHealth: w.health, probers: c.probers, observing: true}
+		})
+		w.wantShares("create", w.declare("hello", listing(vm("a", 1))), "a=100")
+		w.healthy("a")
+		w.wantShares("without traffic", w.declare("hello", listing(vm("a", 1), vm("b", 0))), "a=100 b=0")
+		if err := w.declare("hello", listing(vm("a", 7), vm("c", 3))); errcode.HasReason(err, "HealthUnknown") != c.refused || !c.refused && err != nil {
+			t.Errorf("%s: %v, want refused = %v", name, err, c.refused)
+		}
+	}
 }

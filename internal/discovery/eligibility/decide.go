@@ -299,9 +299,9 @@ func (s *State) ejectedByOutcomes() bool {
 
 // appearsHealthy reports whether fresh evidence shows that an ejected instance is healthy again.
 func (a *assessment) appearsHealthy(c *Params, s *State) bool {
-	// If probes are stale, a self-report can reverse an ejection that a self-report caused. A static instance
-	// has only requests to reverse one with.
-	if c.Profile.Probe && !(a.probesStale && (s.Rule.isSelfReported() || c.Static && c.Profile.Outcomes && s.ejectedByOutcomes())) {
+	// If probes are stale, a self-report can reverse an ejection that a self-report caused. The half-open test can
+	// reverse one that requests caused.
+	if c.Profile.Probe && !(a.probesStale && (s.Rule.isSelfReported() || c.Profile.Outcomes && s.ejectedByOutcomes())) {
 		return !a.probesStale && a.probeFailureRate < c.RecoveryThreshold && a.lastProbesPassed(s)
 	}
 	if c.Profile.Self {
