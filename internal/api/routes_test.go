@@ -183,6 +183,7 @@ func TestHostNames_TenantCannotLieInWait(t *testing.T) {
 		claim("bank", "path.example"), claim("bank", "path.example/a"), claim("bank", "route.example"), claim("bank", "route.example/x"),
 		claim("bank", "*.wild.example"), route("path.example", "api"), route("route.example", "api"),
 		claim("bank", "shop.all.wild.example/api"), claim("bank", "shop.all.wild.example"), route("a.b.all.wild.example", "api"),
+		resources(`{"name": "api", "service": {"aliases": ["db.all.wild.example"]}}`),
 	}
 	wantRefused := func(when string) {
 		for _, request := range intercepted {

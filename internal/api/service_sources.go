@@ -401,10 +401,13 @@ func (h *serviceSettings) storeAliases(ctx context.Context, name string, aliases
 	if out = slices.Compact(slices.Sorted(slices.Values(out))); len(out) == 0 || slices.Equal(out, old) {
 		return out, nil
 	}
-	for _, alias := range out {
-		watchHostName(ctx, alias)
-	}
 	uses, err := hostUses(ctx, h.Store)
+	for _, alias := range out {
+		if err == nil && !slices.Contains(old, alias) {
+			watchHostName(ctx, alias)
+			err = h.authorizer.permissions(ctx).checkIntercepted(ctx, hostUse{host: alias, name: name, alias: true}, uses)
+		}
+	}
 	for _, u := range uses {
 		switch {
 		case !slices.Contains(out, u.host) || slices.Contains(old, u.host):

@@ -199,7 +199,8 @@ func (m serviceMap) sourceHealth(eval *evaluate.Evaluator, service string) map[s
 		out[source.Name] = policy.SourceHealth{}
 	}
 	deployed, _ := s.sources.Deployed()
-	for instance := range eval.Health(service).Instances() {
+	health := eval.Health(service)
+	for instance := range health.Instances() {
 		x, rule := instance.Record, instance.State.Rule
 		name := x.Group
 		if x.Source == registry.Host {
@@ -218,7 +219,7 @@ func (m serviceMap) sourceHealth(eval *evaluate.Evaluator, service string) map[s
 				h.Answering++
 			}
 		default:
-			if h.Healthy++; instance.State.Verdict == eligibility.Unknown {
+			if h.Healthy++; health.HealthUnknown(instance) {
 				h.Unknown++
 			}
 		}

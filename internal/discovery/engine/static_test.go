@@ -91,7 +91,7 @@ func TestStatic_ServesWhateverProbersDo(t *testing.T) {
 			c := eligibility.DefaultContract()
 			c.Profile.Probe = false
 			storeRecord(f.fixture, KindContract, "pay", c)
-		}, eligibility.Serving, true, healthy},
+		}, eligibility.Serving, true, unknown},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFleet(t, []string{"a"}, 0, 1, func(f *simFleet) {

@@ -86,6 +86,11 @@ func (s InstanceState) RequestsSucceed() bool {
 	return s.State.Standing(s.instance.params()).RequestsSucceed
 }
 
+// HealthUnknown reports whether there is no recent evidence about one of the service's instances.
+func (h ServiceHealth) HealthUnknown(s InstanceState) bool {
+	return s.State.HealthUnknown(s.instance.params(), h.now)
+}
+
 // Len returns the number of the service's instances, including those that are gone but not removed yet.
 func (h ServiceHealth) Len() int { return len(h.service.instances) }
 
