@@ -85,6 +85,13 @@ func TestSources_MoveFromVMsToPodsToHosts(t *testing.T) {
 		return loads
 	}
 	stop := func(source string) {
+		// Traefik acknowledges nothing, so no command can wait for it to apply a change.
+		eventually(t, "Traefik has left "+source, func() bool {
+			l := routes[2].startLoad(t)
+			l.waitMore(20)
+			_, used := l.finish()[source]
+			return !used
+		})
 		for _, b := range backends[source] {
 			b.process.signal(syscall.SIGTERM)
 		}

@@ -63,7 +63,7 @@ func TestS3_ControlPlaneNeedsNoDisk(t *testing.T) {
 	}
 	c.must("secret", "set", "db", "--from-file", write("db", "hunter2hunter2"))
 	c.deploy("hello", "--secret", "DB=db")
-	c.must("identity", "revoke", "caller/batch", "--reason", "leaked")
+	c.must("identity", "revoke", "caller/batch", "--reason", "leaked", "--force")
 	const changes = 52 // the store keeps 50, and the others move to the bucket
 	for i := range changes {
 		c.must("set", "hello", "health=@"+write("contract.yaml", fmt.Sprintf("recoveryPeriod: %d", 100+i)))

@@ -49,17 +49,13 @@ func connectsLocally(ctx context.Context) bool {
 }
 
 // assignmentToken returns signed proof that a slot is assigned to host, or "" without a Signer.
-func (s *Server) assignmentToken(host string, a service.Assignment) (string, error) {
+func (s *Server) assignmentToken(host fleet.Host, a service.Assignment) (string, error) {
 	if s.cfg.Signer == nil {
 		return "", nil
 	}
-	c := s.hostConn(host)
-	if c == nil {
-		return "", unreachableError(host, ErrNotConnected)
-	}
 	payload, err := json.Marshal(fleet.Placement{
-		Host: host, IP: c.host.IP, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot,
-		PodNetwork: c.host.Kubernetes, NoPort: !a.Template.HasPort(), Queue: a.Tasks.Queue, QueueID: a.Tasks.QueueID,
+		Host: host.Name, IP: host.IP, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot,
+		PodNetwork: host.Kubernetes, NoPort: !a.Template.HasPort(), Queue: a.Tasks.Queue, QueueID: a.Tasks.QueueID,
 	})
 	if err != nil {
 		return "", err

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -34,6 +35,15 @@ func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a servic
 
 // AssignCommand returns the message for an assignment to host, with the token that proves it.
 func (s *Server) AssignCommand(host string, a service.Assignment) (*pb.AssignCommand, error) {
+	c := s.hostConn(host)
+	if c == nil {
+		return nil, unreachableError(host, ErrNotConnected)
+	}
+	return s.assignCommand(c.host, a)
+}
+
+// assignCommand is like AssignCommand, for a host that need not be connected yet.
+func (s *Server) assignCommand(host fleet.Host, a service.Assignment) (*pb.AssignCommand, error) {
 	token, err := s.assignmentToken(host, a)
 	if err != nil {
 		return nil, err

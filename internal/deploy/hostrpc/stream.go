@@ -74,7 +74,7 @@ func (s *Server) Attach(st attachStream) error {
 	}
 	obsolete := s.cfg.ObsoleteSlots(hostEpoch, storedSlots(hello))
 	welcome := &pb.HostWelcome{Epoch: wire.EpochProto(epoch), Relays: s.cfg.Relays(), ObsoleteSlots: obsolete}
-	if welcome.UnreadablePods, err = s.unreadablePods(h.Name, hello.GetCapacity().GetDeniedNamespaces()); err != nil {
+	if welcome.UnreadablePods, err = s.unreadablePods(h, hello.GetCapacity().GetDeniedNamespaces()); err != nil {
 		return st.Send(rejectionMessage(err.Error()))
 	}
 	if err := st.Send(&pb.AttachResponse{Message: &pb.AttachResponse_Welcome{Welcome: welcome}}); err != nil {
@@ -91,9 +91,9 @@ func (s *Server) Attach(st attachStream) error {
 }
 
 // unreadablePods returns the pods that a runtime last reported as live in the denied namespaces, and that still have a slot.
-func (s *Server) unreadablePods(host string, denied []string) (pods []*pb.UnreadablePod, _ error) {
+func (s *Server) unreadablePods(host fleet.Host, denied []string) (pods []*pb.UnreadablePod, _ error) {
 	s.mu.Lock()
-	entry := s.hosts[host]
+	entry := s.hosts[host.Name]
 	s.mu.Unlock()
 	if entry == nil || len(denied) == 0 {
 		return nil, nil
@@ -106,7 +106,7 @@ func (s *Server) unreadablePods(host string, denied []string) (pods []*pb.Unread
 		if !ok {
 			continue
 		}
-		assign, err := s.AssignCommand(host, a)
+		assign, err := s.assignCommand(host, a)
 		if err != nil {
 			return nil, err
 		}
