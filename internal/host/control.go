@@ -186,9 +186,7 @@ func (c *controlClient) handshake(stream controlStream) error {
 	if err := c.fence.acceptEpoch(wire.Epoch(m.GetWelcome().GetEpoch())); err != nil {
 		return fmt.Errorf("cannot accept the leader's epoch: %w", err)
 	}
-	if !c.welcomed {
-		c.supervisor.assumePods(m.GetWelcome().GetUnreadablePods())
-	}
+	c.credits.StartAfter(func() { c.supervisor.assumePods(m.GetWelcome().GetUnreadablePods()) })
 	c.welcomed = true
 	c.supervisor.resume(m.GetWelcome().GetObsoleteSlots())
 	return nil

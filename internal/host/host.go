@@ -215,7 +215,9 @@ func (h *Host) Run(ctx context.Context) error {
 	h.supervisor.files.setFinal(false)
 	leftovers := h.launcher.volumes.store.Leftovers()
 	h.workers.Go(func() { h.launcher.volumes.discard(leftovers...) })
-	h.credits.Start()
+	if pods := h.launcher.pods; pods == nil || len(pods.Denied()) == 0 { // otherwise the leader may know of more survivors
+		h.credits.Start()
+	}
 	h.workers.Go(h.control.run)
 	h.workers.Go(func() { h.launcher.instanceAPI.Serve(h.ctx) })
 	h.workers.Go(cleanUp)
@@ -227,6 +229,7 @@ func (h *Host) Run(ctx context.Context) error {
 	case <-time.After(h.cfg.Timing.FirstContactTimeout):
 	case <-ctx.Done():
 	}
+	h.credits.Start()
 	h.supervisor.startSupervising()
 	var outdated <-chan struct{}
 	if pods := h.launcher.pods; pods != nil {

@@ -68,6 +68,8 @@ type instance struct {
 // Add, Offer, SetUnready, ConfirmReady, Withdraw, RecordExit, HasDemand and StrandedCredits neither block nor
 // call OnChange, so the caller may hold its own lock.
 type Broker struct {
+	started sync.Once
+
 	cfg          Config
 	log          *slog.Logger
 	ctx          context.Context
@@ -115,8 +117,19 @@ func Open(ctx context.Context, cfg Config) (*Broker, error) {
 }
 
 // Start connects to the gateways saved on disk. Call Add first for each instance that survived a host
-// restart, because gateways are notified that all other instances have exited.
-func (b *Broker) Start() {
+// restart, because gateways are notified that all other instances have exited. Only the first call of Start
+// or StartAfter has an effect.
+func (b *Broker) Start() { b.started.Do(b.start) }
+
+// StartAfter is like Start, but first calls addSurvivors, unless it is too late for that.
+func (b *Broker) StartAfter(addSurvivors func()) {
+	b.started.Do(func() {
+		addSurvivors()
+		b.start()
+	})
+}
+
+func (b *Broker) start() {
 	b.SetHasLeader(false)
 	b.workers.Go(func() {
 		var due <-chan time.Time // nil while there is nothing to rebalance

@@ -158,7 +158,12 @@ func (c *Cluster) StartAPIServer() {
 	c.t.Helper()
 	c.controllers.kill()
 	c.launchAPIServer()
-	c.await(c.apiServer, "/readyz")
+	// It exits if its caches take too long to catch up with etcd, and relies on being started again.
+	if c.poll(c.apiServer, "/readyz") != nil {
+		c.StopAPIServer()
+		c.launchAPIServer()
+		c.await(c.apiServer, "/readyz")
+	}
 	c.startControllers()
 }
 
@@ -319,11 +324,18 @@ func (c *Cluster) check(err error) {
 // await waits until a GET of path succeeds, which depends on p.
 func (c *Cluster) await(p *process, path string) {
 	c.t.Helper()
+	if err := c.poll(p, path); err != nil {
+		c.t.Fatalf("%s is not ready: %v\n%s", p.cmd.Args[0], err, tail(p.log))
+	}
+}
+
+// poll is like await, but returns the last error if p exits or takes too long.
+func (c *Cluster) poll(p *process, path string) error {
 	deadline := time.After(startTimeout)
 	for {
 		err := c.Try("GET", path, nil, nil)
 		if err == nil {
-			return
+			return nil
 		}
 		select {
 		case <-time.After(100 * time.Millisecond):
@@ -331,7 +343,7 @@ func (c *Cluster) await(p *process, path string) {
 		case <-p.exited:
 		case <-deadline:
 		}
-		c.t.Fatalf("%s is not ready: %v\n%s", p.cmd.Args[0], err, tail(p.log))
+		return err
 	}
 }
 
