@@ -30,8 +30,8 @@ func TestRecovery_RoutesAndCatalogStayConsistent(t *testing.T) {
 	for name, scenario := range map[string]func(t *testing.T, p *cluster, f *faults, name string){
 		"own":       failsOnce("StepDone deploy finalize"),
 		"shared":    failsOnce("StepDone deploy finalize", "--request-group", "workers"),
-		"exclusive": failsOnce("StepDone deploy finalize", "--handover", "exclusive"),
-		"half-done": failsOnce("StepDone deploy ready", "--handover", "exclusive"),
+		"exclusive": handoverContinues("StepDone deploy finalize"),
+		"half-done": handoverContinues("StepDone deploy ready"),
 		"back-off":  rollbackDuringBackoff,
 		"record":    rollbackRecordFails,
 		"committed": publishFailsAfterCommit,
@@ -49,8 +49,7 @@ func TestRecovery_RoutesAndCatalogStayConsistent(t *testing.T) {
 }
 
 // failsOnce returns a scenario in which the second deploy fails to record a step, after publishing
-// the new revision or stopping the old one. The deploy is undone, and its retry finishes the same
-// revision.
+// the new revision. The deploy is undone, and its retry finishes the same revision.
 func failsOnce(record string, flags ...string) func(t *testing.T, p *cluster, f *faults, name string) {
 	return func(t *testing.T, p *cluster, f *faults, name string) {
 		p.deploy(name, flags...)
@@ -74,11 +73,25 @@ func failsOnce(record string, flags ...string) func(t *testing.T, p *cluster, f 
 		c.waitMore(50)
 		p.assertDeployed(name, 2, 2)
 		c.finish()
-		turns := 1 // maximum revision switches; the failed attempt may see no request
-		if record == "StepDone deploy finalize" {
-			turns = 3
-		}
-		if got := c.order(); slices.Contains(flags, "exclusive") && (len(got) > turns+1 || got[0] != rev1(name) || got[len(got)-1] != rev2(name)) {
+	}
+}
+
+// handoverContinues returns a scenario in which an exclusive deploy fails to record a step, after stopping the old
+// revision. It repeats the step, because an undo would interrupt the service again.
+func handoverContinues(record string) func(t *testing.T, p *cluster, f *faults, name string) {
+	return func(t *testing.T, p *cluster, f *faults, name string) {
+		p.deploy(name, "--handover", "exclusive")
+		c := p.call(name, 2, rev1(name))
+		c.waitMore(50)
+		fault := f.injectOnce(t, crashpoints.ErrorBefore, "event "+name+".", record)
+		c.expect(rev1(name), rev2(name))
+		p.deploy(name, "--handover", "exclusive", "--env", "A=b")
+		fault.waitHits(1)
+		c.expect(rev2(name))
+		c.waitMore(50)
+		p.assertDeployed(name, 1, 2)
+		c.finish()
+		if got := c.order(); !slices.Equal(got, []string{rev1(name), rev2(name)}) {
 			t.Errorf("two revisions ran concurrently: execution order %v", got)
 		}
 	}
