@@ -245,15 +245,15 @@ func (s *stallTracker) recordAbandoned(readCount uint64, sentAt, now time.Time) 
 
 // abandonedDuringStall reports whether the client gave up because the instance is stalled. An
 // instance is stalled if it keeps clients waiting for AbandonedAfter without sending any data, while
-// its peers respond.
+// its peers respond or its clients cannot even connect.
 func (a *attempt) abandonedDuringStall(now time.Time) bool {
-	if a.exchange.g.aborted.Err() != nil {
+	b, limit := a.backend, a.exchange.g.cfg.AbandonedAfter
+	if a.exchange.g.aborted.Err() != nil || b.pool.Reads() != a.readsBefore {
 		return false
+	}
+	if a.call.Delivery() == upstream.Unreachable { // a client that leaves at once can interrupt any dial
+		return now.Sub(a.start) >= limit/10 && b.stall.recordAbandoned(a.readsBefore, a.start, now) >= limit
 	}
 	sentAt, sent := a.call.SentAt()
-	if !sent || a.backend.pool.Reads() != a.readsBefore {
-		return false
-	}
-	waited := a.backend.stall.recordAbandoned(a.readsBefore, sentAt, now)
-	return waited >= a.exchange.g.cfg.AbandonedAfter && a.backend.queue.responses.Load() != a.responsesBefore
+	return sent && b.stall.recordAbandoned(a.readsBefore, sentAt, now) >= limit && b.queue.responses.Load() != a.responsesBefore
 }

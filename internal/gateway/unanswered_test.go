@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"syscall"
 	"testing"
 	"time"
 
@@ -135,4 +136,35 @@ func TestAbandonedRequest_HTTP2ControlFramesAreNoAnswer(t *testing.T) {
 	until(t, "AbandonedAfter elapses", func() bool { return time.Since(asked) > 5*abandonAfter })
 	caller.Close()
 	r.awaitMetric(1, "fairlead_gateway_unanswered_total")
+}
+
+// droppingAddress returns a loopback address that ignores connection attempts, because its accept queue is full.
+func droppingAddress(t *testing.T) string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { listener.Close() })
+	socket, _ := listener.(*net.TCPListener).SyscallConn()
+	if controlErr := socket.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) }); controlErr != nil || err != nil {
+		t.Fatal(controlErr, err)
+	}
+	queued, err := net.Dial("tcp", listener.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { queued.Close() })
+	return listener.Addr().String()
+}
+
+func TestAbandonedRequest_FailsInstanceThatAcceptsNoConnection(t *testing.T) {
+	r := newFixture(t, func(c *gateway.Config) { c.AbandonedAfter = abandonAfter })
+	w := r.startReporting(sameAddress)
+	r.serveAt(droppingAddress(t), "http", 1)
+	caller := r.dial(hangRequest)
+	r.awaitPermits(1)
+	asked := time.Now()
+	until(t, "AbandonedAfter elapses", func() bool { return time.Since(asked) > 5*abandonAfter })
+	caller.Close()
+	until(t, "a failure is reported", func() bool { return w.counts("a")[1] > 0 })
 }
