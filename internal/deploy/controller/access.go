@@ -84,6 +84,8 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 	t := snapshot.MainTemplate()
 	a.Deployed, a.Protocol, a.Labels = true, t.EffectiveProtocol(), snapshot.EffectiveDesired().Labels
 	a.Application = publishedApplication(snapshot)
+	// During an outage, only gateways learn from hosts that an instance is unready or was replaced.
+	a.Failover.Gateways = s.cache.activators(snapshot, s.cache.accessOf(snapshot), gateways)
 	limits := snapshot.Routes.Value.Current.Limits
 	a.ServicePort, a.Concurrency, a.Idempotent = cmp.Or(t.ServicePort, t.Container.Port), t.Concurrency, limits.Idempotent
 	a.TimeoutMillis = int(cmp.Or(limits.FirstByte, routing.DefaultFirstByteTimeout).Milliseconds())
@@ -91,9 +93,6 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 		for _, name := range split.Allowed {
 			r := snapshot.Revision(name)
 			a.SessionAffinity = a.SessionAffinity || r.Value.Template.SessionAffinity
-			if changesUnseen(r.Value.Template) || snapshot.Catalog.Value.Autoscaling.ScalesToZero() { // Envoy prepares for the latter
-				a.Failover.Gateways = s.cache.activators(snapshot, s.cache.accessOf(snapshot), gateways)
-			}
 			if r.Exists() && r.Value.Template.EffectiveProtocol() != a.ProtocolOf(name) {
 				a.Protocols = append(a.Protocols, view.RevisionProtocol{Revision: name, Protocol: r.Value.Template.EffectiveProtocol()})
 			}
@@ -111,12 +110,6 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 		a.Gateways = gateways.Internal
 	}
 	return a
-}
-
-// changesUnseen reports whether an instance can change in a way that only gateways learn of during an outage. A
-// replaced pod has a new address, and an instance that fails a probe may still answer requests.
-func changesUnseen(t service.Template) bool {
-	return t.KubernetesRuntime() != "" || t.Probes.Readiness.Type != "" || t.Probes.Startup.Type != "" || len(t.Sidecars) > 0
 }
 
 // FailoverGateways returns the listeners through which the service's direct clients may reach other

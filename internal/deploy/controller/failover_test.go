@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestFailoverGateways(t *testing.T) {
@@ -29,6 +30,10 @@ func TestFailoverGateways(t *testing.T) {
 			time.Sleep(time.Second)
 			if got, cause := state.FailoverGateways(service, listeners); fmt.Sprint(got) != want || (cause == "") != (len(got) > 0) {
 				t.Errorf("FailoverGateways(%s, %v) = %v, %q; want %s", service, listeners, got, cause, want)
+			}
+			// Without a probe, an instance can still report that it is unready while the control plane is down.
+			if got := state.ViewAttributes(service, view.Attributes{}, listeners).Failover.Gateways; fmt.Sprint(got) != want {
+				t.Errorf("with %v, the view of %s lists the gateways %v, want %s", listeners, service, got, want)
 			}
 		}
 		r.deploy("hello", "one")

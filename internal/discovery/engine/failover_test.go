@@ -140,20 +140,3 @@ func TestCensus_AppliesNewPolicyBeforeTheNextTick(t *testing.T) {
 		}
 	})
 }
-
-func TestFailover_ListsGatewaysThatReportASwitchover(t *testing.T) {
-	withFleet(t, []string{"a"}, 2, 0, func(f *simFleet) {
-		f.leader.fake.mu.Lock()
-		f.leader.fake.deployed = true
-		f.leader.fake.mu.Unlock()
-		for _, readiness := range []policy.Readiness{policy.FollowReadiness, policy.ReadinessIsEvidence} {
-			p := policy.DefaultPolicy()
-			p.Readiness = readiness
-			f.setPolicy(p)
-			f.advance(10 * time.Second)
-			if got := f.leader.View("s").Failover; got.Enabled() || len(got.Gateways) > 0 != (readiness == policy.FollowReadiness) {
-				t.Errorf("with readiness %s, the view has %+v", readiness, got)
-			}
-		}
-	})
-}

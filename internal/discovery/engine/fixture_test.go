@@ -207,8 +207,6 @@ type fakeLeader struct {
 	blocked           chan struct{} // if set, commits wait until it is closed
 	// crashAfter, if set, selects a write after whose commit no other succeeds.
 	crashAfter func(store.Write) bool
-
-	deployed bool // whether views say so
 }
 
 // blockCommits blocks commits until unblock is called.
@@ -331,7 +329,6 @@ func (l *fakeLeader) ViewAttributes(name string, a view.Attributes, _ routing.Ga
 	if name == "front" {
 		a.Rules = l.rules
 	}
-	a.Deployed = l.deployed
 	return a
 }
 

@@ -97,8 +97,6 @@ func (sh *shard) applyAttributes(name string) {
 	}
 	if f, _ := sh.failover.attribute(name, sh.inputs.policy(name)); f.Enabled() {
 		a.Failover = f
-	} else if a.Deployed && sh.services.get(name).contract.FollowReadiness { // gateways report a switchover during an outage
-		a.Failover.Gateways, _ = sh.leader.FailoverGateways(name, *sh.inputs.gateways)
 	}
 	sh.eval.SetAttributes(name, a)
 	sh.eval.SetActivators(name, sh.leader.Activators(name, *sh.inputs.gateways))
