@@ -64,6 +64,14 @@ func TestExclusive_OperationsNeverOverlapProcesses(t *testing.T) {
 	}
 	operations := map[string]func(r *fixture, c *replica, host string, n int){
 		"restart": func(r *fixture, _ *replica, _ string, _ int) { r.restart("solo") },
+		"restart on a read-only disk": func(r *fixture, _ *replica, host string, _ int) {
+			r.hosts.SetUnschedulable(host, "read-only file system")
+			time.Sleep(time.Second)
+			r.restart("solo")
+			r.within(time.Minute, "the instances have left the host", func() bool {
+				return !slices.ContainsFunc(r.hosts.Running(), func(i fleet.Instance) bool { return i.Host == host })
+			})
+		},
 		"two restarts": func(r *fixture, _ *replica, _ string, _ int) {
 			r.restart("solo")
 			time.Sleep(time.Second)

@@ -252,8 +252,25 @@ func (rs *restartSaga) atMostOneLive(rev service.Revision, slot service.Slot) bo
 	return count(rev.Processes(slot.ID, rs.op.clusterState()), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) <= 1
 }
 
-// restartExclusive stops all of rev's processes, then starts new ones on the same hosts. It first
-// stores the restart's number, restartGen, so that an interrupted restart can be finished later.
+// replaceAllSlots returns rev with a new slot for each of its own, which serve until they are stopped. A new slot is on the
+// same host, unless that accepts no new instances and another does.
+func replaceAllSlots(rev service.Revision, cs *service.ClusterState) service.Revision {
+	old := rev.Slots
+	for _, slot := range old {
+		one := []service.Slot{slot}
+		if cs.UnschedulableReason(slot.Host) != "" && len(rev.OtherHosts(1, cs)) > 0 {
+			if moved, err := rev.Evict(one).Grow(len(old), cs); err == nil {
+				rev = moved
+				continue
+			}
+		}
+		rev = rev.ReplaceSlots(one)
+	}
+	return rev.ServeUntilStopped(old)
+}
+
+// restartExclusive stops all of rev's processes, then starts new ones. It first stores the restart's
+// number, restartGen, so that an interrupted restart can be finished later.
 func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], restartGen int32) error {
 	if rev.Value.RestartGeneration < restartGen {
 		noOverrides, err := rs.handover.requireNoOverrides(ctx, r, rev.Value.Slots)
@@ -261,7 +278,7 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, rev se
 			return err
 		}
 		catalog := rs.op.snapshot().Catalog
-		rev.Value = rev.Value.ReplaceSlots(rev.Value.Slots).ServeUntilStopped(rev.Value.Slots)
+		rev.Value = replaceAllSlots(rev.Value, rs.op.clusterState())
 		rev.Value.RestartGeneration, catalog.Value.RestartGeneration = restartGen, restartGen
 		if err := rs.handover.beginReplacement(ctx, r, rev, putCatalog(catalog), noOverrides); err != nil {
 			return err
