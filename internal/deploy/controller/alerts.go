@@ -58,8 +58,8 @@ func (c *Controller) Alerts() alert.List {
 	return out
 }
 
-// ConcernsAnother reports whether an alert of the cluster is about a job, or about a queue or volume that the named
-// service or pool does not use.
+// ConcernsAnother reports whether an alert of the cluster is about a job or another service, or about a queue or
+// volume that the named service or pool does not use.
 func (c *Controller) ConcernsAnother(name string, a alert.Alert) bool {
 	s := &service.Snapshot{}
 	if t := c.term.Load(); t != nil {
@@ -68,6 +68,9 @@ func (c *Controller) ConcernsAnother(name string, a alert.Alert) bool {
 	volumes := s.Desired.Value.Template.VolumeNames()
 	for _, r := range s.ActiveRevisions() {
 		volumes = slices.Concat(volumes, r.Value.Template.VolumeNames())
+	}
+	if orphan := a.Details["service"]; a.Reason == ReasonOrphanedService && orphan != "" {
+		return orphan != name
 	}
 	queue, volume := a.Details["queue"], a.Details["volume"]
 	return a.Details["job"] != "" || queue != "" && queue != s.Desired.Value.Template.Queue || volume != "" && !slices.Contains(volumes, volume)

@@ -264,7 +264,8 @@ func TestRestore_KeepsAnExclusiveInstanceThatWasReplaced(t *testing.T) {
 	}
 }
 
-// A host can have seen the leader's own epoch number if one backup is restored twice.
+// Two restores of one backup start from the same epoch number. A host that knew the first then seems to know more than the
+// store, so its slots are normally kept. That must not apply to an exclusive one whose service runs elsewhere.
 func TestRestore_ReturningHostDoesNotStartASecondCopy(t *testing.T) {
 	for handover, wantObsolete := range map[string]int{service.HandoverExclusive: 1, "": 0} {
 		withVolumes(t, func(r *volumeFixture) {

@@ -63,5 +63,8 @@ func TestConcernsAnother_KeepsOnlyTheWorkloadsOwnVolumes(t *testing.T) {
 				t.Errorf("ConcernsAnother for volume %q = %t, want %t", volume, got, want)
 			}
 		}
+		if orphaned := alert.New("OrphanedService", "{service}", "web"); !c.ConcernsAnother("db", orphaned) || c.ConcernsAnother("web", orphaned) {
+			t.Error("an orphaned service's alert must concern only that service")
+		}
 	})
 }

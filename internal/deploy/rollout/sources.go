@@ -92,7 +92,7 @@ func (m Move) atStep(step int) Move {
 	} else {
 		m.Phase, m.Reason = service.PhaseWatching, service.ReasonWatching
 	}
-	m.Message = fmt.Sprintf("%s has %d%% of the traffic.", m.Revision, m.Percent)
+	m.Message = fmt.Sprintf("%s gets %d%% of the traffic while it has healthy instances.", m.Revision, m.Percent)
 	return m
 }
 
@@ -120,7 +120,7 @@ func (m Move) Promoted(full bool) Move {
 
 // Aborted returns m after an operator has undone it.
 func (m Move) Aborted() Move {
-	m.Reason, m.Cause = service.ReasonAborted, "an operator aborted the move"
+	m.Reason, m.Cause = service.ReasonAborted, "an operator undid it"
 	return m.rolledBack()
 }
 
