@@ -58,9 +58,11 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		return cmp.Or(err, p.checkAccount(j.Spec.Template), p.checkAccount(j.EffectiveSpec().Template))
 	case *fairleadv1.SetTrafficRequest:
 		targets := slices.AppendSeq(revisionNames(m.GetTraffic()), maps.Values(m.GetTags()))
-		return p.checkRevisions(ctx, m.GetService(), targets)
+		return p.checkRevisions(ctx, m.GetService(), targets, p.checkReturn)
 	case *fairleadv1.RollbackServiceRequest:
-		return p.checkRevisions(ctx, m.GetService(), []string{cmp.Or(m.GetTo(), anyRevision)})
+		if target := cmp.Or(m.GetTo(), m.GetExpectedRevision()); target != "" || !m.GetDryRun() { // a dry run finds the target
+			return p.checkRevisions(ctx, m.GetService(), []string{cmp.Or(target, anyRevision)}, p.checkReturn)
+		}
 	case *fairleadv1.AbortServiceRequest:
 		return p.checkInterruption(ctx, m.GetService(), true)
 	case *fairleadv1.PauseServiceRequest:
@@ -139,7 +141,7 @@ func (p *permissions) checkDeploy(ctx context.Context, m *fairleadv1.DeployReque
 	return cmp.Or(
 		p.checkCreate(ctx, m.GetService(), !replaces),
 		p.checkHostNames(ctx, m.GetService(), m.GetHostNames()),
-		p.checkRevisions(ctx, m.GetService(), revisionNames(m.GetTraffic())),
+		p.checkRevisions(ctx, m.GetService(), revisionNames(m.GetTraffic()), p.checkReturn),
 		p.checkInterruption(ctx, m.GetService(), false),
 		p.checkTemplate(ctx, m.GetTemplate(), func() (service.Desired, error) { return d, nil }),
 	)
@@ -168,12 +170,17 @@ var attachmentPermissions = map[string]rbac.Permission{
 	service.AttachedVolume: rbac.DeployServices, service.AttachedQueue: rbac.WriteQueues,
 }
 
-// checkTemplate authorizes what a workload would have access to. The caller needs no permission for
-// the attachments and registry of the previous deploy, which loadCurrent returns. That lets an
-// administrator share a secret with another team's service.
+// checkTemplate authorizes the template of a deploy. loadCurrent returns the previous one.
 func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template, loadCurrent func() (service.Desired, error)) error {
 	t := workloadpb.TemplateFromProto(m)
-	if err := cmp.Or(p.checkAccount(t), p.checkJoin(ctx, t.Application, loadCurrent)); err != nil {
+	return cmp.Or(p.checkAccount(t), p.checkAccess(ctx, t, loadCurrent))
+}
+
+// checkAccess authorizes what a workload would have access to. The caller needs no permission for
+// the application, attachments and registry that it has now, which loadCurrent returns. That lets an
+// administrator share a secret with another team's service.
+func (p *permissions) checkAccess(ctx context.Context, t service.Template, loadCurrent func() (service.Desired, error)) error {
+	if err := p.checkJoin(ctx, t.Application, loadCurrent); err != nil {
 		return err
 	}
 	for _, registry := range p.localRegistries(t) {
@@ -241,8 +248,9 @@ func (p *permissions) checkInterruption(ctx context.Context, name string, abort 
 	d, _, _, desiredErr := records.Get(ctx, p.store, service.KindDesired, name)
 	sagas, sagasErr := records.List(ctx, p.store, service.KindSaga, name+".")
 	var targets []string
+	check := p.checkFormerAccount
 	if abort {
-		targets = append(targets, c.Latest)
+		targets, check = append(targets, c.Latest), p.checkReturn
 	}
 	failed := func(r saga.Record) bool { return r.Kind == service.WorkDeploy && d.BlockedBy(r) }
 	if !slices.ContainsFunc(sagas, failed) && !d.Deleted {
@@ -255,34 +263,44 @@ func (p *permissions) checkInterruption(ctx context.Context, name string, abort 
 	if c.Rollout.Phase == service.PhaseProgressing || abort && c.Rollout.SetsTraffic() {
 		targets = append(targets, c.Rollout.Baseline)
 	}
-	return cmp.Or(err, desiredErr, sagasErr, p.checkRevisions(ctx, name, targets))
+	return cmp.Or(err, desiredErr, sagasErr, p.checkRevisions(ctx, name, targets, check))
 }
 
-// checkRevisions requires RunAsRoot to send traffic to a revision that runs under an account which the
-// service no longer has. Otherwise a deployer could undo an administrator's removal of that account.
-func (p *permissions) checkRevisions(ctx context.Context, name string, targets []string) error {
+// checkRevisions applies check to the service's desired state and each revision that targets name.
+func (p *permissions) checkRevisions(ctx context.Context, name string, targets []string,
+	check func(context.Context, service.Desired, service.Revision) error,
+) error {
 	if len(targets) == 0 || p.grants.AllowAny(rbac.RunAsRoot) || naming.CheckServiceName(name) != nil {
 		return nil
 	}
 	revisions, err := records.List(ctx, p.store, service.KindRevision, name+"-")
-	if err != nil {
-		return err
-	}
+	d, _, _, desiredErr := records.Get(ctx, p.store, service.KindDesired, name)
+	err = cmp.Or(err, desiredErr)
 	revisions = slices.DeleteFunc(revisions, func(r service.Revision) bool { return r.Service != name })
 	for _, r := range revisions {
-		selects := func(t string) bool { return t == anyRevision || service.ResolveAlias(revisions, t) == r.Name }
-		if p.checkAccount(r.Template) == nil || !slices.ContainsFunc(targets, selects) {
-			continue
-		}
-		d, _, _, err := records.Get(ctx, p.store, service.KindDesired, name)
-		if err != nil {
-			return err
-		}
-		if d.Template.Account() != r.Template.Account() {
-			err := p.denied(rbac.RunAsRoot, "to keep or return to "+r.Name+", which runs as the user "+r.Template.User)
-			err.Hint = "name another revision (with rollback, use --to), let the new revision take all traffic first, or ask an administrator"
-			return err
+		selects := func(t string) bool { return t == anyRevision || t == r.Name || service.ResolveAlias(revisions, t) == r.Name }
+		if err == nil && slices.ContainsFunc(targets, selects) {
+			err = check(ctx, d, r)
 		}
 	}
-	return nil
+	return err
+}
+
+// checkReturn authorizes giving traffic to r. Otherwise a deployer could undo an administrator's removal of
+// r's account, application or attachments.
+func (p *permissions) checkReturn(ctx context.Context, d service.Desired, r service.Revision) error {
+	if err := p.checkAccess(ctx, r.Template, func() (service.Desired, error) { return d, nil }); err != nil {
+		return fmt.Errorf("cannot keep or return to %s: %w", r.Name, err)
+	}
+	return p.checkFormerAccount(ctx, d, r)
+}
+
+// checkFormerAccount requires RunAsRoot if r runs under an account that the service no longer has.
+func (p *permissions) checkFormerAccount(_ context.Context, d service.Desired, r service.Revision) error {
+	if p.checkAccount(r.Template) == nil || d.Template.Account() == r.Template.Account() {
+		return nil
+	}
+	err := p.denied(rbac.RunAsRoot, "to keep or return to "+r.Name+", which runs as the user "+r.Template.User)
+	err.Hint = "name another revision (with rollback, use --to), let the new revision take all traffic first, or ask an administrator"
+	return err
 }

@@ -64,6 +64,16 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	for name, user := range map[string]string{"pay-api-00001": "root", "pay-api-00002": ""} {
 		w.put(service.KindRevision.Name, name, service.Revision{Service: "pay-api", Name: name, Template: service.Template{User: user}})
 	}
+	// Of what its revisions use, this service has kept only one key of the secret.
+	kept := service.Template{Secrets: shared.Secrets}
+	w.put(service.KindDesired.Name, "pay-cut", service.Desired{Generation: 5, Attachments: kept.Attachments()})
+	w.put(service.KindCatalog.Name, "pay-cut", service.Catalog{Latest: "pay-cut-volume"})
+	for name, template := range map[string]service.Template{
+		"pay-cut-kept": kept, "pay-cut-own": {Queue: "pay-q"}, "pay-cut-queue": {Queue: "orders"}, "pay-cut-volume": {Volumes: shared.Volumes},
+		"pay-cut-key": {Secrets: []service.SecretRef{{Name: "db", Key: "password"}}}, "pay-cut-app": {Application: "shop"},
+	} {
+		w.put(service.KindRevision.Name, name, service.Revision{Service: "pay-cut", Name: name, Template: template})
+	}
 	w.put(job.KindJob.Name, "pay-root", job.Job{Spec: job.Spec{Template: service.Template{User: "root"}}})
 	w.put(service.KindHostName.Name, "login.corp.example.com", service.HostNameClaim{Service: "web"})
 	w.put(service.KindHostName.Name, "old.bank.example.com", service.HostNameClaim{Service: "pay-api"})
@@ -187,6 +197,21 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "Deploy", deploy("pay-local", "1", `{"container": {"image": "localhost:5000/a:v2"}}`), allowed},
 		{payDeployer, "Deploy", deploy("pay-local", "1", `{"container": {"image": "localhost:5001/a"}}`), denied},
 		{rbac.Grant{Role: rbac.Operator}, "Deploy", deploy("pay-new", "0", `{"container": {"image": "127.0.0.1:5000/a"}}`), allowed},
+
+		// No command brings back what an administrator has detached.
+		{payDeployer, "RollbackService", `{"service": "pay-cut"}`, denied},
+		{payDeployer, "RollbackService", `{"service": "pay-cut", "dryRun": true}`, allowed},
+		{payDeployer, "RollbackService", `{"service": "pay-cut", "expectedRevision": "pay-cut-kept"}`, allowed},
+		{payDeployer, "RollbackService", `{"service": "pay-cut", "expectedRevision": "pay-cut-queue"}`, denied},
+		{payDeployer, "RollbackService", `{"service": "pay-cut", "to": "pay-cut-own"}`, allowed},
+		{payDeployer, "RollbackService", `{"service": "pay-cut", "to": "pay-cut-key"}`, denied},
+		{payDeployer, "RollbackService", `{"service": "pay-cut", "to": "pay-cut-app"}`, denied},
+		{rbac.Grant{Role: rbac.Deployer}, "RollbackService", `{"service": "pay-cut"}`, allowed},
+		{payDeployer, "SetTraffic", `{"service": "pay-cut", "traffic": [{"revision": "pay-cut-volume"}]}`, denied},
+		{payDeployer, "SetTraffic", `{"service": "pay-cut", "tags": {"old": "pay-cut-key"}}`, denied},
+		{payDeployer, "Deploy", `{"service": "pay-cut", "expectedGeneration": 5, "traffic": [{"revision": "pay-cut-volume"}]}`, denied},
+		{payDeployer, "Deploy", deploy("pay-cut", "5", `{}`), allowed},
+		{payDeployer, "AbortService", `{"service": "pay-cut"}`, denied},
 
 		// Accounts on the host.
 		{rbac.Grant{Role: rbac.Operator}, "Deploy", deploy("pay-api", "3", `{"user": "root"}`), denied},

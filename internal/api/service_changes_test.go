@@ -132,6 +132,21 @@ func TestRollback_RevisionOnRetiredHostIsNotWarm(t *testing.T) {
 	})
 }
 
+func TestRollback_EndsAccessToWhatItDetaches(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedTwoRevisions()
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 2, Template: &fairleadv1.Template{
+			Command: []string{"three"}, Secrets: []*fairleadv1.SecretRef{{Name: "db", Env: "DB", Optional: true}},
+		}})
+		if _, err := w.services.RollbackService(w.ctx, &fairleadv1.RollbackServiceRequest{Service: "hello", To: "hello-00001"}); err != nil {
+			t.Fatal(err)
+		}
+		if d, _, err := w.api.deps.state.Desired(w.ctx, "hello"); err != nil || len(d.Attachments) != 0 {
+			t.Errorf("attachments: %v, %v", d.Attachments, err)
+		}
+	})
+}
+
 func TestRollback_MatchesDryRun(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()

@@ -202,6 +202,19 @@ func noOpDeployMessage(d service.Desired, catalog service.Catalog) string {
 // usesHostDir reports whether instances run in an existing directory on their host.
 func usesHostDir(t service.Template) bool { return t.Dir != "" && t.Source == "" && !t.IsContainer() }
 
+// accessBeyond returns a phrase for old's account, and for each of its attachments, that t lacks.
+func accessBeyond(old, t service.Template) (phrases []string) {
+	if account := old.Account(); account != "" && account != t.Account() {
+		phrases = append(phrases, "as the user "+account)
+	}
+	for _, a := range old.Attachments() {
+		if !slices.Contains(t.Attachments(), a) {
+			phrases = append(phrases, "with "+a.Kind+" "+a.Name)
+		}
+	}
+	return slices.Compact(phrases)
+}
+
 // deployNotes returns notes for the user about an accepted deployment.
 func deployNotes(d service.Desired, catalog service.Catalog, revisions []service.Revision) []string {
 	var notes []string
@@ -212,10 +225,10 @@ func deployNotes(d service.Desired, catalog service.Catalog, revisions []service
 		notes = append(notes, "traffic is pinned ("+pinned+"), so the new revision gets 0%")
 	}
 	for _, r := range revisions {
-		if account := r.Template.Account(); account != "" && account != d.Template.Account() && d.TargetsRevision(r.Name) {
-			notes = append(notes, fmt.Sprintf("warning: %s keeps running as the user %s, "+
+		if kept := accessBeyond(r.Template, d.Template); len(kept) > 0 && d.TargetsRevision(r.Name) {
+			notes = append(notes, fmt.Sprintf("warning: %s keeps running %s, "+
 				"because a tag or the traffic split names it; to change that, use `fairlead traffic %s`",
-				r.Name, account, d.Service))
+				r.Name, strings.Join(kept, " and "), d.Service))
 		}
 		for _, old := range r.Template.AllVolumes() {
 			if r.Name == catalog.Latest && !old.ReadOnly && !slices.Contains(d.Template.VolumeNames(), old.Name) {

@@ -219,6 +219,8 @@ func (w *Writer) update(ctx context.Context, r Request, action string, modify fu
 			return old.Generation, err
 		}
 		c.newState.By, c.newState.At = r.Author.By, r.Author.At
+		kept := c.newState.Template.Attachments()
+		c.newState.Attachments = slices.DeleteFunc(slices.Clone(old.Attachments), func(a service.Attachment) bool { return !slices.Contains(kept, a) })
 		err = w.commitWithQueue(ctx, c)
 		if attempt == maxAttempts || store.AsConflict(err) == nil && !errors.Is(err, errcode.Conflict) {
 			return c.newState.Generation, err

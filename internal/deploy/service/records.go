@@ -40,8 +40,8 @@ type Desired struct {
 	Template Template `json:"template"`
 	// UserNumber never changes until the service is deleted.
 	UserNumber UserNumber `json:"userNumber,omitzero"`
-	// Attachments are those of the last deploy. A rollback does not change them, so it cannot restore a
-	// user's permission to deploy with a secret that has been detached.
+	// Attachments are those of the last deploy. A rollback or abort can only remove some, so it cannot restore
+	// a user's permission to deploy with a secret that has been detached.
 	Attachments []Attachment `json:"attachments,omitempty"`
 	// Instances is the fixed instance count; zero stops the workload. With Autoscaling, it is the minimum, but at least 1.
 	Instances   int         `json:"instances"`
