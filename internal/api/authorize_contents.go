@@ -278,7 +278,9 @@ func (p *permissions) checkRevisions(ctx context.Context, name string, targets [
 	err = cmp.Or(err, desiredErr)
 	revisions = slices.DeleteFunc(revisions, func(r service.Revision) bool { return r.Service != name })
 	for _, r := range revisions {
-		selects := func(t string) bool { return t == anyRevision || t == r.Name || service.ResolveAlias(revisions, t) == r.Name }
+		selects := func(t string) bool {
+			return t == anyRevision || t == r.Name || service.ResolveAlias(revisions, t) == r.Name
+		}
 		if err == nil && slices.ContainsFunc(targets, selects) {
 			err = check(ctx, d, r)
 		}

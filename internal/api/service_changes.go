@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"sync"
@@ -25,7 +26,32 @@ import (
 // Deploy stores a service's new desired state. It fails if the stored state has changed since the
 // caller read it.
 func (a *serviceAPI) Deploy(ctx context.Context, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
+	if err := a.checkNewMTLS(ctx, req); err != nil {
+		return nil, err
+	}
 	return a.deploy(ctx, desiredStateRequest(ctx, req), req)
+}
+
+// checkNewMTLS applies checkMTLSClients to a deploy that turns mutual TLS on, unless it is forced or the region requires that.
+func (d *deps) checkNewMTLS(ctx context.Context, req *fairleadv1.DeployRequest) error {
+	if !req.GetTemplate().GetMtls() || req.GetForce() || naming.CheckServiceName(req.GetService()) != nil {
+		return nil
+	}
+	current, _, found, _ := records.Get(ctx, d.Store, service.KindDesired, req.GetService()) // the deploy reports an error
+	if required, _ := d.state.RequiresMTLS(ctx); required || !found || current.Deleted || current.Template.MTLS {
+		return nil
+	}
+	if !d.Leader.Leading() {
+		return errcode.New(errcode.Unavailable, "send the request to the leader, or add --force",
+			"cannot turn on mTLS: only the leader knows whether every client can use it")
+	}
+	return d.checkMTLSClients(ctx, req.GetService())
+}
+
+// checkMTLSClients returns an error if the service has a client or sink that cannot use mutual TLS.
+func (d *deps) checkMTLSClients(ctx context.Context, name string) error {
+	sinks, err := d.defaults.Sinks()
+	return cmp.Or(err, d.defaults.MTLS.CheckClients(ctx, sinks, name))
 }
 
 // deploy also gives a new service the protection that routes declare for its name, in the same transaction.
@@ -244,6 +270,9 @@ func (a *serviceAPI) observedTraffic(ctx context.Context, name string, traffic [
 	s, cluster, err := a.state.Snapshot(ctx, name)
 	if err != nil {
 		return "" // the result matters more than this note
+	}
+	if !a.Leader.Leading() { // hosts report only to the leader
+		return service.Catalog{Service: name, Traffic: traffic}.TrafficSummary()
 	}
 	available, slots := map[string]bool{}, s.SlotFinder()
 	for _, i := range cluster.InstancesOf(name) {

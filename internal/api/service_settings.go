@@ -330,6 +330,9 @@ func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, spec
 		}
 		p, err = p.WithoutDeployedFields(r.Service, effective)
 	}
+	if err == nil && p.MTLS && !old.MTLS && !force {
+		err = h.checkMTLSClients(ctx, r.Service)
+	}
 	if err != nil {
 		return err
 	}

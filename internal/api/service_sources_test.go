@@ -301,3 +301,28 @@ func TestSources_NewAddressesNeedAProber(t *testing.T) {
 		}
 	}
 }
+
+func TestMTLS_IsNotTurnedOnUnderClientsThatCannotUseIt(t *testing.T) {
+	w := newSourcesFixture(t)
+	request := &pb.DeployRequest{Service: "web", Template: &pb.Template{Command: []string{"sleep"}}}
+	w.mustDeploy(request)
+	request.ExpectedGeneration, request.Template.Mtls = 1, true
+	static := &pb.ServiceSettings{Endpoints: oneEndpoint, Policy: &pb.ServicePolicy{Mtls: true}}
+	for _, library := range []string{"gRPC Go 1.76 (xDS)", "consul", "node proxy"} {
+		w.configure(func(c *Config) {
+			c.Views = fixedClients{listed: routing.Subscriptions{Subscribers: []routing.Subscription{{Name: "a1/shop", Library: library}}}}
+		})
+		apply := &pb.ApplyResourcesRequest{Deploys: []*pb.DeployRequest{request}, DryRun: true, Force: true}
+		if _, err := w.resources.ApplyResources(w.ctx, apply); err != nil {
+			t.Errorf("%s, forced: %v", library, err)
+		}
+		apply.Force = false
+		_, applyErr := w.resources.ApplyResources(w.ctx, apply)
+		_, deployErr := w.services.Deploy(w.ctx, request)
+		for _, err := range []error{errcode.FromConnect(applyErr), errcode.FromConnect(deployErr), w.set("static", static)} {
+			if refused := library != "node proxy"; errcode.HasReason(err, "PlaintextClients") != refused || !refused && err != nil {
+				t.Errorf("%s: %v", library, err)
+			}
+		}
+	}
+}

@@ -178,7 +178,7 @@ func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.DefaultAcces
 	}
 	if c.New.GetMtls() && !c.Old.GetMtls() && !c.Force {
 		sinks, err := m.Sinks()
-		if err = cmp.Or(err, m.MTLS.checkClients(ctx, sinks)); err != nil {
+		if err = cmp.Or(err, m.MTLS.checkRegion(ctx, sinks)); err != nil {
 			return err
 		}
 		c.Note("Redeploying", "Services without mTLS will be redeployed one after another. Run `fairlead status default-access`.")

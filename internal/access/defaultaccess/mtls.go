@@ -157,18 +157,26 @@ func (m *MTLS) describePlaintext(name string, s *service.Snapshot, v *view.Servi
 	return out
 }
 
-// checkClients returns an error if a service that would be redeployed has a known client that cannot use
-// mutual TLS.
-func (m *MTLS) checkClients(ctx context.Context, sinks []authz.Use) error {
+// checkRegion is [MTLS.CheckClients] for the services that would be redeployed.
+func (m *MTLS) checkRegion(ctx context.Context, sinks []authz.Use) error {
 	all := m.Deployed()
 	if all == nil {
 		return leader.ErrNotLeading
 	}
-	var found []string
+	var names []string
 	for name, s := range all {
-		if !needsMTLS(s.Desired.Value) {
-			continue
+		if needsMTLS(s.Desired.Value) {
+			names = append(names, name)
 		}
+	}
+	return m.CheckClients(ctx, sinks, names...)
+}
+
+// CheckClients returns an [errcode.Conflict] error if one of the services has a sink, or a connected client that cannot
+// use mutual TLS. No rollback would notice that those fail. Only the leader knows the clients.
+func (m *MTLS) CheckClients(ctx context.Context, sinks []authz.Use, services ...string) error {
+	var found []string
+	for _, name := range services {
 		for _, c := range m.Clients.Subscriptions(ctx, name, 0).Subscribers {
 			identifiedEnvoy := strings.HasPrefix(c.Library, "envoy") && !strings.HasSuffix(c.Name, "/anonymous")
 			if c.Library == acks.DNSLibrary || c.Library == acks.ConsulLibrary || strings.HasSuffix(c.Library, "(xDS)") && !identifiedEnvoy {

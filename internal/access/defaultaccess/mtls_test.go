@@ -90,7 +90,7 @@ func TestCheckClients_FindsThoseWithoutMTLS(t *testing.T) {
 			Deployed: func() map[string]*service.Snapshot { return map[string]*service.Snapshot{"web": plaintextService()} },
 			Clients:  oneClient{Name: tt.name, Library: tt.library},
 		}
-		if err := m.checkClients(t.Context(), []authz.Use{{Service: tt.sinkOf}}); errcode.HasReason(err, "PlaintextClients") != tt.refused {
+		if err := m.checkRegion(t.Context(), []authz.Use{{Service: tt.sinkOf}}); errcode.HasReason(err, "PlaintextClients") != tt.refused {
 			t.Errorf("%+v: got %v", tt, err)
 		}
 	}
