@@ -177,6 +177,9 @@ func (c *controlRole) openKeyring(ctx context.Context) error {
 	if c.opts.NewSecretKey {
 		return c.keyring.Replace(ctx)
 	}
+	if c.hasSharedStore() { // the operator copies it from the first replica, with the CA
+		_, _ = c.keyring.Ensure(ctx) // its first use tries again, and reports the error
+	}
 	c.logKeyError(ctx)
 	return nil
 }

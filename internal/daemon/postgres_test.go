@@ -178,6 +178,9 @@ func TestReplicas_MustShareCA(t *testing.T) {
 	dataA, dataB := tempDataDir(t), tempDataDir(t)
 	a := run(t, controlRunner(options.ControlPlane{Store: server.URL}), dataA)
 	a.waitFor("this replica is now the leader")
+	if _, err := os.Stat(filepath.Join(dataA, fileSecretKey)); err != nil {
+		t.Errorf("the secret key cannot be copied to the other replicas yet: %v", err)
+	}
 
 	err := run(t, controlRunner(options.ControlPlane{Store: server.URL}), dataB).wait()
 	wantErrorContains(t, err, filepath.Join(dataB, dirCA), "contains no CA")

@@ -59,20 +59,26 @@ type Keyring struct {
 // Seal encrypts plaintext. associatedData should name the value, so that it cannot be substituted for
 // another. Seal fails if the key file does not hold the cluster's key.
 func (k *Keyring) Seal(ctx context.Context, plaintext, associatedData []byte) ([]byte, error) {
+	id, err := k.Ensure(ctx)
+	if err != nil {
+		return nil, err
+	}
+	aead, err := k.cipherFor(id)
+	if err != nil {
+		return nil, err
+	}
+	return aead.Seal(id, nil, plaintext, associatedData), nil
+}
+
+// Ensure returns the ID of the cluster's key. If there is none, the key file becomes that key, and is created if necessary.
+func (k *Keyring) Ensure(ctx context.Context) (id []byte, _ error) {
 	r, _, found, err := records.Get(ctx, k.Store, recordKind, recordName)
 	if err == nil && !found {
 		if r, err = k.register(ctx, 0); store.AsConflict(err) != nil {
 			r, _, _, err = records.Get(ctx, k.Store, recordKind, recordName)
 		}
 	}
-	if err != nil {
-		return nil, err
-	}
-	aead, err := k.cipherFor(r.ID)
-	if err != nil {
-		return nil, err
-	}
-	return aead.Seal(r.ID, nil, plaintext, associatedData), nil
+	return r.ID, err
 }
 
 // Open decrypts a value that Seal returned for the same associatedData.
