@@ -3,6 +3,7 @@ package host
 import (
 	"errors"
 	"reflect"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -75,12 +76,13 @@ func (sv *supervisor) saveAssignment(a service.Assignment) error {
 	return nil
 }
 
-// successorOf returns the assignment that has taken over from a's slot, or nil.
+// successorOf returns the assignment that has taken over from a's slot, or nil. One that has been stopped does not
+// count, because a restored store may then assign the earlier slot again.
 func (t *slotTable) successorOf(a service.Assignment) *service.Assignment {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, s := range t.slots {
-		if s.rec.Assignment.Supersedes(a) {
+		if s.rec.Assignment.Supersedes(a) && (s.rec.Stop == nil || slices.ContainsFunc(s.instances, (*instance).running)) {
 			return new(s.rec.Assignment)
 		}
 	}

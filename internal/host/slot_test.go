@@ -22,6 +22,20 @@ func TestSlot_ExclusiveProcessThatStoppedListeningExitsBeforeItsReplacement(t *t
 	}
 }
 
+// The leader learns of an exit before the slot is deleted. After a restore, it may at once assign the slot that was replaced.
+func TestSlot_IsNoSuccessorOnceItHasStopped(t *testing.T) {
+	old, process := service.Assignment{Slot: "old"}, &instance{state: fleet.InstanceDraining}
+	s := newSlot(slotRecord{Assignment: service.Assignment{Slot: "new", Replaces: []service.Stop{{Slot: old.Slot}}}, Stop: &service.Stop{}})
+	s.instances = []*instance{process}
+	table := &slotTable{slots: map[string]*slot{"new": s}}
+	if table.successorOf(old) == nil {
+		t.Error("the replaced slot may start while its successor is draining")
+	}
+	if process.state = fleet.InstanceExited; table.successorOf(old) != nil {
+		t.Error("the replaced slot may not start after its successor has exited")
+	}
+}
+
 func TestSlot_KeepsOnlyLatestFailedLaunch(t *testing.T) {
 	first, second := &instance{state: fleet.InstanceExited}, &instance{state: fleet.InstanceExited}
 	s := newSlot(slotRecord{})

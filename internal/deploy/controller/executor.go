@@ -115,6 +115,11 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	if !ok {
 		return fmt.Errorf("operation %s has unsupported kind %q", work.Saga.ID, work.Kind)
 	}
+	if work.SagaVersion != 0 && work.Kind != service.WorkDelete {
+		if err := (&repairer{e.actions}).keepReplacements(ctx); err != nil {
+			return err
+		}
+	}
 	rec := work.Saga
 	if work.SagaVersion == 0 {
 		e.op.uid = e.op.writer.ids.next()

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -277,6 +278,73 @@ func TestRestore_ReturningHostDoesNotStartASecondCopy(t *testing.T) {
 				t.Errorf("handover %q: the obsolete slots are %v, want %d", handover, got, wantObsolete)
 			}
 		})
+	}
+}
+
+func TestRestore_OfAHandoverDoesNotWaitForAnInstanceThatIsGone(t *testing.T) {
+	operations := map[string]func(r *volumeFixture){
+		"restart": func(r *volumeFixture) { r.restart("solo") },
+		"deploy": func(r *volumeFixture) {
+			r.write("solo", func(d *service.Desired) { d.Template.Command = append(d.Template.Command, "next") })
+		},
+		"rollback": func(r *volumeFixture) {
+			if _, err := r.rollback("solo", ""); err != nil {
+				r.t.Fatal(err)
+			}
+		},
+		"drain": func(r *volumeFixture) {
+			host := r.hosts.Running()[0].Host
+			if err := r.leader.DrainHost(r.t.Context(), host, true); err != nil {
+				r.t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+			if err := r.leader.DrainHost(r.t.Context(), host, false); err != nil {
+				r.t.Fatal(err)
+			}
+		},
+	}
+	for name, backedUp := range operations {
+		for laterName, later := range operations {
+			t.Run(name+", then "+laterName, func(t *testing.T) {
+				withVolumes(t, func(r *volumeFixture) {
+					defer r.forbidOverlap(1)()
+					r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+						return hosttest.Behaviour{ReadyAfter: 10 * time.Second}
+					})
+					r.write("solo", func(d *service.Desired) {
+						d.Template.Handover, d.Template.ReadyTimeout = service.HandoverExclusive, 5*time.Minute
+					})
+					for range 2 {
+						time.Sleep(time.Minute)
+						operations["deploy"](r)
+					}
+					time.Sleep(time.Minute)
+					backedUp(r)
+					time.Sleep(5 * time.Second)
+					r.saveBackup()
+					time.Sleep(time.Minute)
+					later(r)
+					time.Sleep(time.Minute)
+					r.loadBackup()
+					r.forgetHost("a") // hosts connect only after the leader has resumed the saga
+					r.forgetHost("b")
+					r.leader = r.start(options{})
+					time.Sleep(time.Second)
+					r.hosts.Connect("a")
+					r.hosts.Connect("b")
+					var down time.Duration
+					for range 120 {
+						running := r.hosts.Running()
+						if time.Sleep(time.Second); len(running) == 0 || running[0].State != fleet.InstanceLive || r.queueing("solo", "g1") {
+							down += time.Second
+						}
+					}
+					if problem := r.inconsistency("solo"); down > 40*time.Second || problem != "" {
+						t.Errorf("down for %s; inconsistency: %q\n%s", down, problem, r.dump())
+					}
+				})
+			})
+		}
 	}
 }
 

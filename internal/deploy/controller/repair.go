@@ -73,6 +73,27 @@ func (rp *repairer) renumberSlots(ctx context.Context, work service.Work) error 
 	return rp.op.commit(ctx, putRevision(rev), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; chose other slot IDs", work.Reason)))
 }
 
+// keepReplacements precedes the resumption of a saga, which may be from a restored backup. It waits until a new leader knows
+// which exclusive instances run, and records those that have replaced the backup's. The saga would otherwise wait for the latter.
+func (rp *repairer) keepReplacements(ctx context.Context) error {
+	for _, rev := range rp.op.snapshot().Revisions {
+		if !rev.Value.Exclusive() {
+			continue
+		}
+		if err := rp.op.awaitReportsAfterElection(ctx, nil, rev.Value.Slots); err != nil {
+			return err
+		}
+		if cs := rp.op.clusterState(); len(rev.Value.In(cs).MissingSlots()) == 0 || !rp.op.cluster.wasRestored(cs) {
+			continue
+		}
+		_ = rp.stopper.awaitAllReports(ctx, nil) // the saga reports a silent host
+		if err := rp.followVolumes(ctx, service.Work{Revision: rev.Value.Name, Reason: rev.Value.Name + " has moved since the backup"}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // restartMissing restarts instances that are missing on their hosts. If the service forbids
 // overlapping revisions, it first stops any other revision that is running.
 func (rp *repairer) restartMissing(ctx context.Context, rev service.Revision, missing []service.Slot, reason string) error {

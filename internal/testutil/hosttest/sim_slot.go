@@ -54,7 +54,7 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 		return
 	}
 	for _, other := range h.slots {
-		if other.assignment.Supersedes(a) {
+		if other.assignment.Supersedes(a) && (!other.stopped || slices.ContainsFunc(other.procs, (*simProc).running)) {
 			return
 		}
 	}
