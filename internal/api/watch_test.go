@@ -285,6 +285,22 @@ func TestWatch_ScaleIgnoresFailedDeploy(t *testing.T) {
 	})
 }
 
+func TestWatch_CommandThatChangedNothingEndsWithTheDeploy(t *testing.T) {
+	eachStore(t, func(t *testing.T, w *fixture) {
+		w.seedTwoRevisions()
+		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 2, Template: &fairleadv1.Template{Command: []string{"three"}}})
+		r := sagaRecord(3, saga.Failed, step("ready", "failed", ""))
+		r.Code = service.FailureCrashLoop
+		w.put(service.KindSaga.Name, "hello.s3", r)
+		for _, kind := range []string{"traffic", "scale"} {
+			p := w.watchKind(3, kind)
+			if p.readUntil(""); p.result.Outcome != "failed" {
+				t.Errorf("%s: result = %v", kind, p.result)
+			}
+		}
+	})
+}
+
 func TestWatch_ScaleFailsIfNeverDeployed(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})

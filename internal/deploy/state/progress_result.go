@@ -49,7 +49,10 @@ func (wt *watcher) result(r saga.Record, hasSaga bool) *Result {
 			return e
 		}
 	}
-	if wt.desired.Exists() && c.Latest == "" && d.BlockedBy(wt.lastFailed) {
+	// A command that changes nothing gets the current generation, which may be that of a deploy.
+	sharesDeploy := !hasSaga && wt.runsBesideDeploy() && wt.lastFailed.Generation == wt.generation &&
+		d.RolloutGeneration() == wt.generation && d.TrafficGeneration != wt.generation
+	if wt.desired.Exists() && (c.Latest == "" || sharesDeploy) && d.BlockedBy(wt.lastFailed) {
 		return wt.blockedResult(wt.lastFailed)
 	}
 	if affected, ok := wt.pausedOrAborted(); ok {
