@@ -18,7 +18,7 @@ import (
 type instance struct {
 	ID, Service, Revision, RevisionUID, Group, Address, Slot, Protocol string
 
-	MTLS bool
+	MTLS, Unready bool
 }
 
 // fakeHost is the host side of a real credit stream. It tracks the credits that it grants.
@@ -158,6 +158,7 @@ func (h *fakeHost) offer(in instance, grant int) {
 		Protocol: in.Protocol,
 		Slot:     in.Slot,
 		Mtls:     in.MTLS,
+		Unready:  in.Unready,
 	}}})
 }
 

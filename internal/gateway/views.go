@@ -160,7 +160,7 @@ func (rt *requestRouter) addInstances(report *federation.GatewayReport, v *view.
 	successors := slices.Collect(maps.Values(unlisted))
 	for _, e := range v.Endpoints {
 		switch vacant := live[e.Address] == ""; {
-		case !e.InRotation() || e.IsActivator():
+		case !e.InRotation() && !unready[e.Address] || e.IsActivator(): // clients may get a new leader's verdict later
 		case vacant && slices.ContainsFunc(successors, func(id string) bool { return naming.SameSlot(id, e.ID) }):
 			report.Replaced = append(report.Replaced, federation.Digest(e.ID))
 		case unready[e.Address], vacant && slices.Contains(exited, e.ID): // a restarted process listens before it is ready

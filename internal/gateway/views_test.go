@@ -275,6 +275,15 @@ func TestSignal_ReportsReplacedAndUnreadyInstances(t *testing.T) {
 	}
 	offer(inSlot("moved"), r.backend(named("new")))
 	expect([]string{federation.Digest(moves)}, nil)
+
+	// A new leader's verdict can reach the gateway before it reaches a client.
+	next := *v
+	next.Version.Counter, next.Endpoints = v.Version.Counter+1, slices.Clone(v.Endpoints)
+	stays := &next.Endpoints[slices.IndexFunc(v.Endpoints, func(e view.Endpoint) bool { return e.ID == "stays" })]
+	stays.Weight, stays.Verdict = 0, view.Ineligible
+	source.publish(&next)
+	h.offer(instance{ID: "stays", Service: "hello", Revision: "hello-00001", Address: stays.Address, Unready: true}, 0)
+	expect([]string{federation.Digest(moves)}, []string{federation.Digest("stays")})
 }
 
 func TestStop_AcceptsDNSClientsAfterAnnouncingIt(t *testing.T) {
