@@ -1114,6 +1114,15 @@ func TestVerdicts_ShowWhenOnlyProbesFail(t *testing.T) {
 		f.net.setFault("p-a1", "hangs")
 		f.advance(time.Minute)
 		expect("the prober reaches nothing", ProbersCutOff)
+		revision := f.leader.View("s").Endpoints[0].Revision
+		for failed, want := range []ProbeDoubt{RequestsSucceed, ProbersCutOff} {
+			for range 8 {
+				number++
+				r.submit(number, nil, outcome.Load{Service: "s", Revision: revision, OK: 1, Failed: uint32(failed)})
+				f.advance(5 * time.Second)
+			}
+			expect(fmt.Sprintf("with %d of a gRPC client's requests failing", failed), want)
+		}
 		for _, tc := range []struct {
 			seen outcome.Observation
 			want ProbeDoubt
