@@ -195,7 +195,7 @@ func checkConnected(r *report, kind, reason string, total int, unreachable []str
 		r.ok(kind, "Connected", fmt.Sprintf("All %s are connected to the leader (%d).", kind, total))
 	default:
 		r.fail(kind, reason, fmt.Sprintf("%d of %d %s are not connected to the leader: %s.", len(unreachable), total, kind, listSome(unreachable)),
-			"Run `fairlead cluster doctor --control ADDR` on their machines. If one is gone, run `fairlead "+kind+" retire NAME`.")
+			"Run `fairlead cluster doctor --control ADDR` on their machines. If one is gone, run `fairlead cluster "+kind+" retire NAME`.")
 	}
 }
 
