@@ -170,6 +170,10 @@ var attachmentPermissions = map[string]rbac.Permission{
 	service.AttachedVolume: rbac.DeployServices, service.AttachedQueue: rbac.WriteQueues,
 }
 
+func (p *permissions) checkAttachment(ctx context.Context, a service.Attachment) error {
+	return p.check(ctx, attachmentPermissions[a.Kind], strings.TrimPrefix(a.Name, service.BucketVolumePrefix))
+}
+
 // checkTemplate authorizes the template of a deploy. loadCurrent returns the previous one.
 func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template, loadCurrent func() (service.Desired, error)) error {
 	t := workloadpb.TemplateFromProto(m)
@@ -196,7 +200,7 @@ func (p *permissions) checkAccess(ctx context.Context, t service.Template, loadC
 		}
 	}
 	for _, a := range t.Attachments() {
-		denial := p.check(ctx, attachmentPermissions[a.Kind], strings.TrimPrefix(a.Name, service.BucketVolumePrefix))
+		denial := p.checkAttachment(ctx, a)
 		if denial == nil {
 			continue
 		}

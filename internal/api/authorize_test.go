@@ -347,6 +347,28 @@ func TestDeploy_RecordsAttachmentsAndDropsFormerOwner(t *testing.T) {
 	}
 }
 
+func TestDeploy_DoesNotSilentlyGiveATeamWhatWasDetached(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	secret := []service.SecretRef{{Name: "db", Env: "DB", Optional: true}}
+	w.mustDeploy(&fairleadv1.DeployRequest{Service: "pay-api", Template: &fairleadv1.Template{Command: []string{"sleep"}}})
+	w.put(service.KindRevision.Name, "pay-api-00001", service.Revision{Service: "pay-api", Name: "pay-api-00001", Template: service.Template{Secrets: secret}})
+	w.put(service.KindCatalog.Name, "pay-api", service.Catalog{Traffic: []service.TrafficShare{{Revision: "pay-api-00001", Percent: 100}}})
+	request := &fairleadv1.DeployRequest{Service: "pay-api", ExpectedGeneration: 1, Template: &fairleadv1.Template{
+		Command: []string{"sleep"}, Secrets: []*fairleadv1.SecretRef{{Name: "db", Env: "DB", Optional: true}},
+	}}
+	if err := w.api.deps.checkUnforcedDeploy(w.ctx, request); err != nil {
+		t.Errorf("without a team: %v", err)
+	}
+	if err := w.set("pay", &fairleadv1.UserSpec{Grants: users.GrantsProto(rbac.Grants{payDeployer})}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := w.services.Deploy(w.ctx, request); !errcode.HasReason(err, "Reattached") {
+		t.Errorf("with a team: %v", err)
+	}
+	request.Force = true
+	w.mustDeploy(request)
+}
+
 func TestDeployJob_RefusesTheNameOfARun(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	spec := job.Spec{Template: service.Template{Command: []string{"true"}}}

@@ -360,7 +360,7 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 	}
 	for _, d := range req.GetDeploys() {
 		err := b.change("service "+d.GetService(), fairleadv1connect.ServiceAPIServiceDeployProcedure, d, noDetails, func() error {
-			if err := cmp.Or(b.checkVolumesKept(d), b.checkNewMTLS(b.ctx, d)); err != nil && !req.GetForce() {
+			if err := cmp.Or(b.checkVolumesKept(d), b.checkUnforcedDeploy(b.ctx, d)); err != nil && !req.GetForce() {
 				return err
 			}
 			resp, err := b.services.deploy(b.ctx, request(d.GetService(), d.GetExpectedGeneration()), d)

@@ -1,8 +1,8 @@
 package api
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"sync"
 
@@ -26,32 +26,10 @@ import (
 // Deploy stores a service's new desired state. It fails if the stored state has changed since the
 // caller read it.
 func (a *serviceAPI) Deploy(ctx context.Context, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
-	if err := a.checkNewMTLS(ctx, req); err != nil {
+	if err := a.checkUnforcedDeploy(ctx, req); err != nil {
 		return nil, err
 	}
 	return a.deploy(ctx, desiredStateRequest(ctx, req), req)
-}
-
-// checkNewMTLS applies checkMTLSClients to a deploy that turns mutual TLS on, unless it is forced or the region requires that.
-func (d *deps) checkNewMTLS(ctx context.Context, req *fairleadv1.DeployRequest) error {
-	if !req.GetTemplate().GetMtls() || req.GetForce() || naming.CheckServiceName(req.GetService()) != nil {
-		return nil
-	}
-	current, _, found, _ := records.Get(ctx, d.Store, service.KindDesired, req.GetService()) // the deploy reports an error
-	if required, _ := d.state.RequiresMTLS(ctx); required || !found || current.Deleted || current.Template.MTLS {
-		return nil
-	}
-	if !d.Leader.Leading() {
-		return errcode.New(errcode.Unavailable, "send the request to the leader, or add --force",
-			"cannot turn on mTLS: only the leader knows whether every client can use it")
-	}
-	return d.checkMTLSClients(ctx, req.GetService())
-}
-
-// checkMTLSClients returns an error if the service has a client or sink that cannot use mutual TLS.
-func (d *deps) checkMTLSClients(ctx context.Context, name string) error {
-	sinks, err := d.defaults.Sinks()
-	return cmp.Or(err, d.defaults.MTLS.CheckClients(ctx, sinks, name))
 }
 
 // deploy also gives a new service the protection that routes declare for its name, in the same transaction.
@@ -190,6 +168,11 @@ func (a *serviceAPI) SetTraffic(ctx context.Context, req *fairleadv1.SetTrafficR
 		return nil, errcode.New(errcode.Invalid, "for a canary of a new revision, run: fairlead deploy "+req.GetService()+" --canary STEPS",
 			"canary and rollback settings apply only to a move between sources")
 	}
+	if !req.GetForce() {
+		if err := a.checkMTLSTraffic(ctx, req.GetService(), req.GetTraffic()); err != nil {
+			return nil, err
+		}
+	}
 	generation, err := a.writer.SetTraffic(ctx, desiredStateRequest(ctx, req),
 		wire.MapSlice(req.GetTraffic(), targetFromProto), req.GetTags())
 	return &fairleadv1.SetTrafficResponse{Generation: generation}, err
@@ -202,6 +185,13 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *fairleadv1.Rollba
 	}
 	generation, choice, err := a.writer.Rollback(ctx, desiredStateRequest(ctx, req), desired.RollbackOptions{
 		To: req.GetTo(), ExpectedRevision: req.GetExpectedRevision(), DryRun: req.GetDryRun(),
+		Check: func(revision string) error {
+			err := a.checkMTLSTraffic(ctx, req.GetService(), []*fairleadv1.TrafficTarget{{Revision: revision, Percent: 100}})
+			if e, ok := errors.AsType[*errcode.Error](err); ok {
+				e.Hint = "to do it anyway, run: fairlead traffic " + req.GetService() + " " + revision + "=100 --force"
+			}
+			return err
+		},
 	})
 	return &fairleadv1.RollbackServiceResponse{
 		Generation: generation, Revision: choice.Revision, Reason: choice.Reason, ReasonCode: string(choice.Code), Warm: choice.Warm,

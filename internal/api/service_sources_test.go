@@ -326,3 +326,22 @@ func TestMTLS_IsNotTurnedOnUnderClientsThatCannotUseIt(t *testing.T) {
 		}
 	}
 }
+
+func TestMTLS_TrafficDoesNotMoveToItWhileClientsAreUnknown(t *testing.T) {
+	w := newSourcesFixture(t)
+	w.seedTwoRevisions()
+	w.put(service.KindRevision.Name, "hello-00001", service.Revision{
+		Name: "hello-00001", Service: "hello", Number: 1, State: service.RevisionServing, Template: service.Template{Command: []string{"one"}, MTLS: true},
+	})
+	w.configure(func(c *Config) { c.Views = fixedClients{disconnected: 1} }) // as after an election
+	split := &pb.SetTrafficRequest{Service: "hello", Traffic: []*pb.TrafficTarget{{Revision: "hello-00001", Percent: 10}, {Percent: 90}}}
+	_, trafficErr := w.services.SetTraffic(w.ctx, split)
+	_, rollbackErr := w.services.RollbackService(w.ctx, &pb.RollbackServiceRequest{Service: "hello"})
+	if !errcode.HasReason(trafficErr, "ClientsUnknown") || !errcode.HasReason(rollbackErr, "ClientsUnknown") {
+		t.Errorf("traffic: %v; rollback: %v", trafficErr, rollbackErr)
+	}
+	split.Force = true
+	if _, err := w.services.SetTraffic(w.ctx, split); err != nil {
+		t.Errorf("forced: %v", err)
+	}
+}

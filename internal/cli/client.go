@@ -166,6 +166,18 @@ type closableTransport interface {
 // refuseRedirect keeps a token from being sent to a server that has not been verified.
 func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
+// askLeader repeats a call for the leader if a standby says that it cannot serve it.
+func askLeader(next connect.UnaryFunc) connect.UnaryFunc {
+	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+		resp, err := next(ctx, req)
+		if !errcode.HasReason(err, rpcauth.ReasonLeaderRequired) {
+			return resp, err
+		}
+		req.Header().Set(rpcauth.LeaderRequiredHeader, "true")
+		return next(ctx, req)
+	}
+}
+
 func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 	hc := &http.Client{Transport: &slowWarningTransport{next: t, threshold: slowResponseThreshold, warn: func() {
 		fmt.Fprintln(inv.env.Stderr, "fairlead: no response from the API after "+slowResponseThreshold.String()+"; still waiting "+
@@ -178,7 +190,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		ApplicationAPIServiceClient: fairleadv1connect.NewApplicationAPIServiceClient(hc, baseURL),
 
 		ResourceServiceClient:     fairleadv1connect.NewResourceServiceClient(hc, baseURL),
-		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL),
+		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL, connect.WithInterceptors(connect.UnaryInterceptorFunc(askLeader))),
 		DiscoveryAPIServiceClient: fairleadv1connect.NewDiscoveryAPIServiceClient(hc, baseURL),
 		PeerDiffAPIServiceClient:  fairleadv1connect.NewPeerDiffAPIServiceClient(hc, baseURL),
 		FailoverAPIServiceClient:  fairleadv1connect.NewFailoverAPIServiceClient(hc, baseURL),

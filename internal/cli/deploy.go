@@ -130,11 +130,10 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	return c.waitFor(cl, op)
 }
 
-// callContext asks for the leader if req has a queue, which only the leader can create, or if the command sets --mtls,
-// for which it checks the service's clients.
-func (cmd *deployCmd) callContext(ctx context.Context, req *fairleadv1.DeployRequest) context.Context {
+// deployContext asks for the leader if req has a queue, because only the leader can create one.
+func deployContext(ctx context.Context, req *fairleadv1.DeployRequest) context.Context {
 	ctx, call := connect.NewClientContext(ctx)
-	if req.GetTemplate().GetQueue() != "" || cmd.Requests.MTLS != nil && *cmd.Requests.MTLS && !cmd.Force {
+	if req.GetTemplate().GetQueue() != "" {
 		call.RequestHeader().Set(rpcauth.LeaderRequiredHeader, "true")
 	}
 	return ctx
@@ -329,7 +328,7 @@ func (cmd *deployCmd) selectKind(base *fairleadv1.Service) error {
 // submit sends req, together with the change of policy that --readiness asks for.
 func (cmd *deployCmd) submit(c *invocation, cl *client, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
 	if cmd.Readiness == nil {
-		return cl.Deploy(cmd.callContext(c.ctx, req), req)
+		return cl.Deploy(deployContext(c.ctx, req), req)
 	}
 	resources, err := cmd.readinessChange(c, cl)
 	if err != nil {

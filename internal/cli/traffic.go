@@ -15,7 +15,7 @@ type trafficCmd struct {
 	Name   string   `arg:"" noun:"service" help:"Name of the service or pool."`
 	Shares []string `arg:"" optional:"" name:"revision=percent" help:"Percentage of traffic for each revision, or for each of the service's sources, totalling 100. LATEST is the revision that was last deployed or rolled back to, so LATEST=100 sends all traffic to each new deploy. Omit to keep the current split."`
 	Tag    []string `sep:"none" placeholder:"TAG=REV" help:"Route the host name TAG---NAME to a revision or source; TAG- removes the tag. May be repeated."`
-	Force  bool     `help:"Give traffic to a source although it has no healthy instance."`
+	Force  bool     `help:"Give traffic to a source that has no healthy instance, or to a revision with mTLS that some clients cannot call."`
 
 	Move moveFlags `embed:"" group:"Moving between sources"`
 	followFlags

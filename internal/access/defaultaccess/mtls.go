@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/slo"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/view"
@@ -43,6 +44,7 @@ type MTLS struct {
 	Views    Views
 	Clients  interface {
 		Subscriptions(ctx context.Context, service string, limit int) routing.Subscriptions
+		Propagation(service string) (slo.Report, bool)
 	}
 	Log *slog.Logger
 }
@@ -172,12 +174,16 @@ func (m *MTLS) checkRegion(ctx context.Context, sinks []authz.Use) error {
 	return m.CheckClients(ctx, sinks, names...)
 }
 
-// CheckClients returns an [errcode.Conflict] error if one of the services has a sink, or a connected client that cannot
+// CheckClients returns an [errcode.Conflict] error if one of the services has a sink, or may have a client that cannot
 // use mutual TLS. No rollback would notice that those fail. Only the leader knows the clients.
 func (m *MTLS) CheckClients(ctx context.Context, sinks []authz.Use, services ...string) error {
 	var found []string
+	unknown := 0
 	for _, name := range services {
-		for _, c := range m.Clients.Subscriptions(ctx, name, 0).Subscribers {
+		absent, _ := m.Clients.Propagation(name) // first, so that a client that reconnects meanwhile is not missed
+		clients := m.Clients.Subscriptions(ctx, name, 0)
+		unknown += absent.Disconnected + clients.Omitted + len(clients.UnreachableRelays)
+		for _, c := range clients.Subscribers {
 			identifiedEnvoy := strings.HasPrefix(c.Library, "envoy") && !strings.HasSuffix(c.Name, "/anonymous")
 			if c.Library == acks.DNSLibrary || c.Library == acks.ConsulLibrary || strings.HasSuffix(c.Library, "(xDS)") && !identifiedEnvoy {
 				found = append(found, c.Role+"/"+c.Name+" ("+c.Library+") calls "+name)
@@ -189,7 +195,10 @@ func (m *MTLS) CheckClients(ctx context.Context, sinks []authz.Use, services ...
 			}
 		}
 	}
-	if slices.Sort(found); len(found) == 0 {
+	if slices.Sort(found); len(found) == 0 && unknown > 0 {
+		return errcode.New(errcode.Conflict, "retry in a minute or, if all of them can, add --force",
+			"cannot require mTLS: clients that are reconnecting or cannot be listed may be unable to use it").WithReason("ClientsUnknown")
+	} else if len(found) == 0 {
 		return nil
 	}
 	return errcode.New(errcode.Conflict, "move them to the node proxy or a gateway, or add --force",

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/slo"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -95,3 +96,5 @@ func TestCheckClients_FindsThoseWithoutMTLS(t *testing.T) {
 		}
 	}
 }
+
+func (oneClient) Propagation(string) (slo.Report, bool) { return slo.Report{}, true }

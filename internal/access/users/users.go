@@ -142,20 +142,25 @@ func GrantsOf(ctx context.Context, st store.Store, name string) (rbac.Grants, er
 	return config.grantsOf(u), err
 }
 
-// ReservedDomains returns the domains in the grants of all users and OIDC groups, in no order.
-func ReservedDomains(ctx context.Context, st store.Store) (domains []string, _ error) {
+// AllGrants returns the grants of all users and OIDC groups, in no order.
+func AllGrants(ctx context.Context, st store.Store) (grants rbac.Grants, _ error) {
 	all, err := records.List(ctx, st, kindUser, "")
 	if err != nil {
 		return nil, err
 	}
 	config, _, _, err := records.Get(ctx, st, kindOIDC, oidcRecord)
-	var grants rbac.Grants
 	for _, u := range all {
 		grants = append(grants, u.Grants...)
 	}
 	for _, group := range cmp.Or(config, &OIDC{}).Groups {
 		grants = append(grants, group...)
 	}
+	return grants, err
+}
+
+// ReservedDomains returns the domains of [AllGrants].
+func ReservedDomains(ctx context.Context, st store.Store) (domains []string, _ error) {
+	grants, err := AllGrants(ctx, st)
 	for _, g := range grants {
 		domains = append(domains, g.Domains...)
 	}

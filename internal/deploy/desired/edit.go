@@ -148,6 +148,8 @@ type RollbackOptions struct {
 	To               string // the target revision; empty means the one that served previously
 	ExpectedRevision string // if set, the rollback fails unless it picks this revision
 	DryRun           bool   // report the target revision without changing anything
+	// Check, if set, can refuse the chosen revision.
+	Check func(revision string) error
 }
 
 // RollbackResult describes the rollback that was chosen.
@@ -176,6 +178,11 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 			return next, errcode.New(errcode.Conflict, "run the rollback again",
 				"the rollback target of %s is now %s instead of %s; nothing was changed",
 				r.Service, choice.Revision, o.ExpectedRevision)
+		}
+		if o.Check != nil {
+			if err := o.Check(choice.Revision); err != nil {
+				return next, err
+			}
 		}
 		for _, rev := range s.revisions {
 			lost := func(s service.Slot) bool { return cs.IsRetired(s.Host) || cs.Expired[s.Host] }

@@ -53,6 +53,9 @@ const PrincipalHeader = "Fairlead-Principal"
 // set it on the deploy of a pool with a queue, because only the leader can create the queue.
 const LeaderRequiredHeader = "Fairlead-Leader-Required"
 
+// ReasonLeaderRequired is the reason of a standby's error for a request that must be repeated with [LeaderRequiredHeader].
+const ReasonLeaderRequired = "LeaderRequired"
+
 // StaleHeader marks the response of a leader that could not reach the store, and answered from its memory. It may
 // lack changes that another replica has just made.
 const StaleHeader = "Fairlead-Stale"
