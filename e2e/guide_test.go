@@ -28,9 +28,15 @@ func TestGuide_Workstation(t *testing.T) {
 		"docs/guides/troubleshooting.md",
 	} {
 		t.Run(filepath.Base(guide), func(t *testing.T) {
-			if netns.Enter(t) {
-				runTutorial(t, append([]tutorialStep{{command: "fairlead up"}}, readTutorial(t, guide)...), "..")
+			if !netns.Enter(t) {
+				return
 			}
+			steps, program := []tutorialStep{{command: "fairlead up"}}, filepath.Join(t.TempDir(), "faulty")
+			for _, step := range readTutorial(t, guide) { // two guides build this program, and they run in parallel
+				step.command = strings.NewReplacer("./bin/faulty", program, "bin/faulty", program).Replace(step.command)
+				steps = append(steps, step)
+			}
+			runTutorial(t, steps, "..")
 		})
 	}
 }
