@@ -57,7 +57,7 @@ type batch struct {
 
 // transact commits what stage adds to a batch, and repeats it after a conflict with another writer.
 func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*batch) error) (err error) {
-	for range maxBatchAttempts {
+	for attempt := 1; ; attempt++ {
 		staging, txn := a.Store.Begin(ctx)
 		b := &batch{resourceAPI: a, dryRun: dryRun, user: a.authorizer.permissions(ctx)}
 		b.ctx = context.WithValue(staging, hostNameWatchKey{}, &b.names)
@@ -65,11 +65,12 @@ func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*bat
 		if err = stage(b); err == nil && !dryRun {
 			err = b.commit(ctx, txn)
 		}
-		if store.AsConflict(err) == nil {
-			break
+		// Of the batches that add paths of one host name at the same time, only one succeeds in each round.
+		conflict := store.AsConflict(err)
+		if conflict == nil || ctx.Err() != nil || attempt >= maxBatchAttempts && conflict.Key.Kind != kindHostNameChange.Name {
+			return err
 		}
 	}
-	return err
 }
 
 func (b *batch) commit(ctx context.Context, txn *table.Txn) error {

@@ -274,6 +274,25 @@ func TestHostNames_ConcurrentClaims(t *testing.T) {
 	}
 }
 
+func TestHostNames_ManyServicesCanTakePathsOfOneHostAtOnce(t *testing.T) {
+	w, attempts := newResourceFixture(t), 0
+	req := &pb.ApplyResourcesRequest{Deploys: []*pb.DeployRequest{
+		{Service: "last", Template: &pb.Template{Command: []string{"sleep"}}, HostNames: []string{"shop.example/last"}},
+	}}
+	ctx := identity.ContextWithPeer(w.ctx, identity.LocalOperator(identity.DefaultTrustDomain, "ann"))
+	err := w.api.resources.transact(ctx, false, func(b *batch) error {
+		_, err := b.apply(req)
+		if attempts++; attempts <= 2*maxBatchAttempts {
+			name := strings.Repeat("a", attempts)
+			w.mustDeploy(&pb.DeployRequest{Service: name, HostNames: []string{"shop.example/" + name}})
+		}
+		return err
+	})
+	if err != nil {
+		t.Errorf("after %d attempts: %v", attempts, err)
+	}
+}
+
 func TestRoutes_DoNotPassToANewOwner(t *testing.T) {
 	w := newResourceFixture(t)
 	routes := resources(
