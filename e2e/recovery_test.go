@@ -211,7 +211,7 @@ func padHistory(p *cluster, name string, n int) {
 
 // writeDuringTeardown checks that a deploy survives a deletion that is still erasing events.
 func writeDuringTeardown(t *testing.T, p *cluster, f *faults, name string) {
-	slow := f.set(t, crashpoints.Rule{Fault: crashpoints.Late, Delay: time.Second, Always: true, Call: []string{"-event " + name + "."}})
+	slow := f.set(t, crashpoints.Rule{Fault: crashpoints.Late, Delay: 4 * time.Second, Always: true, Call: []string{"-event " + name + "."}})
 	deletion := p.start("delete", name)
 	slow.waitHits(2) // events are being deleted
 	created := p.start(p.deployArgs(name)...)
