@@ -92,12 +92,16 @@ func Reserve() (address string, release func(), err error) {
 		if err != nil {
 			continue // already reserved
 		}
+		syscall.ForkLock.RLock() // a child process would keep the port bound until its exec
 		l, err := net.Listen("tcp4", loopback(port))
+		if err == nil {
+			l.Close()
+		}
+		syscall.ForkLock.RUnlock()
 		if err != nil {
 			reservation.Close()
 			continue
 		}
-		l.Close()
 		return loopback(port), func() { reservation.Close() }, nil
 	}
 	return "", nil, fmt.Errorf("there is no free port between %d and %d", firstPort, firstPort+numPorts-1)
