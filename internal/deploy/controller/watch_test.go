@@ -91,6 +91,31 @@ func TestScale_ShowsAFailedDownload(t *testing.T) {
 	})
 }
 
+func TestWatch_InterruptedExclusiveRestartEndsOnceReady(t *testing.T) {
+	for _, n := range []int{1, 2} {
+		withCluster(t, 1, func(r *fixture) {
+			c := r.startExclusive(1)
+			defer r.forbidOverlap(n)()
+			r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+				return hosttest.Behaviour{ReadyAfter: 30 * time.Second}
+			})
+			r.restart("solo")
+			target := state.Target{Service: "solo", Generation: r.desired("solo").Generation, Kind: service.WorkRestart}
+			early, late := r.watch(c, target), r.watch(c, target)
+			time.Sleep(15 * time.Second)
+			r.scaleTo("solo", n)
+			time.Sleep(5 * time.Second)
+			if got := early(); got != nil {
+				t.Errorf("scaled to %d: result = %+v while the instance is starting", n, got)
+			}
+			time.Sleep(time.Minute)
+			if got := late(); got == nil || got.Outcome != "done" || len(r.live("solo-00001")) != n {
+				t.Errorf("scaled to %d: result = %+v with %d live instances, want done", n, got, len(r.live("solo-00001")))
+			}
+		})
+	}
+}
+
 func TestWatch_FollowsACommandThatIsOvertaken(t *testing.T) {
 	restart := func(r *fixture) { r.restart("web") }
 	scale := func(n int) func(*fixture) { return func(r *fixture) { r.scaleTo("web", n) } }

@@ -397,11 +397,25 @@ func (p planner) planRestart() Work {
 		}
 	}
 	for _, r := range p.snapshot.ActiveRevisions() {
-		if r.Value.RestartGeneration < p.snapshot.Operations().PendingRestart() && !p.hasWaitingSaga(WorkRestart) {
+		pending := p.snapshot.Operations().PendingRestart()
+		if (r.Value.RestartGeneration < pending || pending > 0 && p.restartInterrupted()) && !p.hasWaitingSaga(WorkRestart) {
 			return Work{Kind: WorkRestart, Reason: "a restart was requested"}
 		}
 	}
 	return Work{}
+}
+
+// restartInterrupted reports whether the last restart gave way to a change that leaves it requested, such as scaling.
+// An exclusive revision records a restart before its new instances are ready, so it cannot show that.
+func (p planner) restartInterrupted() bool {
+	var last saga.Record
+	for _, doc := range p.snapshot.Sagas {
+		if doc.Value.Kind == WorkRestart && doc.Value.Generation >= last.Generation {
+			last = doc.Value
+		}
+	}
+	d := &p.snapshot.Desired.Value
+	return last.State == saga.Superseded && last.Generation > d.AbortedGeneration && last.Generation >= d.RolloutGeneration()
 }
 
 // planMarkApplied plans to mark the desired state as applied once it needs no further work.
