@@ -137,10 +137,10 @@ func instanceHealth(s *engine.InstanceStatus) service.InstanceHealth {
 		return service.InstanceStandby
 	case s.Verdict == view.Ineligible:
 		return service.InstanceUnhealthy
-	case s.Rule == eligibility.Starting:
-		return service.InstanceStarting
 	case s.HealthUnknown:
 		return service.InstanceUnknown
+	case s.Rule == eligibility.Starting:
+		return service.InstanceStarting
 	}
 	return service.InstanceHealthy
 }

@@ -111,6 +111,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 			w.hosts[0].Instances[0].EarlyExits, w.hosts[0].Instances[0].LiveFor = 3, fleet.StableAfter
 		}, ready, "", 2},
 		"one is live but not evaluated": {withVerdict(view.Unknown, eligibility.Starting, false), degraded, service.ReasonInstancesNotReady, 1},
+		"one awaits a missing prober":   {withVerdict(view.Unknown, eligibility.Starting, true), unknown, service.ReasonNoEvidence, 1},
 		"one has no evidence":           {withVerdict(view.Unknown, eligibility.NoRecentEvidence, true), unknown, service.ReasonNoEvidence, 1},
 		"all fail probes":               {failProbes(engine.NoDoubt), down, service.ReasonInstancesUnhealthy, 0},
 		"the prober is cut off":         {failProbes(engine.ProbersCutOff), unknown, service.ReasonProbersCutOff, 0},

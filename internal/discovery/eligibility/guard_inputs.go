@@ -72,12 +72,12 @@ func (s *State) ServesDespiteProbes(c *Params, nowTick int64) bool {
 		!o.failing(c) && (o.Last > o.LastFailure || o.Last == o.LastHealthy)
 }
 
-// HealthUnknown reports whether the instance is in rotation only for lack of evidence: there is none,
-// or too little to act on its failing requests.
+// HealthUnknown reports whether the instance's verdict is due to a lack of evidence: there is none, too little to act
+// on its failing requests, or no prober has checked it although its source calls it ready.
 func (s *State) HealthUnknown(c *Params, nowTick int64) bool {
 	switch {
 	case !s.InRotation():
-		return false
+		return s.Rule == Starting && s.Probes.At == 0 && s.probeOverdue(nowTick)
 	case s.Verdict == Unknown:
 		return true
 	case !c.Profile.Probe && !c.Profile.Self, c.Static && !c.isFresh(s.Probes.Last, nowTick):

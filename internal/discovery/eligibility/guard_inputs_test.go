@@ -27,3 +27,16 @@ func TestHealthUnknown_IfOutcomesAreTheOnlySignal(t *testing.T) {
 		}
 	}
 }
+
+func TestHealthUnknown_WhileNoProberChecksAReadyInstance(t *testing.T) {
+	for _, ready := range []bool{true, false} {
+		c, s := NewParams(DefaultContract()), State{RegisteredAt: 1}
+		for tick := int64(1); tick < 10; tick++ {
+			s.Self = SelfReportState{At: tick, Ready: ready}
+			s.Evaluate(c, ForcedEjection{Listening: true}, tick)
+			if got, want := s.HealthUnknown(c, tick), ready && tick > firstProbeWait; got != want || s.Rule != Starting {
+				t.Errorf("ready %t, tick %d: HealthUnknown = %t with rule %v, want %t while starting", ready, tick, got, s.Rule, want)
+			}
+		}
+	}
+}

@@ -23,7 +23,7 @@ type InstanceStatus struct {
 	Flaps            int // times its health moved it in or out of rotation in the last ten minutes
 	Freshness        eligibility.Freshness
 	QuarantinedUntil int64 // tick at which quarantine ends; 0 if not quarantined
-	HealthUnknown    bool  // it is in rotation, but no recent evidence shows that it can serve
+	HealthUnknown    bool  // no recent evidence shows whether it can serve
 	Duplicate        bool  // views omit it, because another source's instance at its address takes precedence
 	// OnlyProbesFail is set if probes have ejected it, and no other signal says that it fails.
 	OnlyProbesFail      bool
