@@ -174,7 +174,7 @@ func gatewayAlerts(cache *storeCache, w *service.ClusterState) (out alert.List) 
 		if g.Stale() {
 			out.Add(ReasonGatewayUnreachable,
 				"Gateway {gateway} is unreachable, so instances that it may route to keep running. "+
-					"Restart it, or run `fairlead cluster gateways retire {gateway}`.", g.Name)
+					"Check its log and its machine's clock, restart it, or run `fairlead cluster gateways retire {gateway}`.", g.Name)
 		}
 		if g.State == nil {
 			continue

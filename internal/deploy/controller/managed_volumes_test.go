@@ -265,8 +265,8 @@ func TestRestore_KeepsAnExclusiveInstanceThatWasReplaced(t *testing.T) {
 	}
 }
 
-// Two restores of one backup start from the same epoch number. A host that knew the first then seems to know more than the
-// store, so its slots are normally kept. That must not apply to an exclusive one whose service runs elsewhere.
+// If a backup is restored twice, a host that was away for the second restore returns with a newer epoch than the store has.
+// Such a host normally keeps its slots, but not that of an exclusive service which now runs elsewhere.
 func TestRestore_ReturningHostDoesNotStartASecondCopy(t *testing.T) {
 	for handover, wantObsolete := range map[string]int{service.HandoverExclusive: 1, "": 0} {
 		withVolumes(t, func(r *volumeFixture) {

@@ -40,8 +40,8 @@ type Desired struct {
 	Template Template `json:"template"`
 	// UserNumber never changes until the service is deleted.
 	UserNumber UserNumber `json:"userNumber,omitzero"`
-	// Attachments are those of the last deploy. A rollback or abort can only remove some, so it cannot restore
-	// a user's permission to deploy with a secret that has been detached.
+	// Attachments are the secrets, volumes and queue that anyone who may deploy the service may keep using. A deploy sets
+	// them. A rollback or abort never adds any, even if the template that it restores has more.
 	Attachments []Attachment `json:"attachments,omitempty"`
 	// Instances is the fixed instance count; zero stops the workload. With Autoscaling, it is the minimum, but at least 1.
 	Instances   int         `json:"instances"`

@@ -49,7 +49,8 @@ func (wt *watcher) result(r saga.Record, hasSaga bool) *Result {
 			return e
 		}
 	}
-	// A command that changes nothing gets the current generation, which may be that of a deploy.
+	// A scale, restart or traffic command that changes nothing is given the current generation. If a deploy created that
+	// generation and failed, it is never applied, so the command must report the failure rather than wait.
 	sharesDeploy := !hasSaga && wt.runsBesideDeploy() && wt.lastFailed.Generation == wt.generation &&
 		d.RolloutGeneration() == wt.generation && d.TrafficGeneration != wt.generation
 	if wt.desired.Exists() && (c.Latest == "" || sharesDeploy) && d.BlockedBy(wt.lastFailed) {

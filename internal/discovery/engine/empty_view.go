@@ -62,6 +62,7 @@ func (sh *shard) noHealthyInstancesAlert(name string) alert.Alert {
 	a := alert.New(ReasonNoHealthyInstances, "No instance is known to be healthy.")
 	if x, ok := sh.eval.Health(name).FirstUnhealthy(); ok {
 		a = alert.New(ReasonNoHealthyInstances, "No healthy instances. Instance {instance}: {cause}.", x.StableName(), sh.describeVerdict(x))
+		a = a.AppendIf(sh.probeDoubt(&x) == RequestsSucceed, " Its requests succeed, so the health check or the probers' network may be at fault.")
 	}
 	return a.Append(" Run `fairlead instances {service}`.", name)
 }

@@ -291,20 +291,25 @@ func (e *Engine) InstanceVerdicts(name string) ([]InstanceStatus, bool) {
 func (e *Engine) VisitVerdicts(name string, visit func(*InstanceStatus)) (ok bool) {
 	return e.query(name, func(sh *shard) {
 		var s InstanceStatus
-		revisionServes := func(t RevisionTraffic) bool { // gRPC's xDS clients do not say which instance they called
-			return t.Revision == s.Revision && t.UnattributedRequests > 0 && t.Errors < minUnattributedErrorFraction*t.Requests
-		}
 		for s.InstanceStatus = range sh.eval.Health(name).Statuses(false) {
-			switch s.ProbeDoubt = NoDoubt; {
-			case !s.OnlyProbesFail || s.Gone || s.Terminating:
-			case s.ServesDespiteProbes, slices.ContainsFunc(e.summaryOf(name).traffic, revisionServes):
-				s.ProbeDoubt = RequestsSucceed
-			case sh.probes.ProbersCutOff(s.NumericID):
-				s.ProbeDoubt = ProbersCutOff
-			}
+			s.ProbeDoubt = sh.probeDoubt(&s.InstanceStatus)
 			visit(&s)
 		}
 	})
+}
+
+func (sh *shard) probeDoubt(s *evaluate.InstanceStatus) ProbeDoubt {
+	revisionServes := func(t RevisionTraffic) bool { // gRPC's xDS clients do not say which instance they called
+		return t.Revision == s.Revision && t.UnattributedRequests > 0 && t.Errors < minUnattributedErrorFraction*t.Requests
+	}
+	switch {
+	case !s.OnlyProbesFail || s.Gone || s.Terminating:
+	case s.ServesDespiteProbes, slices.ContainsFunc(sh.summaries.get(s.Service).traffic, revisionServes):
+		return RequestsSucceed
+	case sh.probes.ProbersCutOff(s.NumericID):
+		return ProbersCutOff
+	}
+	return NoDoubt
 }
 
 func instanceStatuses(e *Engine, name string, explain bool) (out []InstanceStatus, ok bool) {
