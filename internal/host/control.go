@@ -177,7 +177,7 @@ func (c *controlClient) handshake(stream controlStream) error {
 		return fmt.Errorf("no handshake response from the control plane: %w", err)
 	}
 	if r := m.GetRejection(); r != nil {
-		return fmt.Errorf("the control plane rejected this host: %s", r.GetReason())
+		return reconnect.Rejection{Reason: r.GetReason()}
 	}
 	if m.GetWelcome() == nil {
 		return errors.New("unexpected handshake response from the control plane")

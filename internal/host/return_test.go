@@ -5,11 +5,13 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/peer"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -20,10 +22,14 @@ import (
 // judge is a control plane that answers a hello, or hangs if answer returns nil.
 type judge struct {
 	pb.UnimplementedHostControlServiceServer
-	answer func(*pb.HostHello) *pb.AttachResponse
+	answer    func(*pb.HostHello) *pb.AttachResponse
+	connected func(from string) // may be nil
 }
 
 func (j judge) Attach(stream grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse]) error {
+	if p, ok := peer.FromContext(stream.Context()); ok && j.connected != nil {
+		j.connected(p.Addr.String())
+	}
 	m, err := stream.Recv()
 	if answer := j.answer(m.GetHello()); err == nil && answer != nil {
 		err = stream.Send(answer)
@@ -62,6 +68,26 @@ func welcome(obsolete bool) func(*pb.HostHello) *pb.AttachResponse {
 
 func standby(*pb.HostHello) *pb.AttachResponse {
 	return &pb.AttachResponse{Message: &pb.AttachResponse_Rejection{Rejection: &pb.HostRejection{Reason: "standby"}}}
+}
+
+func TestRun_FindsTheLeaderBehindALoadBalancer(t *testing.T) {
+	var mu sync.Mutex
+	var peers []string
+	balancer := judge{connected: func(from string) {
+		mu.Lock()
+		defer mu.Unlock()
+		peers = append(peers, from)
+	}, answer: standby}
+	address := balancer.serve(t)
+	startHostIn(t, t.TempDir(), func(c *host.Config) { c.Control = []string{address} })
+	waitFor(t, "the host has tried three times", func() bool {
+		mu.Lock()
+		defer mu.Unlock()
+		if len(peers) > 2 && peers[1] == peers[2] {
+			t.Fatal("the host tried again on the connection to the standby")
+		}
+		return len(peers) > 2
+	})
 }
 
 func TestRun_AsksLeaderBeforeStartingStoredSlots(t *testing.T) {

@@ -2,6 +2,7 @@ package reconnect
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -32,6 +33,7 @@ type ConnCache struct {
 
 	mu   sync.Mutex
 	idle map[string]*idleConn // by address
+	last string               // the address of the previous call of Use
 }
 
 type idleConn struct {
@@ -57,7 +59,11 @@ func (c *ConnCache) Use(ctx context.Context, address string, f func(*grpc.Client
 		err = f(conn)
 	}
 	// A certificate that was refused may have been replaced by the next attempt.
-	if code := status.Code(err); code == codes.Unauthenticated || code == codes.PermissionDenied || !time.Now().Before(expires) {
+	code := status.Code(err)
+	refused := code == codes.Unauthenticated || code == codes.PermissionDenied
+	// A client's only address may be a load balancer, which needs a new connection to choose another replica.
+	balanced := address == c.last && (code == codes.Unavailable || errors.As(err, new(Rejection)))
+	if c.last = address; refused || balanced || !time.Now().Before(expires) {
 		_ = conn.Close()
 		return err
 	}
