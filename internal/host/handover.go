@@ -3,6 +3,7 @@ package host
 import (
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
@@ -44,9 +45,10 @@ func (t *slotTable) inherit(a service.Assignment) slotRecord {
 // leader, or the leader no store. It returns when the slot no longer has one.
 func (sv *supervisor) watchTrial(s *slot) {
 	var started time.Time
+	var failures logthrottle.Throttle
 	for retry.Sleep(sv.ctx, trialInterval) {
 		sv.table.mu.Lock()
-		r, passed := s.rec, s.asleep()
+		r, passed := s.rec, s.asleep() || s.settled
 		for _, inst := range s.instances {
 			passed = passed || max(inst.liveFor(), inst.lastLiveFor) > r.Assignment.MinReady
 		}
@@ -65,7 +67,7 @@ func (sv *supervisor) watchTrial(s *slot) {
 		case failed && !sv.control.managed.Load():
 			err = sv.undoHandover(s)
 		}
-		if err != nil {
+		if err != nil && failures.RecordFailure(time.Now()) {
 			sv.log.Error("cannot finish or undo a handover", "slot", s.name, "error", err)
 		}
 	}
@@ -76,8 +78,10 @@ func (sv *supervisor) watchTrial(s *slot) {
 func (sv *supervisor) undoHandover(s *slot) error {
 	sv.handoverMu.Lock()
 	defer sv.handoverMu.Unlock()
-	r := sv.table.record(s)
-	if r.Fallback == nil || r.Stop != nil {
+	sv.table.mu.Lock()
+	r, settled := s.rec, s.settled
+	sv.table.mu.Unlock()
+	if r.Fallback == nil || r.Stop != nil || settled {
 		return nil
 	}
 	a := *r.Fallback
@@ -95,7 +99,7 @@ func (sf *slotFiles) dropFallback(st service.Stop) error {
 	sf.table.mu.Lock()
 	for _, s := range sf.table.slots {
 		if f := s.rec.Fallback; f != nil && f.Slot == st.Slot && f.RevisionUID == st.RevisionUID {
-			heir = s
+			heir, s.settled = s, true
 		}
 	}
 	sf.table.mu.Unlock()

@@ -2,6 +2,8 @@ package host_test
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -53,16 +55,27 @@ func TestHandover_KeepsTheAddressAndIsUndoneIfItFails(t *testing.T) {
 }
 
 func TestHandover_IsNotUndoneAfterAnOrdinaryStop(t *testing.T) {
+	t.Run("saved", func(t *testing.T) { testHandoverIsNotUndone(t, false) })
+	t.Run("lost on a full disk", func(t *testing.T) { testHandoverIsNotUndone(t, true) })
+}
+
+func testHandoverIsNotUndone(t *testing.T, lost bool) {
 	r := startHost(t)
 	old, next := assignment(hosttest.TemplateOf(hosttest.Serves)), assignment(hosttest.TemplateOf(hosttest.NeverListens))
 	next.Slot, next.Revision, next.Template.ReadyTimeout = "hello-00002.0", "hello-00002", time.Hour
 	next.Replaces = []service.Stop{{Slot: old.Slot, Reason: service.StopOnTrial}}
 	r.assign(t, old.Template)
 	r.awaitLive(t)
-	if err := errors.Join(r.Assign(next), r.Stop(service.Stop{Slot: old.Slot})); err != nil {
+	file := filepath.Join(r.dir, "slots", next.Slot+".json")
+	err := r.Assign(next)
+	record, readErr := os.ReadFile(file)
+	err = errors.Join(err, readErr, r.Stop(service.Stop{Slot: old.Slot}))
+	if r.shutdown(t); err == nil && lost {
+		err = os.WriteFile(file, record, 0o600)
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
-	r.shutdown(t)
 	r = startHostIn(t, r.dir, nil)
 	next.Template, next.RestartGeneration = hosttest.TemplateOf(hosttest.Exits), 1
 	if err := r.Assign(next); err != nil {

@@ -209,9 +209,7 @@ func (h *Host) Run(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
-	if !h.cfg.BesideStore {
-		h.supervisor.table.holdExclusiveSlots()
-	}
+	h.supervisor.table.holdExclusiveSlots(!h.cfg.BesideStore)
 	h.supervisor.files.setFinal(false)
 	leftovers := h.launcher.volumes.store.Leftovers()
 	h.workers.Go(func() { h.launcher.volumes.discard(leftovers...) })

@@ -39,6 +39,8 @@ type slot struct {
 	wakeUnsaved bool
 	// unconfirmed keeps the slot from starting a process until a leader has judged it. See holdExclusiveSlots.
 	unconfirmed bool
+	// settled rules out a return to the fallback, even while that cannot be saved.
+	settled bool
 }
 
 func newSlot(r slotRecord) *slot {

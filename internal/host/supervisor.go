@@ -105,9 +105,10 @@ func (t *slotTable) storedSlots() (out []*pb.StoredSlot) {
 	return out
 }
 
-// holdExclusiveSlots makes exclusive slots wait for a leader unless the host shut down cleanly. A disk that was read-only
-// lacks the stops of that time, so their service may now run elsewhere. It cannot if it still runs here. See ADR 0032.
-func (t *slotTable) holdExclusiveSlots() {
+// holdExclusiveSlots distrusts the exclusive slots unless the host shut down cleanly, or their service still runs here. A disk that
+// was read-only or full lacks the stops of that time. The service may therefore run elsewhere, so they wait for a leader if wait is
+// set. A handover may also have been completed, so only a leader can undo one. See ADR 0032.
+func (t *slotTable) holdExclusiveSlots(wait bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	running := map[string]bool{}
@@ -118,7 +119,8 @@ func (t *slotTable) holdExclusiveSlots() {
 	}
 	for _, s := range t.slots {
 		a := &s.rec.Assignment
-		s.unconfirmed = a.Template.Exclusive() && !a.RunsTasks() && !s.rec.Final && s.rec.Stop == nil && !running[a.Service]
+		doubtful := !a.RunsTasks() && !s.rec.Final && s.rec.Stop == nil && !running[a.Service]
+		s.unconfirmed, s.settled = wait && doubtful && a.Template.Exclusive(), doubtful && s.rec.Fallback != nil
 	}
 }
 

@@ -1,6 +1,7 @@
 package credits
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -33,7 +34,8 @@ func (b *Broker) SetGateways(addresses map[string]string) error {
 	for name, address := range addresses {
 		known[name] = knownGateway{Address: address}
 	}
-	if err := b.cfg.Dir.WriteWithBackup(fileGateways, known); err != nil {
+	// An error ends the session with the leader, so a full disk must not cause one needlessly.
+	if err := b.cfg.Dir.WriteWithBackup(fileGateways, known); err != nil && !maps.Equal(known, b.unexpiredGateways()) {
 		return err
 	}
 	b.applyGateways(known)
