@@ -99,3 +99,22 @@ func TestFullDisk_AllowsRecoveryCommands(t *testing.T) {
 	wantOnly("hello", rev2("hello"))
 	c.finish()
 }
+
+func TestFullDisk_UpStartsWithoutItsReserve(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.enter = w.mountTmpfs("120m")
+	up := w.up()
+	w.must("deploy", "hello", "--", "python3", "-m", "http.server", "$(PORT)")
+	up.kill()
+	w.shell("cd " + w.data + "; truncate -s0 control/store.db.ballast; dd if=/dev/zero of=filler bs=4k 2>/dev/null || true")
+	up = w.start(up.cmd.Args[len(w.enter)+1:]...)
+	up.waitFor("serving from cached routes")
+	eventually(t, "the gateway serves", func() bool {
+		code, _, _, err := w.tryGet("hello", "/")
+		return err == nil && code == 200
+	})
+	w.shell("rm " + w.data + "/filler")
+	up.waitFor("fairlead is up")
+	w.must("restart", "hello")
+}

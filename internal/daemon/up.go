@@ -114,6 +114,9 @@ func (lc *localCluster) run(ctx context.Context) (err error) {
 	if err := lc.serve(ctx); err != nil {
 		return ignoreIfCanceled(ctx, err)
 	}
+	if !lc.control.elector.Leading() {
+		p.reportUp("fairlead is serving from cached routes until it can write to its store; check the disk of %s", p.Data)
+	}
 	if err := pollUntil(ctx, func() bool { return lc.isReady() || lc.storeCorruption() != nil }); err != nil {
 		return nil // interrupted during startup
 	} else if err := lc.storeCorruption(); err != nil {
@@ -208,13 +211,17 @@ func hostNameForZone(zone string) string { return "host-" + zone }
 // leadershipTimeout limits the wait to become leader. It allows a crashed leader's lease to expire.
 const leadershipTimeout = 12 * time.Second
 
-// awaitLeadership waits up to leadershipTimeout for the local replica to become the leader.
+// awaitLeadership waits up to leadershipTimeout for the local replica to become the leader. The embedded store can have
+// no other, so it is no error if that cannot be written: the other roles then serve from their caches.
 func (lc *localCluster) awaitLeadership(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, leadershipTimeout)
 	defer cancel()
-	err := pollUntil(limited, func() bool { return lc.control.elector.Leading() || lc.storeCorruption() != nil })
-	if err := lc.storeCorruption(); err != nil {
-		return err
+	st, embedded := lc.control.rawStore.(*sqlite.Store)
+	err := pollUntil(limited, func() bool {
+		return lc.control.elector.Leading() || lc.storeCorruption() != nil || embedded && st.ReserveUsedUp()
+	})
+	if embedded {
+		return cmp.Or(lc.storeCorruption(), ctx.Err())
 	}
 	if other := lc.control.elector.Leader(); err != nil && ctx.Err() == nil && other.Holder != "" {
 		return errcode.New(errcode.Conflict, "use a different --store, or run `fairlead control`, `gateway` and `host` separately for a multi-replica cluster",
