@@ -45,17 +45,14 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 			if j.Generation < m.GetExpectedGeneration() {
 				return service.Desired{}, err
 			}
-			return service.Desired{Template: j.Spec.Template, Attachments: j.Spec.Template.Attachments()}, err
+			return requestedBy(j), err
 		})
 	case *fairleadv1.CancelRunRequest:
 		return p.checkCancel(ctx, m.GetRun())
 	case *fairleadv1.RunJobRequest:
-		if len(m.GetEnv()) == 0 {
-			return nil
-		}
-		// Variables such as LD_PRELOAD choose the code that a program runs.
-		j, _, _, err := records.Get(ctx, p.store, job.KindJob, m.GetJob())
-		return cmp.Or(err, p.checkAccount(j.Spec.Template), p.checkAccount(j.EffectiveSpec().Template))
+		return p.checkRun(ctx, m)
+	case *fairleadv1.RegisterRequest:
+		return p.checkConsulTags(nil, m.GetTags())
 	case *fairleadv1.SetTrafficRequest:
 		targets := slices.AppendSeq(revisionNames(m.GetTraffic()), maps.Values(m.GetTags()))
 		return p.checkRevisions(ctx, m.GetService(), targets, p.checkReturn)
@@ -69,6 +66,34 @@ func (p *permissions) checkContents(ctx context.Context, request any) error {
 		return p.checkInterruption(ctx, m.GetService(), false)
 	}
 	return nil
+}
+
+// requestedBy returns the template and attachments of a job's last deploy.
+func requestedBy(j job.Job) service.Desired {
+	return service.Desired{Template: j.Spec.Template, Attachments: j.Spec.Template.Attachments()}
+}
+
+// checkRun authorizes a run, which uses the job's previous template until the new one is in effect.
+func (p *permissions) checkRun(ctx context.Context, m *fairleadv1.RunJobRequest) error {
+	if len(m.GetEnv()) == 0 && p.deploysAnything() {
+		return nil
+	}
+	j, _, _, err := records.Get(ctx, p.store, job.KindJob, m.GetJob())
+	t := j.EffectiveSpec().Template
+	if len(m.GetEnv()) > 0 { // variables such as LD_PRELOAD choose the code that a program runs
+		err = cmp.Or(err, p.checkAccount(j.Spec.Template), p.checkAccount(t))
+	}
+	return cmp.Or(err, p.checkAttachments(ctx, t, func() (service.Desired, error) { return requestedBy(j), nil }))
+}
+
+// checkConsulTags keeps a scoped user from adding tags. Proxies such as Traefik read them as routes for any host name.
+func (p *permissions) checkConsulTags(old, tags []string) error {
+	if p.deploysAnything() || !slices.ContainsFunc(tags, func(tag string) bool { return !slices.Contains(old, tag) }) {
+		return nil
+	}
+	err := p.denied(rbac.DeployServices, "for every service, which adding a Consul tag needs")
+	err.Hint = "ask an administrator to add it to the service's consulTags"
+	return err
 }
 
 // checkSettings authorizes the fields of a service's settings that reach beyond the service.
@@ -98,6 +123,9 @@ func (p *permissions) checkSettings(ctx context.Context, name string, oldSpec, n
 		if err := p.check(ctx, rbac.OperateCluster, ""); err != nil {
 			return fmt.Errorf("cannot add an alias: %w", err)
 		}
+	}
+	if err := p.checkConsulTags(old.GetConsulTags(), spec.GetConsulTags()); err != nil {
+		return err
 	}
 	if !sameSelections(old, spec, true) || spec == nil && (owner == ownership.Orchestrator || old == nil && owner == ownership.Sources) {
 		if err := p.check(ctx, rbac.ConfigureCluster, ""); err != nil {
@@ -199,6 +227,11 @@ func (p *permissions) checkAccess(ctx context.Context, t service.Template, loadC
 			return err
 		}
 	}
+	return p.checkAttachments(ctx, t, loadCurrent)
+}
+
+// checkAttachments requires a permission for each of t's attachments that the workload's last deploy lacks.
+func (p *permissions) checkAttachments(ctx context.Context, t service.Template, loadCurrent func() (service.Desired, error)) error {
 	for _, a := range t.Attachments() {
 		denial := p.checkAttachment(ctx, a)
 		if denial == nil {

@@ -74,6 +74,10 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	} {
 		w.put(service.KindRevision.Name, name, service.Revision{Service: "pay-cut", Name: name, Template: template})
 	}
+	for name, stage := range map[string]job.Stage{"pay-detaching": job.StageFailed, "pay-detached": job.InEffect} {
+		w.put(job.KindJob.Name, name, job.Job{Deployment: job.Deployment{Stage: stage, Earlier: []job.EarlierTemplate{{Template: shared}}}})
+	}
+	w.put(job.KindJob.Name, "pay-attached", job.Job{Spec: job.Spec{Template: shared}})
 	w.put(job.KindJob.Name, "pay-root", job.Job{Spec: job.Spec{Template: service.Template{User: "root"}}})
 	w.put(service.KindHostName.Name, "login.corp.example.com", service.HostNameClaim{Service: "web"})
 	w.put(service.KindHostName.Name, "old.bank.example.com", service.HostNameClaim{Service: "pay-api"})
@@ -212,6 +216,15 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		{payDeployer, "Deploy", `{"service": "pay-cut", "expectedGeneration": 5, "traffic": [{"revision": "pay-cut-volume"}]}`, denied},
 		{payDeployer, "Deploy", deploy("pay-cut", "5", `{}`), allowed},
 		{payDeployer, "AbortService", `{"service": "pay-cut"}`, denied},
+		{payDeployer, "RunJob", `{"job": "pay-detaching"}`, denied},
+		{payDeployer, "RunJob", `{"job": "pay-detached"}`, allowed},
+		{payDeployer, "RunJob", `{"job": "pay-attached"}`, allowed},
+
+		// Consul tags, which proxies read as routes.
+		{payDeployer, "ApplyResources", settings("pay-here", `{"consulTags": ["traefik.enable=true"]}`), denied},
+		{rbac.Grant{Role: rbac.Deployer}, "ApplyResources", settings("pay-here", `{"consulTags": ["traefik.enable=true"]}`), allowed},
+		{payDeployer, "Register", `{"service": "pay-here", "tags": ["traefik.enable=true"]}`, denied},
+		{payDeployer, "Register", `{"service": "pay-here"}`, allowed},
 
 		// Accounts on the host.
 		{rbac.Grant{Role: rbac.Operator}, "Deploy", deploy("pay-api", "3", `{"user": "root"}`), denied},
@@ -315,7 +328,7 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 // parseRequest returns the rule of the named method and its request, which is given as JSON.
 func parseRequest(t *testing.T, method, text string) (rpcauth.MethodRule, any) {
 	t.Helper()
-	for _, api := range []string{"ServiceAPI", "JobAPI", "VolumeAPI", "Resource"} {
+	for _, api := range []string{"ServiceAPI", "JobAPI", "VolumeAPI", "Resource", "Registry"} {
 		if rule, ok := rpcauth.RuleFor("fairlead.v1." + api + "Service/" + method); ok {
 			messageType, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName("fairlead.v1." + method + "Request"))
 			if err != nil {
@@ -365,8 +378,23 @@ func TestDeploy_DoesNotSilentlyGiveATeamWhatWasDetached(t *testing.T) {
 	if _, err := w.services.Deploy(w.ctx, request); !errcode.HasReason(err, "Reattached") {
 		t.Errorf("with a team: %v", err)
 	}
+	if _, err := (&serviceAPI{deps: w.api.deps}).Deploy(asUser(w.ctx, payDeployer), &fairleadv1.DeployRequest{
+		Service: "pay-api", ExpectedGeneration: 1, Template: &fairleadv1.Template{Command: []string{"env"}},
+	}); err != nil {
+		t.Fatal(err)
+	}
+	w.mustDeploy(&fairleadv1.DeployRequest{Service: "pay-api", ExpectedGeneration: 2, Template: &fairleadv1.Template{Command: []string{"true"}}})
+	if err := w.set("pay", &fairleadv1.UserSpec{Grants: users.GrantsProto(rbac.Grants{{Role: rbac.Viewer}})}); err != nil {
+		t.Fatal(err)
+	}
+	request.ExpectedGeneration = 3
+	if _, err := w.services.Deploy(w.ctx, request); !errcode.HasReason(err, "Reattached") {
+		t.Errorf("with a team that has lost its role: %v", err)
+	}
 	request.Force = true
-	w.mustDeploy(request)
+	if resp, err := w.services.Deploy(w.ctx, request); err != nil || !strings.Contains(resp.GetMessage(), "secret db") {
+		t.Errorf("with force: %q, %v; want a warning", resp.GetMessage(), err)
+	}
 }
 
 func TestDeployJob_RefusesTheNameOfARun(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -45,10 +46,11 @@ type execWorkload struct {
 
 // execPlan is where and how a command runs.
 type execPlan struct {
-	host   string
-	object string // for the audit record
-	start  *pb.SessionStart
-	notice string
+	host     string
+	template service.Template
+	object   string // for the audit record
+	start    *pb.SessionStart
+	notice   string
 }
 
 // Exec runs a command in one of a workload's instances, or in a new one.
@@ -78,9 +80,13 @@ func (a *execAPI) Exec(ctx context.Context, stream *execStream) error {
 	if err != nil {
 		return err
 	}
+	if err := a.checkExecAttachments(ctx, req.GetService(), plan.template); err != nil {
+		return err
+	}
 	a.auditStart(ctx, plan.object)
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
+	go func() { abort(a.awaitDetachment(ctx, req.GetService(), plan.template)) }()
 	session, err := a.Sessions.OpenSession(ctx, plan.host, plan.start)
 	if err != nil {
 		return err
@@ -179,11 +185,32 @@ func (a *execAPI) planExec(ctx context.Context, w execWorkload, cmd *pb.ExecComm
 	if cmd.Instance = inst.ID; len(cmd.GetArguments()) == 0 {
 		cmd.Arguments = defaultShell
 	}
-	return execPlan{host: inst.Host, object: inst.ID, start: &pb.SessionStart{Action: &pb.SessionStart_Exec{Exec: cmd}}}, nil
+	return execPlan{host: inst.Host, template: t, object: inst.ID, start: &pb.SessionStart{Action: &pb.SessionStart_Exec{Exec: cmd}}}, nil
 }
 
-// checkExecAccount requires the permission that choosing the template's code would. Nothing else needs checking:
-// the role that may run commands may also deploy code that has the workload's secrets and volumes.
+// checkExecAttachments requires the permissions that deploying t would, if the workload's last deploy has fewer attachments.
+func (a *execAPI) checkExecAttachments(ctx context.Context, workload string, t service.Template) error {
+	return a.authorizer.permissions(ctx).checkAttachments(ctx, t, func() (service.Desired, error) {
+		d, _, found, err := records.Get(ctx, a.Store, service.KindDesired, workload)
+		if found || err != nil {
+			return d, err
+		}
+		j, _, _, err := records.Get(ctx, a.Store, job.KindJob, workload)
+		return requestedBy(j), err
+	})
+}
+
+// awaitDetachment returns the denial once the user may no longer use one of t's attachments, or nil when ctx ends.
+func (a *execAPI) awaitDetachment(ctx context.Context, workload string, t service.Template) error {
+	for retry.Sleep(ctx, streamRecheckInterval) {
+		if err := a.checkExecAttachments(ctx, workload, t); errors.Is(err, errcode.Forbidden) {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkExecAccount requires the permission that choosing the template's code would.
 func (a *execAPI) checkExecAccount(ctx context.Context, t service.Template) error {
 	err := a.authorizer.permissions(ctx).checkAccount(t)
 	if denied, ok := errors.AsType[*errcode.Error](err); ok {
@@ -281,7 +308,7 @@ func (a *execAPI) planRun(ctx context.Context, w execWorkload, cmd *pb.ExecComma
 	if err != nil {
 		return execPlan{}, err
 	}
-	plan := execPlan{host: host, object: "a new instance on host " + host}
+	plan := execPlan{host: host, template: r.Template, object: "a new instance on host " + host}
 	if len(readOnly) > 0 {
 		plan.notice = "mounted " + service.ReadOnlyText(readOnly) + "; to write, use `fairlead exec " + r.Service + "`"
 	}

@@ -1,14 +1,20 @@
 package api
 
 import (
+	"context"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
 type fixedHosts []fleet.HostState
@@ -47,4 +53,30 @@ func TestExec_SelectsAndAuthorizesInstance(t *testing.T) {
 	if _, err := (&execAPI{&deps{}}).planRun(ctx, w, &pb.ExecCommand{}); !errcode.HasReason(err, errcode.ReasonPermissionDenied) {
 		t.Errorf("a deployer's new instance with a chosen account: %v", err)
 	}
+}
+
+func TestExec_EndsOnceAnAttachmentIsRemoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &fixture{t: t, ctx: t.Context(), st: tabletest.Open(t, memory.Open(memory.Options{}))}
+		defer w.st.Close()
+		a, shared := &execAPI{&deps{Config: Config{Store: w.st}}}, service.Template{Volumes: []service.VolumeMount{{Name: "media"}}}
+		ctx, cancel := context.WithTimeout(asUser(w.ctx, payDeployer), time.Hour)
+		defer cancel()
+		w.put(service.KindDesired.Name, "pay-api", service.Desired{Attachments: shared.Attachments()})
+		w.put(job.KindJob.Name, "pay-job", job.Job{Spec: job.Spec{Template: shared}})
+		ended := make(chan error, 2)
+		for _, name := range []string{"pay-api", "pay-job"} {
+			go func() { ended <- a.awaitDetachment(ctx, name, shared) }()
+		}
+		if time.Sleep(time.Minute); len(ended) > 0 {
+			t.Fatalf("a command ended while the volume was attached: %v", <-ended)
+		}
+		w.put(service.KindDesired.Name, "pay-api", service.Desired{Template: shared}) // as after an automatic rollback
+		w.put(job.KindJob.Name, "pay-job", job.Job{})
+		for range 2 {
+			if err := <-ended; !errcode.HasReason(err, errcode.ReasonPermissionDenied) {
+				t.Errorf("after the removal: %v, want a denial", err)
+			}
+		}
+	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -39,29 +40,41 @@ func (d *deps) checkUnforcedDeploy(ctx context.Context, req *pb.DeployRequest) e
 // checkReattachment refuses an attachment that a deploy has removed from a revision that still serves, if that gives it back
 // to a team. The team can cause a rollback, after which the next deploy starts from that revision's template.
 func (d *deps) checkReattachment(ctx context.Context, current service.Desired, next service.Template) error {
-	for _, a := range next.Attachments() {
-		if slices.Contains(current.Attachments, a) {
-			continue
-		}
-		c, revisions := d.readRevisions(ctx, current.Service)
-		kept := func(r service.Revision) bool { return c.Serves(r.Name) && slices.Contains(r.Template.Attachments(), a) }
-		if !slices.ContainsFunc(revisions, kept) && !slices.Contains(current.Template.Attachments(), a) {
-			continue
-		}
-		grants, err := users.AllGrants(ctx, d.Store)
+	if !slices.ContainsFunc(next.Attachments(), func(a service.Attachment) bool { return !slices.Contains(current.Attachments, a) }) {
+		return nil
+	}
+	c, revisions := d.readRevisions(ctx, current.Service)
+	for _, a := range current.Reattached(next, c, revisions) {
+		teams, err := d.teamsOf(ctx, current)
 		if err != nil {
 			return err
 		}
-		for _, g := range grants {
-			team := &permissions{authorizer: d.authorizer, grants: rbac.Grants{g}, owners: map[string]string{}}
-			if team.check(ctx, rbac.DeployServices, current.Service) == nil && team.checkAttachment(ctx, a) != nil {
-				return errcode.New(errcode.Conflict, "remove it again or, to share it, add --force",
-					"an earlier deploy removed %s %s from %s, and this one would give it back to users who may not use it otherwise",
-					a.Kind, a.Name, current.Service).WithReason("Reattached")
-			}
+		if slices.ContainsFunc(teams, func(team *permissions) bool { return team.checkAttachment(ctx, a) != nil }) {
+			return errcode.New(errcode.Conflict, "remove it again or, to share it, add --force",
+				"an earlier deploy removed %s %s from %s, and this one would give it back to users who may not use it otherwise",
+				a.Kind, a.Name, current.Service).WithReason("Reattached")
 		}
 	}
 	return nil
+}
+
+// teamsOf returns the permissions of those who may deploy a service, and of the last scoped user who changed it. That
+// user's code may still be running after their role has been taken away.
+func (d *deps) teamsOf(ctx context.Context, s service.Desired) (teams []*permissions, _ error) {
+	team := func(grants ...rbac.Grant) *permissions {
+		return &permissions{authorizer: d.authorizer, grants: grants, owners: map[string]string{}}
+	}
+	all, err := users.AllGrants(ctx, d.Store)
+	for _, g := range all {
+		if p := team(g); p.check(ctx, rbac.DeployServices, s.Service) == nil {
+			teams = append(teams, p)
+		}
+	}
+	if err != nil || s.Tenant == "" {
+		return teams, err
+	}
+	grants, err := users.GrantsOf(ctx, d.Store, s.Tenant)
+	return append(teams, team(grants...)), err
 }
 
 // readRevisions returns a service's catalog and revisions. The change that is being checked reports an unreadable record.
@@ -96,12 +109,33 @@ func (d *deps) checkMTLSTraffic(ctx context.Context, name string, traffic []*pb.
 	return d.checkMTLSClients(ctx, name)
 }
 
-// checkMTLSClients returns an error if the service may have a client or sink that cannot use mutual TLS, unless the region
-// requires that anyway.
+// checkMTLSMove applies checkPlaintextClients if deployed instances with mutual TLS get a larger share of the traffic, or
+// become the only source. The region's requirement does not excuse that, because it leaves other sources alone.
+func (d *deps) checkMTLSMove(ctx context.Context, old storedSources, next policy.Sources) error {
+	before, _ := old.sources.Deployed()
+	deployed, listed := next.Deployed()
+	grows := next.Weighted && next.DesiredPercents()[deployed.Name] > before.Percent || len(next.List) == 1 && before.Percent < 100
+	if !listed || !grows || !old.sources.External() {
+		return nil
+	}
+	current, _, _, _ := records.Get(ctx, d.Store, service.KindDesired, old.service)
+	c, revisions := d.readRevisions(ctx, old.service)
+	if !current.Template.MTLS && !slices.ContainsFunc(revisions, func(r service.Revision) bool { return r.Template.MTLS && c.Serves(r.Name) }) {
+		return nil
+	}
+	return d.checkPlaintextClients(ctx, old.service)
+}
+
+// checkMTLSClients is checkPlaintextClients, unless the region requires mutual TLS anyway.
 func (d *deps) checkMTLSClients(ctx context.Context, name string) error {
 	if required, err := d.state.RequiresMTLS(ctx); required || err != nil {
 		return err
 	}
+	return d.checkPlaintextClients(ctx, name)
+}
+
+// checkPlaintextClients returns an error if the service may have a client or sink that cannot use mutual TLS.
+func (d *deps) checkPlaintextClients(ctx context.Context, name string) error {
 	if !d.Leader.Leading() {
 		return errcode.New(errcode.Unavailable, "send the request to the leader, or add --force",
 			"cannot turn on mTLS: only the leader knows whether every client can use it").WithReason(rpcauth.ReasonLeaderRequired)

@@ -101,7 +101,7 @@ func (d *deps) setSourceTraffic(ctx context.Context, req *pb.SetTrafficRequest) 
 			s.sources = next
 			return true, nil
 		}
-		if err := d.checkFixedPorts(ctx, *s, next, p.Ports); err != nil && !req.GetForce() {
+		if err := d.checkMoveClients(ctx, *s, next, p.Ports); err != nil && !req.GetForce() {
 			return true, err
 		}
 		return true, d.moveTo(s, next, s.move.Declared.With(workloadpb.StrategyFromProto(req.GetStrategy())), req.GetForce())

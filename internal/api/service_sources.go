@@ -153,7 +153,7 @@ func (h *serviceSettings) storeSources(ctx context.Context, c *settingsChange, s
 	if old.sourcesVersion != 0 && reflect.DeepEqual(normalized(policy.KindSources, next), old.sources) && move.Declared.Equal(old.move.Declared) {
 		return nil
 	}
-	if err := cmp.Or(checkTraffic(old, next, health), h.checkFixedPorts(ctx, old, next, portsOf(spec))); err != nil && !c.Force {
+	if err := cmp.Or(checkTraffic(old, next, health), h.checkMoveClients(ctx, old, next, portsOf(spec))); err != nil && !c.Force {
 		return err
 	}
 	var tx records.Tx
@@ -284,6 +284,11 @@ func checkTraffic(old storedSources, next policy.Sources, health map[string]poli
 		}
 	}
 	return nil
+}
+
+// checkMoveClients refuses a move to deployed instances that some clients could not call.
+func (d *deps) checkMoveClients(ctx context.Context, old storedSources, next policy.Sources, ports []view.Port) error {
+	return cmp.Or(d.checkFixedPorts(ctx, old, next, ports), d.checkMTLSMove(ctx, old, next))
 }
 
 // checkFixedPorts refuses to give all traffic to deployed instances while clients may need what only the other

@@ -327,6 +327,27 @@ func TestMTLS_IsNotTurnedOnUnderClientsThatCannotUseIt(t *testing.T) {
 	}
 }
 
+func TestMTLS_SourceDoesNotGetTrafficFromClientsThatCannotUseIt(t *testing.T) {
+	w := newSourcesFixture(t)
+	hosts := func(weight string) string { return `{"name": "hosts", "weight": ` + weight + `, "deployed": {}}` }
+	w.wantShares("create", w.declare("hello", listing(vm("a", 1), hosts("0"))), "a=100 hosts=0")
+	w.healthy("a", "hosts")
+	w.put(service.KindDesired.Name, "hello", service.Desired{Service: "hello", Generation: 1, Template: service.Template{MTLS: true}})
+	w.configure(func(c *Config) {
+		c.Views = fixedClients{listed: routing.Subscriptions{Subscribers: []routing.Subscription{{Name: "a1/shop", Library: "consul"}}}}
+	})
+	for name, err := range map[string]error{
+		"traffic":         w.move("hosts", 100),
+		"weights":         w.declare("hello", listing(vm("a", 9), hosts("1"))),
+		"the only source": w.declare("hello", listing(`{"name": "hosts", "deployed": {}}`)),
+	} {
+		if !errcode.HasReason(err, "PlaintextClients") {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	w.wantShares("another change", w.declare("hello", listing(vm("a", 1), vm("b", 0), hosts("0"))), "a=100 b=0 hosts=0")
+}
+
 func TestMTLS_TrafficDoesNotMoveToItWhileClientsAreUnknown(t *testing.T) {
 	w := newSourcesFixture(t)
 	w.seedTwoRevisions()

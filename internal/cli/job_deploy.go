@@ -182,7 +182,9 @@ func printDeployedJob(inv *invocation, resp *fairleadv1.DeployJobResponse) error
 	return printMessage(inv.out, resp, func(m *fairleadv1.DeployJobResponse) {
 		inv.out.line("%s", deployedJobText(m))
 		switch job := m.GetJob(); {
-		case deploymentCondition(job) != nil, job.GetSpec().GetRunOnDeploy() && job.GetSpec().GetSchedule() == nil:
+		case deploymentCondition(job) != nil:
+			inv.out.line("%s", deploymentCondition(job).GetMessage())
+		case job.GetSpec().GetRunOnDeploy() && job.GetSpec().GetSchedule() == nil:
 		case job.GetSpec().GetSchedule() == nil:
 			inv.out.line("To run it: fairlead job run %s --wait", job.GetName())
 		case job.GetSpec().GetSchedule().GetSuspended():

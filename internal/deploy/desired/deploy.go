@@ -124,6 +124,11 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		return Result{}, err
 	}
 	notes := append(deployNotes(c.newState, catalog, revisions), w.State.ConnectivityWarnings(ctx, !c.newState.IsPool())...)
+	if current != nil && !current.Deleted && current.Tenant != "" {
+		for _, a := range c.oldState.Reattached(c.newState.Template, catalog, revisions) {
+			notes = append(notes, "warning: "+a.Kind+" "+a.Name+", which an earlier deploy removed, is attached again")
+		}
+	}
 	return Result{Generation: c.newState.Generation, Message: strings.Join(notes, "\n")}, nil
 }
 
@@ -202,19 +207,6 @@ func noOpDeployMessage(d service.Desired, catalog service.Catalog) string {
 // usesHostDir reports whether instances run in an existing directory on their host.
 func usesHostDir(t service.Template) bool { return t.Dir != "" && t.Source == "" && !t.IsContainer() }
 
-// accessBeyond returns a phrase for old's account, and for each of its attachments, that t lacks.
-func accessBeyond(old, t service.Template) (phrases []string) {
-	if account := old.Account(); account != "" && account != t.Account() {
-		phrases = append(phrases, "as the user "+account)
-	}
-	for _, a := range old.Attachments() {
-		if !slices.Contains(t.Attachments(), a) {
-			phrases = append(phrases, "with "+a.Kind+" "+a.Name)
-		}
-	}
-	return slices.Compact(phrases)
-}
-
 // deployNotes returns notes for the user about an accepted deployment.
 func deployNotes(d service.Desired, catalog service.Catalog, revisions []service.Revision) []string {
 	var notes []string
@@ -225,7 +217,7 @@ func deployNotes(d service.Desired, catalog service.Catalog, revisions []service
 		notes = append(notes, "traffic is pinned ("+pinned+"), so the new revision gets 0%")
 	}
 	for _, r := range revisions {
-		if kept := accessBeyond(r.Template, d.Template); len(kept) > 0 && d.TargetsRevision(r.Name) {
+		if kept := r.Template.AccessBeyond(d.Template); len(kept) > 0 && d.TargetsRevision(r.Name) {
 			notes = append(notes, fmt.Sprintf("warning: %s keeps running %s, "+
 				"because a tag or the traffic split names it; to change that, use `fairlead traffic %s`",
 				r.Name, strings.Join(kept, " and "), d.Service))

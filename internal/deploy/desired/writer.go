@@ -102,8 +102,9 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 			return err
 		}
 	} else if c.oldState != nil {
-		c.newState.UserNumber = c.oldState.UserNumber
+		c.newState.UserNumber, c.newState.Tenant = c.oldState.UserNumber, c.oldState.Tenant
 	}
+	c.newState.Tenant = cmp.Or(c.tenant, c.newState.Tenant)
 	records.Put(&c.Tx, service.KindDesired, name, c.version, c.newState) // first, so that its conflict is the one reported
 	c.Add(allocation.Writes...)
 	if created && c.oldState == nil {

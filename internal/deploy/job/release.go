@@ -2,6 +2,7 @@ package job
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -45,6 +46,9 @@ func (j Job) Condition() alert.Alert {
 		return j.Deployment.Cause
 	}
 	a, t := j.Deployment.Cause.Append(" Other runs use the previous template."), j.EffectiveSpec().Template
+	if kept := t.AccessBeyond(j.Spec.Template); len(kept) > 0 {
+		a = a.Append(" They still run {access}.", strings.Join(kept, " and "))
+	}
 	if a.Details[DetailProgram] = t.Program(); t.Equivalent(j.Spec.Template) {
 		a.Details[DetailEquivalent] = t.Container.Digest
 	}

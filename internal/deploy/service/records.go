@@ -43,6 +43,8 @@ type Desired struct {
 	// Attachments are the secrets, volumes and queue that anyone who may deploy the service may keep using. A deploy sets
 	// them. A rollback or abort never adds any, even if the template that it restores has more.
 	Attachments []Attachment `json:"attachments,omitempty"`
+	// Tenant is the last user who changed the service and could not deploy every service.
+	Tenant string `json:"tenant,omitempty"`
 	// Instances is the fixed instance count; zero stops the workload. With Autoscaling, it is the minimum, but at least 1.
 	Instances   int         `json:"instances"`
 	Autoscaling Autoscaling `json:"autoscaling,omitzero"`

@@ -374,6 +374,30 @@ func (t Template) Attachments() []Attachment {
 	return all
 }
 
+// AccessBeyond returns a phrase, such as "with secret db", for t's account and for each of its attachments that other lacks.
+func (t Template) AccessBeyond(other Template) (phrases []string) {
+	if other.givesUpAccount(t) {
+		phrases = append(phrases, "as the user "+t.Account())
+	}
+	for _, a := range t.Attachments() {
+		if !slices.Contains(other.Attachments(), a) {
+			phrases = append(phrases, "with "+a.Kind+" "+a.Name)
+		}
+	}
+	return slices.Compact(phrases)
+}
+
+// Reattached returns those of next's attachments that a deploy has removed, but that a serving revision or a rollback has kept.
+func (d Desired) Reattached(next Template, c Catalog, revisions []Revision) []Attachment {
+	kept := d.Template.Attachments()
+	for _, r := range revisions {
+		if c.Serves(r.Name) {
+			kept = append(kept, r.Template.Attachments()...)
+		}
+	}
+	return filter(next.Attachments(), func(a Attachment) bool { return slices.Contains(kept, a) && !slices.Contains(d.Attachments, a) })
+}
+
 // SourceCommand returns the path of the program within the source directory, or "" if the program
 // comes from elsewhere.
 func (t Template) SourceCommand() string {
