@@ -57,7 +57,15 @@ func checkCluster(ctx context.Context, r *report, dial func(context.Context) (AP
 	if alerts, err := call(ctx, api.Alerts.ListAlerts); err != nil {
 		r.unanswered("certificates", "the cluster's certificates", err)
 	} else {
+		checkProberAlerts(r, alerts.GetAlerts())
 		checkCertificateAlerts(r, alerts.GetAlerts())
+	}
+}
+
+// checkProberAlerts reports the leader's first alert about probers.
+func checkProberAlerts(r *report, alerts []*pb.Alert) {
+	if i := slices.IndexFunc(alerts, func(a *pb.Alert) bool { return strings.Contains(a.GetReason(), "Prober") }); i >= 0 {
+		r.warn("probers", alerts[i].GetReason(), alerts[i].GetMessage(), "Run `fairlead alerts` for all affected probers.")
 	}
 }
 

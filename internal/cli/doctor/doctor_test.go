@@ -107,6 +107,7 @@ func TestCheckCluster(t *testing.T) {
 			fakeAPI{hostNotes: []*pb.Condition{{Reason: "UnevenPlacement"}, {Reason: "PortLimitsUnavailable", Message: "text"}, {Reason: "NamespaceDenied", Message: "text"}}},
 			"warning PortLimitsUnavailable, warning NamespaceDenied",
 		},
+		"probers":      {fakeAPI{alerts: []*pb.Alert{{Reason: "AllProbersUnreachable", Message: "text"}}}, "warning AllProbersUnreachable"},
 		"stopped host": {fakeAPI{hosts: []*pb.HostStatus{{State: "left"}}}, ""},
 		"certificates": {fakeAPI{alerts: []*pb.Alert{expired, expired, {Reason: "CanaryInconclusive"}, {Reason: "CAExpiring", Message: "text"}}}, "failed CertificateExpired, warning CAExpiring"},
 	} {
