@@ -361,7 +361,7 @@ func New(c Config) *API {
 		Kinds:         &resource.Registry{DB: c.Store, Keyring: c.Keyring},
 		deps:          d,
 	}
-	d.writer.EnsureQueue = a.Queues.Ensure
+	d.writer.EnsureQueue, d.writer.IsShared = a.Queues.Ensure, d.isShared
 	a.resources = &resourceAPI{deps: d, registry: a.Kinds, services: &serviceAPI{deps: d}}
 	a.identity = &identityAPI{enrollment: d.enrollment}
 	a.users = users.API{Users: a.Users, URL: "https://" + c.Address, ConsoleLink: c.ConsoleLink}

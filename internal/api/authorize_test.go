@@ -32,6 +32,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 var (
@@ -394,6 +395,37 @@ func TestDeploy_DoesNotSilentlyGiveATeamWhatWasDetached(t *testing.T) {
 	request.Force = true
 	if resp, err := w.services.Deploy(w.ctx, request); err != nil || !strings.Contains(resp.GetMessage(), "secret db") {
 		t.Errorf("with force: %q, %v; want a warning", resp.GetMessage(), err)
+	}
+}
+
+func TestDeployJob_EndsATeamsAccess(t *testing.T) {
+	// The team may use pay-key anyway, so its removal ends nothing.
+	for name, shared := range map[string]bool{"db": true, "pay-key": false} {
+		w := newFixture(t, memory.Open(memory.Options{}))
+		if err := w.set("pay", &fairleadv1.UserSpec{Grants: users.GrantsProto(rbac.Grants{payDeployer})}); err != nil {
+			t.Fatal(err)
+		}
+		spec := job.Spec{RunOnDeploy: true, Template: service.Template{Command: []string{"true"}}}
+		old := spec
+		old.Template.Secrets = []service.SecretRef{{Name: name, Env: "DB", Optional: true}}
+		w.put(job.KindJob.Name, "pay-job", job.Job{Name: "pay-job", Generation: 1, Spec: old})
+		w.setSource("pay-job", ownership.Job)
+		remove := func(phase job.Phase) error {
+			r := job.Run{Job: "pay-job", Name: "pay-job-00001", Spec: old, Phase: phase}
+			w.put(job.KindRun.Name, r.Key(), r)
+			_, _, err := w.api.deps.writer.DeployJob(w.ctx, desired.Request{Service: "pay-job", ExpectedGeneration: 1}, spec)
+			return err
+		}
+		err := remove(job.Pending)
+		if errcode.HasReason(err, "AttachmentInUse") != shared {
+			t.Errorf("%s, with a waiting run: %v", name, err)
+		} else if shared {
+			err = remove(job.Finished)
+		}
+		j, _, _, _ := records.Get(w.ctx, w.st, job.KindJob, "pay-job")
+		if kept := len(j.EffectiveSpec().Template.Secrets) > 0; err != nil || kept == shared {
+			t.Errorf("%s: error %v, and new runs have it = %t", name, err, kept)
+		}
 	}
 }
 

@@ -45,11 +45,9 @@ func (d *deps) checkReattachment(ctx context.Context, current service.Desired, n
 	}
 	c, revisions := d.readRevisions(ctx, current.Service)
 	for _, a := range current.Reattached(next, c, revisions) {
-		teams, err := d.teamsOf(ctx, current)
-		if err != nil {
+		if shared, err := d.isShared(ctx, current.Service, current.Tenant, a); err != nil {
 			return err
-		}
-		if slices.ContainsFunc(teams, func(team *permissions) bool { return team.checkAttachment(ctx, a) != nil }) {
+		} else if shared {
 			return errcode.New(errcode.Conflict, "remove it again or, to share it, add --force",
 				"an earlier deploy removed %s %s from %s, and this one would give it back to users who may not use it otherwise",
 				a.Kind, a.Name, current.Service).WithReason("Reattached")
@@ -58,23 +56,21 @@ func (d *deps) checkReattachment(ctx context.Context, current service.Desired, n
 	return nil
 }
 
-// teamsOf returns the permissions of those who may deploy a service, and of the last scoped user who changed it. That
-// user's code may still be running after their role has been taken away.
-func (d *deps) teamsOf(ctx context.Context, s service.Desired) (teams []*permissions, _ error) {
+// isShared reports whether someone who may deploy a workload lacks the permission for a. That includes tenant, the last scoped
+// user who changed it, whose code may still be running after their role has been taken away.
+func (d *deps) isShared(ctx context.Context, workload, tenant string, a service.Attachment) (bool, error) {
 	team := func(grants ...rbac.Grant) *permissions {
 		return &permissions{authorizer: d.authorizer, grants: grants, owners: map[string]string{}}
 	}
 	all, err := users.AllGrants(ctx, d.Store)
-	for _, g := range all {
-		if p := team(g); p.check(ctx, rbac.DeployServices, s.Service) == nil {
-			teams = append(teams, p)
-		}
+	shared := slices.ContainsFunc(all, func(g rbac.Grant) bool {
+		return team(g).check(ctx, rbac.DeployServices, workload) == nil && team(g).checkAttachment(ctx, a) != nil
+	})
+	if shared || err != nil || tenant == "" {
+		return shared, err
 	}
-	if err != nil || s.Tenant == "" {
-		return teams, err
-	}
-	grants, err := users.GrantsOf(ctx, d.Store, s.Tenant)
-	return append(teams, team(grants...)), err
+	grants, err := users.GrantsOf(ctx, d.Store, tenant)
+	return team(grants...).checkAttachment(ctx, a) != nil, err
 }
 
 // readRevisions returns a service's catalog and revisions. The change that is being checked reports an unreadable record.

@@ -3,12 +3,14 @@ package desired
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -74,7 +76,46 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 		}
 	}
 	old.Name = r.Service
-	records.Put(&tx, job.KindJob, r.Service, version, old.Deploy(spec, spec.Template.Digest(w.Store.Incarnation()), r.Author))
+	next := old.Deploy(spec, spec.Template.Digest(w.Store.Incarnation()), r.Author)
+	if err := w.endSharedAccess(ctx, &tx, old, &next); err != nil {
+		return 0, false, err
+	}
+	records.Put(&tx, job.KindJob, r.Service, version, next)
 	err = tx.Commit(ctx, w.Store)
 	return tx.Sequence, true, err
+}
+
+// endSharedAccess ensures that no run has an attachment that next takes from a team, once tx has committed. It drops the
+// earlier templates that have one, which runs could still use, and fails if an open run has one.
+func (w *Writer) endSharedAccess(ctx context.Context, tx *records.Tx, old job.Job, next *job.Job) error {
+	kept := next.Spec.Template.Attachments()
+	for _, a := range slices.Concat(old.Spec.Template.Attachments(), old.EffectiveSpec().Template.Attachments()) {
+		if w.IsShared == nil || slices.Contains(kept, a) {
+			continue
+		}
+		if shared, err := w.IsShared(ctx, next.Name, next.Tenant, a); err != nil {
+			return err
+		} else if !shared {
+			continue
+		}
+		has := func(t service.Template) bool { return slices.Contains(t.Attachments(), a) }
+		d := &next.Deployment
+		if i := slices.IndexFunc(d.Earlier, func(e job.EarlierTemplate) bool { return has(e.Template) }); i >= 0 {
+			d.Earlier = d.Earlier[:i]
+		}
+		// Every new run changes the status, so it is read first.
+		_, version, _, err := records.Get(ctx, w.Store, job.KindStatus, next.Name)
+		runs, listErr := records.List(ctx, w.Store, job.KindRun, next.Name+"/")
+		if err := cmp.Or(err, listErr); err != nil {
+			return err
+		}
+		if i := slices.IndexFunc(runs, func(r job.Run) bool { return r.Open() && has(r.Spec.Template) }); i >= 0 {
+			return errcode.New(errcode.Conflict, "wait for it, or run `fairlead job cancel "+next.Name+"`; nothing was changed",
+				"cannot remove %s %s, which is shared with a team: run %s still has it", a.Kind, a.Name, runs[i].Name).WithReason("AttachmentInUse")
+		}
+		if check := (store.Check{Key: records.Key(job.KindStatus, next.Name), Version: version}); !slices.Contains(tx.Checks, check) {
+			tx.Checks = append(tx.Checks, check)
+		}
+	}
+	return nil
 }

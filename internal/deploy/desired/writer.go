@@ -37,6 +37,9 @@ type Writer struct {
 	Secrets  *secret.Store
 	// EnsureQueue creates a pool's queue unless it exists.
 	EnsureQueue func(ctx context.Context, name string) error
+	// IsShared reports whether a team has an attachment only through the named workload. tenant is as in [service.Desired].
+	// It may be nil.
+	IsShared func(ctx context.Context, workload, tenant string, a service.Attachment) (bool, error)
 
 	queueUse sync.RWMutex // orders the deletion of queues and the changes that make pools use them
 }

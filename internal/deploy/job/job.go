@@ -46,6 +46,8 @@ type Job struct {
 	Deployment Deployment `json:"deployment,omitzero"`
 	// UserNumber never changes until the job is deleted.
 	UserNumber service.UserNumber `json:"userNumber,omitzero"`
+	// Tenant is as in [service.Desired].
+	Tenant string `json:"tenant,omitempty"`
 	// ScheduleSince is when the schedule's times last changed or it was resumed. Earlier times create no
 	// runs.
 	ScheduleSince time.Time `json:"scheduleSince,omitzero"`
@@ -179,7 +181,7 @@ func (j Job) WithSpec(spec Spec, author service.Author) Job {
 	}
 	j.SuspendedByRestore = j.SuspendedByRestore && after.Suspended
 	j.Generation++
-	j.Spec, j.By, j.At = spec, author.By, author.At
+	j.Spec, j.By, j.At, j.Tenant = spec, author.By, author.At, cmp.Or(author.Tenant, j.Tenant)
 	return j
 }
 

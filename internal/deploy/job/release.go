@@ -43,7 +43,7 @@ const (
 // Condition explains why the job's template is not in effect.
 func (j Job) Condition() alert.Alert {
 	if j.AwaitsFirstTemplate() {
-		return j.Deployment.Cause
+		return j.Deployment.Cause.AppendIf(j.Spec.Schedule.Cron != "", " The schedule starts no runs until then.")
 	}
 	a, t := j.Deployment.Cause.Append(" Other runs use the previous template."), j.EffectiveSpec().Template
 	if kept := t.AccessBeyond(j.Spec.Template); len(kept) > 0 {
