@@ -51,7 +51,8 @@ func SetSources(ctx context.Context, st store.Store, tx *records.Tx, service str
 	case r.Source == Job, r.Source == Orchestrator && next.OnlyEndpoints():
 		return takenError(service, r.Source, owner)
 	case r.Source == Host && !next.Has(policy.DeployedSource), r.Source == Lease && !next.Has(policy.RegisteredSource):
-		return errcode.New(errcode.Invalid, "add the source {name: NAME, "+DescribeSource(r.Source)+": {}}, or first remove those instances",
+		return errcode.New(errcode.Invalid, "add the source {name: NAME, "+DescribeSource(r.Source)+": {}}, or first remove those instances; "+
+			"`fairlead delete "+service+"` removes deployed ones",
 			"%s %w as a %s service, and its sources must include those instances", service, ErrTaken, DescribeSource(r.Source))
 	case r.Source == Host:
 		owner = Host

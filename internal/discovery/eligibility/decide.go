@@ -224,7 +224,9 @@ func (s *State) decideStarting(c *Params, f ForcedEjection, a *assessment, faili
 		s.HealthySince = 0
 	}
 	overdue := s.probeOverdue(nowTick)
-	waited := overdue && c.replacedAtOnce() || !c.replacedAtOnce() && nowTick-s.RegisteredAt > int64(c.StaleAfter)
+	// An instance that restarted during an outage of the control plane already serves, and has no predecessor either.
+	serves := s.Probes.At == 0 && !a.outcomesStale && s.Outcomes.Last > s.Outcomes.LastFailure
+	waited := overdue && (c.replacedAtOnce() || serves) || !c.replacedAtOnce() && nowTick-s.RegisteredAt > int64(c.StaleAfter)
 	var passed bool
 	switch {
 	case failing:

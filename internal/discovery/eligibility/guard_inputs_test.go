@@ -40,3 +40,19 @@ func TestHealthUnknown_WhileNoProberChecksAReadyInstance(t *testing.T) {
 		}
 	}
 }
+
+func TestStarting_InstanceThatServesDoesNotWaitLongForAProber(t *testing.T) {
+	for _, tc := range []struct {
+		outcomes []outcome.Outcomes
+		want     bool
+	}{{[]outcome.Outcomes{{OK: 1}}, true}, {[]outcome.Outcomes{{Failed: 1}}, false}, {nil, false}} {
+		c, s := NewParams(DefaultContract()), State{RegisteredAt: 1}
+		for tick := int64(1); tick <= 1+firstProbeWait; tick++ {
+			s.Self = SelfReportState{At: tick, Ready: true}
+			s.Advance(c, Evidence{Outcomes: tc.outcomes}, ForcedEjection{Listening: true}, tick)
+		}
+		if s.InRotation() != tc.want {
+			t.Errorf("with %+v: the rule is %v, want in rotation = %t", tc.outcomes, s.Rule, tc.want)
+		}
+	}
+}
