@@ -398,6 +398,34 @@ func TestDeploy_DoesNotSilentlyGiveATeamWhatWasDetached(t *testing.T) {
 	}
 }
 
+func TestDeploy_DoesNotLoseVariablesToAnAbandonedRelease(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	set := func(key string) {
+		if _, _, err := w.config.Secrets.Set(w.ctx, "", "web.env", service.SecretValues{key: []byte("x")}, service.Author{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	request := &fairleadv1.DeployRequest{Service: "web", Template: &fairleadv1.Template{
+		Command: []string{"sleep"}, Secrets: []*fairleadv1.SecretRef{{Name: "web.env", AllKeys: true, ResolvedVersion: 1}},
+	}}
+	set("OLD")
+	w.mustDeploy(request)
+	set("NEW")
+	check := func(when, want string) {
+		t.Helper()
+		if err := w.api.deps.checkUnforcedDeploy(w.ctx, request); errcode.ReasonOf(err) != want {
+			t.Errorf("%s: %v, want the reason %q", when, err, want)
+		}
+	}
+	check("after setting the secret", "")
+	w.put(service.KindRevision.Name, "web-00002", service.Revision{Service: "web", Name: "web-00002", Template: service.Template{
+		Secrets: []service.SecretRef{{Name: "web.env", AllKeys: true, ResolvedVersion: 2}},
+	}})
+	check("after a failed release", "SecretAbandoned")
+	request.Template.Secrets[0].ResolvedVersion = 0
+	check("with a manifest", "")
+}
+
 func TestDeployJob_EndsATeamsAccess(t *testing.T) {
 	// The team may use pay-key anyway, so its removal ends nothing.
 	for name, shared := range map[string]bool{"db": true, "pay-key": false} {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/access/users"
@@ -30,7 +31,7 @@ func (d *deps) checkUnforcedDeploy(ctx context.Context, req *pb.DeployRequest) e
 		return nil
 	}
 	next := workloadpb.TemplateFromProto(req.GetTemplate())
-	err := cmp.Or(d.checkReattachment(ctx, current, next), d.checkMTLSTraffic(ctx, name, req.GetTraffic()))
+	err := cmp.Or(d.checkReattachment(ctx, current, next), d.checkAbandonedSecrets(ctx, name, next), d.checkMTLSTraffic(ctx, name, req.GetTraffic()))
 	if err == nil && next.MTLS && !current.Template.MTLS {
 		err = d.checkMTLSClients(ctx, name)
 	}
@@ -71,6 +72,31 @@ func (d *deps) isShared(ctx context.Context, workload, tenant string, a service.
 	}
 	grants, err := users.GrantsOf(ctx, d.Store, tenant)
 	return team(grants...).checkAttachment(ctx, a) != nil, err
+}
+
+// checkAbandonedSecrets refuses to take variables from a template that has been inherited, because a release that did not last
+// has changed their secret. A Compose file sets the secret and the program together, but only the program is rolled back.
+func (d *deps) checkAbandonedSecrets(ctx context.Context, name string, next service.Template) error {
+	for _, ref := range next.ResolvedSecrets() {
+		if !ref.AllKeys || ref.Version != 0 {
+			continue
+		}
+		s, _ := d.Secrets.Get(ctx, ref.Name) // the deploy reports an error
+		lost := s.KeysLostSince(ref.ResolvedVersion)
+		if len(lost) == 0 {
+			continue
+		}
+		c, revisions := d.readRevisions(ctx, name)
+		latest := service.SecretSelector{Name: ref.Name, Version: s.Latest}
+		for _, r := range revisions {
+			if !c.Serves(r.Name) && slices.Contains(r.Template.SecretSelectors(), latest) {
+				return errcode.New(errcode.Conflict, "apply the file that you want, or set the secret again; to use it as it is, add --force",
+					"secret %s was changed for %s, which does not serve, and no longer has %s", ref.Name, r.Name, strings.Join(lost, ", "),
+				).WithReason("SecretAbandoned")
+			}
+		}
+	}
+	return nil
 }
 
 // readRevisions returns a service's catalog and revisions. The change that is being checked reports an unreadable record.

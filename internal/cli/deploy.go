@@ -52,7 +52,7 @@ type deployCmd struct {
 
 	NoTraffic   bool   `group:"Rollout" help:"Deploy the revision without sending traffic to it."`
 	Tag         string `group:"Rollout" placeholder:"TAG" help:"Route the host name TAG---NAME to this revision, which runs until the tag is moved or removed."`
-	Force       bool   `group:"Rollout" help:"Create a new revision even if nothing has changed. Also confirms turning on mTLS for clients that cannot use it, and restoring a secret, volume or queue that was removed."`
+	Force       bool   `group:"Rollout" help:"Create a new revision even if nothing has changed. Also overrides the checks of mTLS clients, removed attachments and lost secret variables."`
 	followFlags `group:"Rollout"`
 
 	Pool  bool    `group:"Worker pool" help:"Deploy a worker pool, whose instances have no port and lease tasks from a queue. Optional for an existing pool."`

@@ -60,6 +60,16 @@ type Version struct {
 	At     time.Time `json:"at"`
 }
 
+// KeysLostSince returns the keys of the given version that the latest one lacks.
+func (s *Secret) KeysLostSince(version int) []string {
+	i := slices.IndexFunc(s.Versions, func(v Version) bool { return v.Number == version })
+	if i < 0 {
+		return nil
+	}
+	latest := s.Versions[len(s.Versions)-1].Keys
+	return slices.DeleteFunc(slices.Clone(s.Versions[i].Keys), func(key string) bool { return slices.Contains(latest, key) })
+}
+
 // find returns the number of the version that sel selects, or an [errcode.NotFound] error.
 func (s *Secret) find(sel service.SecretSelector) (int, error) {
 	number := cmp.Or(sel.Version, s.Latest)

@@ -68,6 +68,8 @@ func (a Application) StartRelease(before Application, scope []string) (members [
 	for _, m := range slices.Concat(a, before) {
 		last = max(last, m.LastRelease)
 	}
+	// A job that does not run on deploy may still be waiting just after the rest of its release has succeeded.
+	unfinished := slices.ContainsFunc(before, func(m *Member) bool { return m.Release.Number == last && m.pending() && !m.Passive })
 	continues := false
 	for _, m := range a {
 		old := before.Find(m.Name)
@@ -88,7 +90,7 @@ func (a Application) StartRelease(before Application, scope []string) (members [
 			return nil, naming.Invalidf("wait until `fairlead status "+busy+"` shows that it has finished, then try again",
 				"cannot resume the release of %s while %s is being rolled back; nothing was changed", m.Name, busy)
 		}
-		continues = continues || old.Release.Number == last && (resumes || old.pending() && !old.Passive)
+		continues = continues || old.Release.Number == last && (resumes || old.pending() && unfinished)
 	}
 	// A request that amends or resumes the latest release joins it, so that its members still roll back together.
 	number := last + 1

@@ -63,6 +63,19 @@ func TestStartRelease_Order(t *testing.T) {
 	}
 }
 
+func TestStartRelease_EditOfAWaitingJobJoinsItsUnfinishedRelease(t *testing.T) {
+	for web, want := range map[MemberState]int32{MemberRunning: 2, MemberSucceeded: 3} {
+		before, after := testApplication("nightly:app web:app"), testApplication("nightly:app web:app")
+		for _, a := range []Application{before, after} {
+			a[0].State, a[0].Passive, a[1].State, a[1].LastRelease = MemberWaiting, true, web, 2
+		}
+		after[0].Generation++
+		if _, err := after.StartRelease(before, nil); err != nil || after[0].Release.Number != want {
+			t.Errorf("with web in state %d: release %d, error %v; want %d", web, after[0].Release.Number, err, want)
+		}
+	}
+}
+
 func TestApplication_NeverDowngradesADatabase(t *testing.T) {
 	for workloads, kept := range map[string]bool{
 		"x:pg+volume,tcp failed:app":           true,
