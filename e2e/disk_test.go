@@ -102,14 +102,22 @@ func TestFullDisk_AllowsRecoveryCommands(t *testing.T) {
 
 func TestFullDisk_UpStartsWithoutItsReserve(t *testing.T) {
 	t.Parallel()
+	t.Run("cannot write", func(t *testing.T) { testUpOnFullDisk(t, "", "serving from cached routes") })
+	t.Run("cannot open", func(t *testing.T) {
+		testUpOnFullDisk(t, "rm control/store.db-shm;", "serving WITHOUT its control plane")
+	})
+}
+
+func testUpOnFullDisk(t *testing.T, prepare, banner string) {
+	t.Parallel()
 	w := newFixture(t)
 	w.enter = w.mountTmpfs("120m")
 	up := w.up()
 	w.must("deploy", "hello", "--", "python3", "-m", "http.server", "$(PORT)")
 	up.kill()
-	w.shell("cd " + w.data + "; truncate -s0 control/store.db.ballast; dd if=/dev/zero of=filler bs=4k 2>/dev/null || true")
+	w.shell("cd " + w.data + ";" + prepare + " truncate -s0 control/store.db.ballast; dd if=/dev/zero of=filler bs=4k 2>/dev/null || true")
 	up = w.start(up.cmd.Args[len(w.enter)+1:]...)
-	up.waitFor("serving from cached routes")
+	up.waitFor(banner)
 	eventually(t, "the gateway serves", func() bool {
 		code, _, _, err := w.tryGet("hello", "/")
 		return err == nil && code == 200

@@ -48,7 +48,7 @@ type localCluster struct {
 func (Roles) Up(ctx context.Context, o options.Up) error {
 	for {
 		err := runLocalCluster(ctx, o, (*localCluster).run)
-		if cause := err; sqlite.IsCorrupt(cause) && ctx.Err() == nil {
+		if cause := err; storeIsUnusable(cause, o) && ctx.Err() == nil {
 			err = runLocalCluster(ctx, o, func(lc *localCluster, ctx context.Context) error { return lc.runWithoutControl(ctx, cause) })
 		}
 		if !errors.Is(err, errStoreReplaced) {

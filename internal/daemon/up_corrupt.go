@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"connectrpc.com/connect"
@@ -16,9 +17,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
 )
 
-// This file keeps `up` serving requests while its store is corrupt or missing.
+// This file keeps `up` serving requests while its store is corrupt or missing, or too full to be opened.
 
 // errStoreReplaced makes `up` start again with its control plane.
 var errStoreReplaced = errors.New("the store has been restored")
@@ -27,7 +30,18 @@ const (
 	restoreCheckInterval = 250 * time.Millisecond
 	corruptStoreReminder = time.Minute
 	reasonStoreCorrupt   = "StoreCorrupt"
+	minFreeToOpenStore   = 4 << 20
 )
+
+// storeIsUnusable reports whether err means that `up` must run without its embedded store.
+func storeIsUnusable(err error, o options.Up) bool {
+	return sqlite.IsCorrupt(err) || o.Store == "" && errors.Is(err, store.ErrFull)
+}
+
+func hasRoomForStore(path string) bool {
+	var fs syscall.Statfs_t
+	return syscall.Statfs(filepath.Dir(path), &fs) == nil && fs.Bavail*uint64(fs.Bsize) >= minFreeToOpenStore
+}
 
 // runWithoutControl runs the other roles from their caches, as in any outage of the control plane. It holds none of the
 // control plane's locks, so a restore can run meanwhile, after which it returns errStoreReplaced.
@@ -53,6 +67,16 @@ func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err
 			"To start with an empty store instead, stop it and move "+path+"* away",
 		"the control plane is down, because its store %s is %s. Requests are served from cached routes, but nothing can be changed", path, condition,
 	).WithReason(reasonStoreCorrupt)
+	replaced := func() bool {
+		current, err := os.Stat(path)
+		return err == nil && !os.SameFile(corrupt, current) && backup.CheckFinished(restoreMarker(p.Data)) == nil && checkControlData(p.Data, "") == nil
+	}
+	recovered, recovery := replaced, "the store has been restored"
+	if !sqlite.IsCorrupt(cause) {
+		outage = errcode.New(errcode.NeedsOperator, "free disk space in "+filepath.Dir(path)+"; `fairlead up` then resumes by itself",
+			"the control plane is down, because its disk is full. Requests are served from cached routes, but nothing can be changed").WithReason("StoreFull")
+		recovered, recovery = func() bool { return hasRoomForStore(path) }, "there is disk space again"
+	}
 	p.ops.AddCheck("store", func() error { return outage })
 	if lc.opsAddr, err = p.serveOps(lc.opts.Ops); err != nil {
 		return err
@@ -81,9 +105,8 @@ func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err
 	defer cancel(nil)
 	watcher := startTask(ctx, func(ctx context.Context) error {
 		for reminded := (time.Time{}); ctx.Err() == nil; retry.Sleep(ctx, restoreCheckInterval) {
-			current, err := os.Stat(path)
-			if err == nil && !os.SameFile(corrupt, current) && backup.CheckFinished(restoreMarker(p.Data)) == nil && checkControlData(p.Data, "") == nil {
-				p.printLine("the store has been restored; starting the control plane")
+			if recovered() {
+				p.printLine("%s; starting the control plane", recovery)
 				cancel(errStoreReplaced)
 				break
 			}
