@@ -130,7 +130,18 @@ func (sv *supervisor) stopSlot(st service.Stop) error {
 	defer sv.table.awaitLaunch(st.Slot)
 	sv.handoverMu.RLock()
 	defer sv.handoverMu.RUnlock()
-	return errors.Join(sv.files.dropFallback(st), sv.files.saveStop(st))
+	fallbackErr, err := sv.files.dropFallback(st), sv.files.saveStop(st)
+	// As on a read-only disk, it stops all the same: clients have left it, and its successor may be waiting on another host.
+	if statedir.IsDiskFull(err) {
+		sv.table.mu.Lock()
+		defer sv.table.mu.Unlock()
+		if s := sv.table.slots[st.Slot]; s != nil && s.rec.Stop == nil && s.rec.Assignment.RevisionUID == st.RevisionUID {
+			s.rec.Stop = &st
+			s.wakeSupervisor()
+		}
+		return fallbackErr
+	}
+	return errors.Join(fallbackErr, err)
 }
 
 // saveStop is the part of stopSlot that concerns the slot itself. It needs handoverMu.

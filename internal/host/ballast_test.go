@@ -58,17 +58,19 @@ func TestBallast_AllowsRestartAndStopOnFullDisk(t *testing.T) {
 }
 
 func TestStop_OnReadOnlyDisk(t *testing.T) {
-	t.Run("serving", func(t *testing.T) { testStopOnReadOnlyDisk(t, false) })
-	t.Run("during a handover", func(t *testing.T) { testStopOnReadOnlyDisk(t, true) })
+	t.Run("serving", func(t *testing.T) { testStopOnFailingDisk(t, syscall.EROFS, false) })
+	t.Run("during a handover", func(t *testing.T) { testStopOnFailingDisk(t, syscall.EROFS, true) })
 }
 
-func testStopOnReadOnlyDisk(t *testing.T, handover bool) {
+func TestStop_OnFullDiskWithoutBallast(t *testing.T) { testStopOnFailingDisk(t, syscall.ENOSPC, false) }
+
+func testStopOnFailingDisk(t *testing.T, cause syscall.Errno, handover bool) {
 	h, err := host.New(config(filepath.Join(t.TempDir(), "host")))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var readOnly atomic.Bool
-	h.SimulateReadOnlyDisk(&readOnly)
+	h.SimulateFailingDisk(&readOnly, cause)
 	defer readOnly.Store(false)
 	ctx, cancel := context.WithCancel(t.Context())
 	r := &fixture{Host: h, cancel: cancel, done: make(chan error, 1)}

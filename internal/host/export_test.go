@@ -199,11 +199,11 @@ func ShimOf(pid int) int {
 	return p.Parent
 }
 
-// SimulateReadOnlyDisk makes record writes fail while readOnly is set. Call it before Run.
-func (h *Host) SimulateReadOnlyDisk(readOnly *atomic.Bool) {
+// SimulateFailingDisk makes record writes fail with cause while failing is set. Call it before Run.
+func (h *Host) SimulateFailingDisk(failing *atomic.Bool, cause syscall.Errno) {
 	h.dir.WriteFile = func(path string, b []byte) error {
-		if readOnly.Load() {
-			return &os.PathError{Op: "write", Path: path, Err: syscall.EROFS}
+		if failing.Load() {
+			return &os.PathError{Op: "write", Path: path, Err: cause}
 		}
 		return fsutil.WriteFile(path, b)
 	}

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -130,16 +131,29 @@ func (sv *supervisor) resume(obsolete []string) {
 		sv.log.Info("giving up a slot that is no longer assigned", "slot", id)
 	}
 	sv.stopSlots(obsolete, "the slot was given up while the host was down")
+	var released []*slot
 	sv.table.mu.Lock()
 	for _, s := range sv.table.slots {
 		if s.unconfirmed && !slices.Contains(obsolete, s.name) { // even if its stop could not be saved
-			s.unconfirmed = false
+			s.unconfirmed, released = false, append(released, s)
 			s.wakeSupervisor()
 		}
 	}
 	sv.table.mu.Unlock()
 	sv.startSupervising()
+	// A restored store may not know these slots. Unless the first report has their processes, the leader may start others beside them.
+	launching := func(s *slot) bool {
+		sv.table.mu.Lock()
+		defer sv.table.mu.Unlock()
+		return s.rec.Stop == nil && !s.asleep() && !slices.ContainsFunc(s.instances, (*instance).running)
+	}
+	for end := time.Now().Add(resumeWait); slices.ContainsFunc(released, launching) && time.Now().Before(end); {
+		time.Sleep(resumeWait / 100)
+	}
 }
+
+// resumeWait is well below the time after which a host and its leader give up on a silent session.
+const resumeWait = 1500 * time.Millisecond
 
 // startSupervising starts a goroutine for each slot, which keeps the slot's instance running. Slots
 // that are assigned later get one too. Only the first call has an effect.
