@@ -457,6 +457,23 @@ func TestDeployJob_EndsATeamsAccess(t *testing.T) {
 	}
 }
 
+func TestDeployJob_FindsTheRunOfAFormerUserAfterARollback(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	spec := job.Spec{Template: service.Template{Command: []string{"true"}}}
+	if _, _, err := w.api.deps.writer.DeployJob(w.ctx, desired.Request{Service: "pay-job"}, spec); err != nil {
+		t.Fatal(err)
+	}
+	r := job.Run{Job: "pay-job", Name: "pay-job-00001", Phase: job.Pending}
+	r.Spec.Template.Secrets = []service.SecretRef{{Name: "db"}}
+	for tenant, want := range map[string]string{"": "", "deleted": "AttachmentInUse"} {
+		r.Tenant = tenant
+		w.put(job.KindRun.Name, r.Key(), r)
+		if _, _, err := w.api.deps.writer.DeployJob(w.ctx, desired.Request{Service: "pay-job", ExpectedGeneration: 1}, spec); errcode.ReasonOf(err) != want {
+			t.Errorf("with a run of %q: %v, want the reason %q", tenant, err, want)
+		}
+	}
+}
+
 func TestDeployJob_RefusesTheNameOfARun(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	spec := job.Spec{Template: service.Template{Command: []string{"true"}}}

@@ -10,7 +10,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
-	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -57,10 +56,15 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 	if spec.Template, err = w.Secrets.Resolve(ctx, spec.Template); err != nil {
 		return 0, false, err
 	}
+	var tx records.Tx
+	if found { // even if nothing changes, because a rollback may have removed the attachment
+		if err := w.checkOpenRuns(ctx, &tx, old, spec.Template); err != nil {
+			return 0, false, err
+		}
+	}
 	if found && old.Spec.Equal(spec) && old.Deployment.Stage != job.StageFailed {
 		return version, false, nil
 	}
-	var tx records.Tx
 	if err := cmp.Or(w.Secrets.Claim(ctx, &tx, spec.Template), w.checkUploaded(ctx, r, spec.Template)); err != nil {
 		return 0, false, err
 	}
@@ -77,7 +81,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 	}
 	old.Name = r.Service
 	next := old.Deploy(spec, spec.Template.Digest(w.Store.Incarnation()), r.Author)
-	if err := w.endSharedAccess(ctx, &tx, old, &next); err != nil {
+	if err := w.dropSharedTemplates(ctx, &next); err != nil {
 		return 0, false, err
 	}
 	records.Put(&tx, job.KindJob, r.Service, version, next)
@@ -85,37 +89,51 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 	return tx.Sequence, true, err
 }
 
-// endSharedAccess ensures that no run has an attachment that next takes from a team, once tx has committed. It drops the
-// earlier templates that have one, which runs could still use, and fails if an open run has one.
-func (w *Writer) endSharedAccess(ctx context.Context, tx *records.Tx, old job.Job, next *job.Job) error {
-	kept := next.Spec.Template.Attachments()
-	for _, a := range slices.Concat(old.Spec.Template.Attachments(), old.EffectiveSpec().Template.Attachments()) {
-		if w.IsShared == nil || slices.Contains(kept, a) {
-			continue
-		}
-		if shared, err := w.IsShared(ctx, next.Name, next.Tenant, a); err != nil {
+// checkOpenRuns fails if an open run has an attachment that t lacks, and that a team has only through the job. It makes tx
+// conditional on no run being added meanwhile.
+func (w *Writer) checkOpenRuns(ctx context.Context, tx *records.Tx, old job.Job, t service.Template) error {
+	_, version, _, err := records.Get(ctx, w.Store, job.KindStatus, old.Name) // first, because every new run changes it
+	runs, listErr := records.List(ctx, w.Store, job.KindRun, old.Name+"/")
+	if err := cmp.Or(err, listErr); err != nil {
+		return records.IgnoreCorrupt(err)
+	}
+	for _, r := range slices.DeleteFunc(runs, func(r job.Run) bool { return !r.Open() }) {
+		if a, err := w.sharedBeyond(ctx, old.Name, r.Spec.Template, t, r.Tenant, old.Tenant); err != nil {
 			return err
-		} else if !shared {
-			continue
+		} else if a != nil {
+			return errcode.New(errcode.Conflict, "wait for it, or run `fairlead job cancel "+old.Name+"`; nothing was changed",
+				"cannot remove %s %s, which is shared with a team: run %s still has it", a.Kind, a.Name, r.Name).WithReason("AttachmentInUse")
 		}
-		has := func(t service.Template) bool { return slices.Contains(t.Attachments(), a) }
-		d := &next.Deployment
-		if i := slices.IndexFunc(d.Earlier, func(e job.EarlierTemplate) bool { return has(e.Template) }); i >= 0 {
-			d.Earlier = d.Earlier[:i]
-		}
-		// Every new run changes the status, so it is read first.
-		_, version, _, err := records.Get(ctx, w.Store, job.KindStatus, next.Name)
-		runs, listErr := records.List(ctx, w.Store, job.KindRun, next.Name+"/")
-		if err := cmp.Or(err, listErr); err != nil {
+	}
+	if len(old.EffectiveSpec().Template.AccessBeyond(t)) > 0 {
+		tx.RequireVersion(job.KindStatus, old.Name, version)
+	}
+	return nil
+}
+
+// dropSharedTemplates removes the earlier templates from the first that has an attachment which j now lacks, and that a team had only
+// through j. Runs could otherwise still use it.
+func (w *Writer) dropSharedTemplates(ctx context.Context, j *job.Job) error {
+	for i, earlier := range j.Deployment.Earlier {
+		if a, err := w.sharedBeyond(ctx, j.Name, earlier.Template, j.Spec.Template, j.Tenant); a != nil || err != nil {
+			j.Deployment.Earlier = j.Deployment.Earlier[:i]
 			return err
-		}
-		if i := slices.IndexFunc(runs, func(r job.Run) bool { return r.Open() && has(r.Spec.Template) }); i >= 0 {
-			return errcode.New(errcode.Conflict, "wait for it, or run `fairlead job cancel "+next.Name+"`; nothing was changed",
-				"cannot remove %s %s, which is shared with a team: run %s still has it", a.Kind, a.Name, runs[i].Name).WithReason("AttachmentInUse")
-		}
-		if check := (store.Check{Key: records.Key(job.KindStatus, next.Name), Version: version}); !slices.Contains(tx.Checks, check) {
-			tx.Checks = append(tx.Checks, check)
 		}
 	}
 	return nil
+}
+
+// sharedBeyond returns an attachment of old that next lacks and that is shared with a team or one of the tenants, or nil.
+func (w *Writer) sharedBeyond(ctx context.Context, workload string, old, next service.Template, tenants ...string) (*service.Attachment, error) {
+	for _, a := range old.Attachments() {
+		if w.IsShared == nil || slices.Contains(next.Attachments(), a) {
+			continue
+		}
+		for _, tenant := range tenants {
+			if shared, err := w.IsShared(ctx, workload, tenant, a); shared || err != nil {
+				return &a, err
+			}
+		}
+	}
+	return nil, nil
 }

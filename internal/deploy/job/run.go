@@ -51,6 +51,7 @@ type Run struct {
 	Spec      Spec   `json:"spec"`
 	RequestID string `json:"requestID,omitempty"`
 	By        string `json:"by,omitempty"`
+	Tenant    string `json:"tenant,omitempty"` // see [service.Author]
 
 	// DeployDigest is set for a run on deploy. It is the [Deployment.Digest] of its template.
 	DeployDigest string `json:"deployDigest,omitempty"`

@@ -84,7 +84,7 @@ func (c *Controller) Run(ctx context.Context, name string, req RunRequest) (crea
 		status.LastNumber++
 		r := job.NewRun(name, spec, status.LastNumber, ulid.Make().String(), time.Time{}, req.Author.At)
 		r.UserNumber = s.job.Value.UserNumber
-		r.RequestID, r.By = req.ID, req.Author.By
+		r.RequestID, r.By, r.Tenant = req.ID, req.Author.By, req.Author.Tenant
 		created.Run = r
 		tx.RequireVersion(job.KindJob, name, s.job.Version)
 		records.Put(tx, job.KindStatus, name, s.status.Version, status)
