@@ -74,7 +74,7 @@ func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err
 	recovered, recovery := replaced, "the store has been restored"
 	if !sqlite.IsCorrupt(cause) {
 		outage = errcode.New(errcode.NeedsOperator, "free disk space in "+filepath.Dir(path)+"; `fairlead up` then resumes by itself",
-			"the control plane is down, because its disk is full. Requests are served from cached routes, but nothing can be changed").WithReason("StoreFull")
+			"the control plane is down, because its disk is full. Running instances get requests, but others may be unable to start").WithReason("StoreFull")
 		recovered, recovery = func() bool { return hasRoomForStore(path) }, "there is disk space again"
 	}
 	p.ops.AddCheck("store", func() error { return outage })

@@ -2,6 +2,7 @@ package host
 
 import (
 	"errors"
+	"os"
 	"reflect"
 	"slices"
 	"time"
@@ -132,7 +133,7 @@ func (sv *supervisor) stopSlot(st service.Stop) error {
 	defer sv.handoverMu.RUnlock()
 	fallbackErr, err := sv.files.dropFallback(st), sv.files.saveStop(st)
 	// As on a read-only disk, it stops all the same: clients have left it, and its successor may be waiting on another host.
-	if statedir.IsDiskFull(err) {
+	if statedir.IsDiskFull(err) && os.Chmod(sv.dir.Path(slotFile(st.Slot)), 0o600|stoppedMode) == nil {
 		sv.table.mu.Lock()
 		defer sv.table.mu.Unlock()
 		if s := sv.table.slots[st.Slot]; s != nil && s.rec.Stop == nil && s.rec.Assignment.RevisionUID == st.RevisionUID {
@@ -143,6 +144,9 @@ func (sv *supervisor) stopSlot(st service.Stop) error {
 	}
 	return errors.Join(fallbackErr, err)
 }
+
+// stoppedMode marks the file of a slot whose stop did not fit on the disk. Setting it needs no space.
+const stoppedMode = os.ModeSticky
 
 // saveStop is the part of stopSlot that concerns the slot itself. It needs handoverMu.
 func (sf *slotFiles) saveStop(st service.Stop) error {

@@ -3,6 +3,7 @@ package host_test
 import (
 	"context"
 	"errors"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -63,6 +64,36 @@ func TestStop_OnReadOnlyDisk(t *testing.T) {
 }
 
 func TestStop_OnFullDiskWithoutBallast(t *testing.T) { testStopOnFailingDisk(t, syscall.ENOSPC, false) }
+
+func TestStop_OnFullDiskOutlastsTheHostProcess(t *testing.T) {
+	cfg := config(filepath.Join(t.TempDir(), "host"))
+	cfg.KeepInstances = true
+	h, err := host.New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var full atomic.Bool
+	h.SimulateFailingDisk(&full, syscall.ENOSPC)
+	ctx, cancel := context.WithCancel(t.Context())
+	r := &fixture{Host: h, cancel: cancel, done: make(chan error, 1)}
+	go func() { r.done <- h.Run(ctx) }()
+	waitFor(t, "the host runs", h.Running)
+	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
+	first := r.awaitLive(t)
+	_ = syscall.Kill(int(first.GetPid()), syscall.SIGSTOP) // so that it outlives the host process
+	full.Store(true)
+	err = r.Stop(service.Stop{Slot: first.GetSlot()})
+	full.Store(false)
+	r.shutdown(t)
+	if _ = syscall.Kill(int(first.GetPid()), syscall.SIGCONT); err != nil {
+		t.Fatal(err)
+	}
+	r = startHostIn(t, cfg.Dir, nil)
+	waitFor(t, "the slot is gone", func() bool {
+		_, err := os.Stat(filepath.Join(cfg.Dir, "slots", first.GetSlot()+".json"))
+		return os.IsNotExist(err) && len(r.Reports()) == 0
+	})
+}
 
 func testStopOnFailingDisk(t *testing.T, cause syscall.Errno, handover bool) {
 	h, err := host.New(config(filepath.Join(t.TempDir(), "host")))

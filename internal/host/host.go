@@ -10,6 +10,7 @@ import (
 	"errors"
 	"hash/maphash"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -22,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
@@ -123,6 +125,9 @@ func (h *Host) assemble(cfg Config) error {
 	sv.usage = newUsageMeter(table, cfg.Name)
 	cfg.Metrics.MustRegister(sv.usage)
 	for name, r := range slots {
+		if info, err := os.Stat(h.dir.Path(slotFile(name))); err == nil && info.Mode()&stoppedMode != 0 && r.Stop == nil {
+			r.Stop = &service.Stop{Slot: name, RevisionUID: r.Assignment.RevisionUID, Reason: "it was stopped while the disk was full"}
+		}
 		sv.table.slots[name] = newSlot(r)
 	}
 	if err := sv.written.load(h.dir); err != nil {
