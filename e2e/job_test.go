@@ -289,3 +289,30 @@ func testJobBadInput(t *testing.T, w *fixture) {
 		t.Errorf("invalid input changed the job: %v", &job)
 	}
 }
+
+func TestJob_EditDoesNotShipAFailedRelease(t *testing.T) {
+	t.Parallel()
+	w, source := newFixture(t), t.TempDir()
+	w.up()
+	write := func(version string) {
+		if err := os.WriteFile(filepath.Join(source, "version"), []byte(version+"\n"), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("good")
+	w.must("deploy", "shop-web", "--app", "shop", "--source", source, "--", "sh", "-c", "grep good version && exec python3 -m http.server $PORT")
+	w.must("job", "deploy", "shop-nightly", "--app", "shop", "--source", source, "--", "sh", "-c", "cat version")
+	write("bad")
+	if r := w.run("deploy", "shop-web", "--source", source); r.code == 0 {
+		t.Fatalf("the bad release succeeded:\n%s", r.all())
+	}
+	w.must("job", "deploy", "shop-nightly", "--env", "A=b")
+	w.must("job", "run", "shop-nightly", "--wait")
+	run := w.jobRuns("shop-nightly")[0].GetName()
+	if logs := w.must("logs", run).stdout; !strings.Contains(logs, "good") {
+		t.Errorf("the job printed %q, want the earlier version", logs)
+	}
+	if _, edited := w.jobRun(0, "status", run).GetSpec().GetTemplate().GetEnv()["A"]; !edited {
+		t.Error("the run lacks the new variable")
+	}
+}

@@ -30,6 +30,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -422,8 +423,17 @@ func TestDeploy_DoesNotLoseVariablesToAnAbandonedRelease(t *testing.T) {
 		Secrets: []service.SecretRef{{Name: "web.env", AllKeys: true, ResolvedVersion: 2}},
 	}})
 	check("after a failed release", "SecretAbandoned")
+	if err := w.api.deps.checkUnforcedDeploy(w.ctx, request, "web.env"); err != nil {
+		t.Errorf("with a manifest that sets the secret: %v", err)
+	}
+	for rolledBack, want := range map[bool]string{false: "", true: "SecretAbandoned"} {
+		w.put(job.KindJob.Name, "nightly", job.Job{Deployment: job.Deployment{Release: service.Release{Rollback: rolledBack}}})
+		if err := w.api.deps.checkJobSecrets(w.ctx, "nightly", workloadpb.TemplateFromProto(request.Template)); errcode.ReasonOf(err) != want {
+			t.Errorf("a job, rolled back = %t: %v, want the reason %q", rolledBack, err, want)
+		}
+	}
 	request.Template.Secrets[0].ResolvedVersion = 0
-	check("with a manifest", "")
+	check("with --secret-env", "")
 }
 
 func TestDeployJob_EndsATeamsAccess(t *testing.T) {

@@ -53,7 +53,11 @@ func (a *jobAPI) DeployJob(ctx context.Context, req *fairleadv1.DeployJobRequest
 	if err := a.Jobs.Sync(ctx, 0); err != nil { // a standby must change nothing
 		return nil, err
 	}
-	version, changed, err := a.storeJob(ctx, r, workloadpb.JobSpecFromProto(req.GetSpec()))
+	spec := workloadpb.JobSpecFromProto(req.GetSpec())
+	if err := a.checkJobSecrets(ctx, req.GetJob(), spec.Template); err != nil {
+		return nil, err
+	}
+	version, changed, err := a.storeJob(ctx, r, spec)
 	if err != nil {
 		return nil, err
 	}

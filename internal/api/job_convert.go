@@ -14,6 +14,9 @@ func jobProto(j jobcontroller.JobStatus, usage map[string]*fairleadv1.ResourceUs
 		UpdatedBy: j.By, UpdatedAt: wire.TimestampProto(j.At), NextRunTimes: wire.MapSlice(j.NextTimes, wire.TimestampProto),
 		UnfinishedRuns: int32(j.UnfinishedRuns), Conditions: conditionsProto(j.Conditions), Usage: usage[j.Name],
 	}
+	if j.FailedWithRelease() {
+		out.LastSuccessfulTemplate = workloadpb.TemplateProto(j.EffectiveSpec().Template)
+	}
 	if j.LatestRun != nil {
 		out.LatestRun = runSummaryProto(*j.LatestRun)
 	}

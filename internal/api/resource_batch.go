@@ -343,9 +343,13 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 	request := func(name string, generation int32) desired.Request {
 		return desired.Request{Service: name, Author: authorOf(b.ctx), ExpectedGeneration: generation, Batch: true, DryRun: b.dryRun}
 	}
+	declared := slices.Concat(req.GetKeptSecrets(), wire.MapSlice(req.GetSecrets(), (*pb.SetSecretRequest).GetName))
 	for _, j := range req.GetJobs() {
 		err := b.change("job "+j.GetJob(), fairleadv1connect.JobAPIServiceDeployJobProcedure, j, noDetails, func() error {
 			spec := workloadpb.JobSpecFromProto(j.GetSpec())
+			if err := b.checkJobSecrets(b.ctx, j.GetJob(), spec.Template, declared...); err != nil && !req.GetForce() {
+				return err
+			}
 			_, changed, err := b.writer.DeployJob(b.ctx, request(j.GetJob(), j.GetExpectedGeneration()), spec)
 			if b.templates = append(b.templates, spec.Template); err != nil {
 				return err
@@ -361,7 +365,7 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 	}
 	for _, d := range req.GetDeploys() {
 		err := b.change("service "+d.GetService(), fairleadv1connect.ServiceAPIServiceDeployProcedure, d, noDetails, func() error {
-			if err := cmp.Or(b.checkVolumesKept(d), b.checkUnforcedDeploy(b.ctx, d)); err != nil && !req.GetForce() {
+			if err := cmp.Or(b.checkVolumesKept(d), b.checkUnforcedDeploy(b.ctx, d, declared...)); err != nil && !req.GetForce() {
 				return err
 			}
 			resp, err := b.services.deploy(b.ctx, request(d.GetService(), d.GetExpectedGeneration()), d)

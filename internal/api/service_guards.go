@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -20,8 +22,8 @@ import (
 
 // This file refuses changes that are allowed, but probably have an effect that their author does not expect.
 
-// checkUnforcedDeploy checks the deploy of an existing service, unless it is forced.
-func (d *deps) checkUnforcedDeploy(ctx context.Context, req *pb.DeployRequest) error {
+// checkUnforcedDeploy checks the deploy of an existing service, unless it is forced. declared lists the secrets that come with it.
+func (d *deps) checkUnforcedDeploy(ctx context.Context, req *pb.DeployRequest, declared ...string) error {
 	name := req.GetService()
 	if req.GetForce() || naming.CheckServiceName(name) != nil {
 		return nil
@@ -31,7 +33,7 @@ func (d *deps) checkUnforcedDeploy(ctx context.Context, req *pb.DeployRequest) e
 		return nil
 	}
 	next := workloadpb.TemplateFromProto(req.GetTemplate())
-	err := cmp.Or(d.checkReattachment(ctx, current, next), d.checkAbandonedSecrets(ctx, name, next), d.checkMTLSTraffic(ctx, name, req.GetTraffic()))
+	err := cmp.Or(d.checkReattachment(ctx, current, next), d.checkServiceSecrets(ctx, name, next, declared), d.checkMTLSTraffic(ctx, name, req.GetTraffic()))
 	if err == nil && next.MTLS && !current.Template.MTLS {
 		err = d.checkMTLSClients(ctx, name)
 	}
@@ -74,26 +76,37 @@ func (d *deps) isShared(ctx context.Context, workload, tenant string, a service.
 	return team(grants...).checkAttachment(ctx, a) != nil, err
 }
 
-// checkAbandonedSecrets refuses to take variables from a template that has been inherited, because a release that did not last
-// has changed their secret. A Compose file sets the secret and the program together, but only the program is rolled back.
-func (d *deps) checkAbandonedSecrets(ctx context.Context, name string, next service.Template) error {
-	for _, ref := range next.ResolvedSecrets() {
-		if !ref.AllKeys || ref.Version != 0 {
+// checkServiceSecrets applies checkLostVariables to the secrets whose latest version belongs to a revision that does not serve.
+func (d *deps) checkServiceSecrets(ctx context.Context, name string, next service.Template, declared []string) error {
+	return d.checkLostVariables(ctx, next, declared, func(latest service.SecretSelector) bool {
+		c, revisions := d.readRevisions(ctx, name)
+		return slices.ContainsFunc(revisions, func(r service.Revision) bool {
+			return !c.Serves(r.Name) && slices.Contains(r.Template.SecretSelectors(), latest)
+		})
+	})
+}
+
+// checkJobSecrets applies checkLostVariables to a job whose last release has failed or been rolled back.
+func (d *deps) checkJobSecrets(ctx context.Context, name string, next service.Template, declared ...string) error {
+	return d.checkLostVariables(ctx, next, declared, func(service.SecretSelector) bool {
+		j, _, _, _ := records.Get(ctx, d.Store, job.KindJob, name) // the deploy reports an error
+		return j.Deployment.Release.Rollback || j.FailedWithRelease()
+	})
+}
+
+// checkLostVariables refuses to take variables from an inherited template because an abandoned release has changed their secret.
+// A Compose file sets the secret and the program together, but only the program is rolled back.
+func (d *deps) checkLostVariables(ctx context.Context, t service.Template, declared []string, abandoned func(service.SecretSelector) bool) error {
+	for _, ref := range t.ResolvedSecrets() {
+		if !ref.AllKeys || ref.Version != 0 || ref.Path != "" || slices.Contains(declared, ref.Name) {
 			continue
 		}
 		s, _ := d.Secrets.Get(ctx, ref.Name) // the deploy reports an error
-		lost := s.KeysLostSince(ref.ResolvedVersion)
-		if len(lost) == 0 {
-			continue
-		}
-		c, revisions := d.readRevisions(ctx, name)
-		latest := service.SecretSelector{Name: ref.Name, Version: s.Latest}
-		for _, r := range revisions {
-			if !c.Serves(r.Name) && slices.Contains(r.Template.SecretSelectors(), latest) {
-				return errcode.New(errcode.Conflict, "apply the file that you want, or set the secret again; to use it as it is, add --force",
-					"secret %s was changed for %s, which does not serve, and no longer has %s", ref.Name, r.Name, strings.Join(lost, ", "),
-				).WithReason("SecretAbandoned")
-			}
+		if lost := s.KeysLostSince(ref.ResolvedVersion); len(lost) > 0 && abandoned(service.SecretSelector{Name: ref.Name, Version: s.Latest}) {
+			hint := fmt.Sprintf("apply a file that sets it, or choose its version: --secret-env %s:%d keeps them, and --secret-env %[1]s does not",
+				ref.Name, ref.ResolvedVersion)
+			return errcode.New(errcode.Conflict, hint, "secret %s was changed for a release that failed or was rolled back, and no longer has %s",
+				ref.Name, strings.Join(lost, ", ")).WithReason("SecretAbandoned")
 		}
 	}
 	return nil

@@ -95,7 +95,7 @@ func checkNameOrApp(name, application, others string, set bool) error {
 
 // running returns m's template without the changes of a deploy that has not succeeded, as far as the API shows it.
 func (m member) running() *pb.Template {
-	return cmp.Or(m.service.GetLastSuccessful().GetTemplate(), m.template)
+	return cmp.Or(m.service.GetLastSuccessful().GetTemplate(), m.job.GetLastSuccessfulTemplate(), m.template)
 }
 
 // programs identifies the image, source directory or executable that m runs, and the one that is requested.

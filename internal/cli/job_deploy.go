@@ -67,6 +67,10 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
+	if t := base.GetLastSuccessfulTemplate(); t != nil {
+		fmt.Fprintf(c.env.Stderr, "The last release of %s has not succeeded. Starting from the template that its runs use.\n", cmd.Name)
+		base.Spec.Template = t
+	}
 	cmd.Limits.Runtime = cmp.Or(cmd.Limits.Runtime, c.inheritedRuntime(cl, base.GetSpec().GetTemplate()))
 	req := &fairleadv1.DeployJobRequest{Job: cmd.Name, ExpectedGeneration: base.GetGeneration()}
 	err = c.buildAndUpload(cl, &cmd.Program, func(source string) (_ *fairleadv1.Template, executable *artifact, err error) {
@@ -178,7 +182,7 @@ func (f scheduleFlags) apply(spec *fairleadv1.JobSpec) error {
 }
 
 func printDeployedJob(inv *invocation, resp *fairleadv1.DeployJobResponse) error {
-	redactEnv(resp.GetJob().GetSpec().GetTemplate())
+	redactJob(resp.GetJob())
 	return printMessage(inv.out, resp, func(m *fairleadv1.DeployJobResponse) {
 		inv.out.line("%s", deployedJobText(m))
 		switch job := m.GetJob(); {

@@ -26,7 +26,7 @@ func listJobsOf(c *invocation, cl *client, application string) error {
 		return application != "" && j.GetSpec().GetTemplate().GetApplication() != application
 	})
 	for _, job := range resp.GetJobs() {
-		redactEnv(job.GetSpec().GetTemplate())
+		redactJob(job)
 	}
 	return printMessage(c.out, resp, func(m *fairleadv1.ListJobsResponse) {
 		ifEmpty := "No jobs found. Create one with `fairlead job deploy NAME -- COMMAND`."
@@ -83,7 +83,7 @@ func showJob(inv *invocation, cl *client, job *fairleadv1.Job) error {
 			return err
 		}
 	}
-	redactEnv(job.GetSpec().GetTemplate())
+	redactJob(job)
 	redactEnv(job.GetLatestRun().GetSpec().GetTemplate())
 	return printMessage(inv.out, job, withPrinter(inv.out, printJob))
 }
@@ -164,11 +164,17 @@ func printTasks(p *printer, run *fairleadv1.Run) {
 	p.line("To see a task's output: fairlead logs %s --task %d", run.GetName(), tasks[0].GetIndex())
 }
 
+// redactJob applies redactEnv to a job's own templates.
+func redactJob(job *fairleadv1.Job) {
+	redactEnv(job.GetSpec().GetTemplate())
+	redactEnv(job.GetLastSuccessfulTemplate())
+}
+
 // printJobSpec prints a job's definition. In YAML, that is its manifest.
 func printJobSpec(inv *invocation, job *fairleadv1.Job, showEnv bool) error {
 	redactEnv(job.GetLatestRun().GetSpec().GetTemplate())
 	if !showEnv {
-		redactEnv(job.GetSpec().GetTemplate())
+		redactJob(job)
 	}
 	if inv.out.format == "yaml" {
 		return manifest.ExportJob(inv.out, job)

@@ -325,10 +325,12 @@ type Job struct {
 	LatestRun      *Run  `protobuf:"bytes,8,opt,name=latest_run,json=latestRun,proto3" json:"latest_run,omitempty"`
 	UnfinishedRuns int32 `protobuf:"varint,9,opt,name=unfinished_runs,json=unfinishedRuns,proto3" json:"unfinished_runs,omitempty"`
 	// Explains the job's state, such as why a scheduled time was skipped.
-	Conditions    []*Condition   `protobuf:"bytes,10,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	Usage         *ResourceUsage `protobuf:"bytes,11,opt,name=usage,proto3" json:"usage,omitempty"` // The sum over all running tasks. Unset if no host has measured it.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Conditions []*Condition   `protobuf:"bytes,10,rep,name=conditions,proto3" json:"conditions,omitempty"`
+	Usage      *ResourceUsage `protobuf:"bytes,11,opt,name=usage,proto3" json:"usage,omitempty"` // The sum over all running tasks. Unset if no host has measured it.
+	// The template that runs use, if that of `spec` was given up because another workload's release failed. Base changes on it.
+	LastSuccessfulTemplate *Template `protobuf:"bytes,12,opt,name=last_successful_template,json=lastSuccessfulTemplate,proto3" json:"last_successful_template,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *Job) Reset() {
@@ -434,6 +436,13 @@ func (x *Job) GetConditions() []*Condition {
 func (x *Job) GetUsage() *ResourceUsage {
 	if x != nil {
 		return x.Usage
+	}
+	return nil
+}
+
+func (x *Job) GetLastSuccessfulTemplate() *Template {
+	if x != nil {
+		return x.LastSuccessfulTemplate
 	}
 	return nil
 }
@@ -1830,7 +1839,7 @@ const file_fairlead_v1_job_proto_rawDesc = "" +
 	"\ttime_zone\x18\x02 \x01(\tR\btimeZone\x12\x18\n" +
 	"\aoverlap\x18\x03 \x01(\tR\aoverlap\x12\x19\n" +
 	"\bcatch_up\x18\x04 \x01(\tR\acatchUp\x12\x1c\n" +
-	"\tsuspended\x18\x05 \x01(\bR\tsuspended\"\xdf\x03\n" +
+	"\tsuspended\x18\x05 \x01(\bR\tsuspended\"\xb0\x04\n" +
 	"\x03Job\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -1850,7 +1859,8 @@ const file_fairlead_v1_job_proto_rawDesc = "" +
 	"conditions\x18\n" +
 	" \x03(\v2\x16.fairlead.v1.ConditionR\n" +
 	"conditions\x120\n" +
-	"\x05usage\x18\v \x01(\v2\x1a.fairlead.v1.ResourceUsageR\x05usage\"\xaa\x04\n" +
+	"\x05usage\x18\v \x01(\v2\x1a.fairlead.v1.ResourceUsageR\x05usage\x12O\n" +
+	"\x18last_successful_template\x18\f \x01(\v2\x15.fairlead.v1.TemplateR\x16lastSuccessfulTemplate\"\xaa\x04\n" +
 	"\x03Run\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03job\x18\x02 \x01(\tR\x03job\x12+\n" +
@@ -2043,53 +2053,54 @@ var file_fairlead_v1_job_proto_depIdxs = []int32{
 	4,  // 8: fairlead.v1.Job.latest_run:type_name -> fairlead.v1.Run
 	34, // 9: fairlead.v1.Job.conditions:type_name -> fairlead.v1.Condition
 	35, // 10: fairlead.v1.Job.usage:type_name -> fairlead.v1.ResourceUsage
-	0,  // 11: fairlead.v1.Run.state:type_name -> fairlead.v1.RunState
-	1,  // 12: fairlead.v1.Run.spec:type_name -> fairlead.v1.JobSpec
-	33, // 13: fairlead.v1.Run.scheduled_for:type_name -> google.protobuf.Timestamp
-	33, // 14: fairlead.v1.Run.created_at:type_name -> google.protobuf.Timestamp
-	33, // 15: fairlead.v1.Run.started_at:type_name -> google.protobuf.Timestamp
-	33, // 16: fairlead.v1.Run.finished_at:type_name -> google.protobuf.Timestamp
-	5,  // 17: fairlead.v1.Run.counts:type_name -> fairlead.v1.TaskCounts
-	6,  // 18: fairlead.v1.Run.tasks:type_name -> fairlead.v1.RunTask
-	34, // 19: fairlead.v1.Run.conditions:type_name -> fairlead.v1.Condition
-	33, // 20: fairlead.v1.RunTask.retry_at:type_name -> google.protobuf.Timestamp
-	1,  // 21: fairlead.v1.DeployJobRequest.spec:type_name -> fairlead.v1.JobSpec
-	3,  // 22: fairlead.v1.DeployJobResponse.job:type_name -> fairlead.v1.Job
-	3,  // 23: fairlead.v1.GetJobResponse.job:type_name -> fairlead.v1.Job
-	3,  // 24: fairlead.v1.ListJobsResponse.jobs:type_name -> fairlead.v1.Job
-	3,  // 25: fairlead.v1.SuspendJobResponse.job:type_name -> fairlead.v1.Job
-	32, // 26: fairlead.v1.RunJobRequest.task_timeout:type_name -> google.protobuf.Duration
-	30, // 27: fairlead.v1.RunJobRequest.env:type_name -> fairlead.v1.RunJobRequest.EnvEntry
-	4,  // 28: fairlead.v1.RunJobResponse.run:type_name -> fairlead.v1.Run
-	4,  // 29: fairlead.v1.GetRunResponse.run:type_name -> fairlead.v1.Run
-	4,  // 30: fairlead.v1.ListRunsResponse.runs:type_name -> fairlead.v1.Run
-	27, // 31: fairlead.v1.StreamRunLogsResponse.entries:type_name -> fairlead.v1.TaskLogEntry
-	33, // 32: fairlead.v1.TaskLogEntry.time:type_name -> google.protobuf.Timestamp
-	7,  // 33: fairlead.v1.JobAPIService.DeployJob:input_type -> fairlead.v1.DeployJobRequest
-	9,  // 34: fairlead.v1.JobAPIService.GetJob:input_type -> fairlead.v1.GetJobRequest
-	11, // 35: fairlead.v1.JobAPIService.ListJobs:input_type -> fairlead.v1.ListJobsRequest
-	13, // 36: fairlead.v1.JobAPIService.SuspendJob:input_type -> fairlead.v1.SuspendJobRequest
-	15, // 37: fairlead.v1.JobAPIService.DeleteJob:input_type -> fairlead.v1.DeleteJobRequest
-	17, // 38: fairlead.v1.JobAPIService.RunJob:input_type -> fairlead.v1.RunJobRequest
-	19, // 39: fairlead.v1.JobAPIService.GetRun:input_type -> fairlead.v1.GetRunRequest
-	21, // 40: fairlead.v1.JobAPIService.ListRuns:input_type -> fairlead.v1.ListRunsRequest
-	23, // 41: fairlead.v1.JobAPIService.CancelRun:input_type -> fairlead.v1.CancelRunRequest
-	25, // 42: fairlead.v1.JobAPIService.StreamRunLogs:input_type -> fairlead.v1.StreamRunLogsRequest
-	8,  // 43: fairlead.v1.JobAPIService.DeployJob:output_type -> fairlead.v1.DeployJobResponse
-	10, // 44: fairlead.v1.JobAPIService.GetJob:output_type -> fairlead.v1.GetJobResponse
-	12, // 45: fairlead.v1.JobAPIService.ListJobs:output_type -> fairlead.v1.ListJobsResponse
-	14, // 46: fairlead.v1.JobAPIService.SuspendJob:output_type -> fairlead.v1.SuspendJobResponse
-	16, // 47: fairlead.v1.JobAPIService.DeleteJob:output_type -> fairlead.v1.DeleteJobResponse
-	18, // 48: fairlead.v1.JobAPIService.RunJob:output_type -> fairlead.v1.RunJobResponse
-	20, // 49: fairlead.v1.JobAPIService.GetRun:output_type -> fairlead.v1.GetRunResponse
-	22, // 50: fairlead.v1.JobAPIService.ListRuns:output_type -> fairlead.v1.ListRunsResponse
-	24, // 51: fairlead.v1.JobAPIService.CancelRun:output_type -> fairlead.v1.CancelRunResponse
-	26, // 52: fairlead.v1.JobAPIService.StreamRunLogs:output_type -> fairlead.v1.StreamRunLogsResponse
-	43, // [43:53] is the sub-list for method output_type
-	33, // [33:43] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	31, // 11: fairlead.v1.Job.last_successful_template:type_name -> fairlead.v1.Template
+	0,  // 12: fairlead.v1.Run.state:type_name -> fairlead.v1.RunState
+	1,  // 13: fairlead.v1.Run.spec:type_name -> fairlead.v1.JobSpec
+	33, // 14: fairlead.v1.Run.scheduled_for:type_name -> google.protobuf.Timestamp
+	33, // 15: fairlead.v1.Run.created_at:type_name -> google.protobuf.Timestamp
+	33, // 16: fairlead.v1.Run.started_at:type_name -> google.protobuf.Timestamp
+	33, // 17: fairlead.v1.Run.finished_at:type_name -> google.protobuf.Timestamp
+	5,  // 18: fairlead.v1.Run.counts:type_name -> fairlead.v1.TaskCounts
+	6,  // 19: fairlead.v1.Run.tasks:type_name -> fairlead.v1.RunTask
+	34, // 20: fairlead.v1.Run.conditions:type_name -> fairlead.v1.Condition
+	33, // 21: fairlead.v1.RunTask.retry_at:type_name -> google.protobuf.Timestamp
+	1,  // 22: fairlead.v1.DeployJobRequest.spec:type_name -> fairlead.v1.JobSpec
+	3,  // 23: fairlead.v1.DeployJobResponse.job:type_name -> fairlead.v1.Job
+	3,  // 24: fairlead.v1.GetJobResponse.job:type_name -> fairlead.v1.Job
+	3,  // 25: fairlead.v1.ListJobsResponse.jobs:type_name -> fairlead.v1.Job
+	3,  // 26: fairlead.v1.SuspendJobResponse.job:type_name -> fairlead.v1.Job
+	32, // 27: fairlead.v1.RunJobRequest.task_timeout:type_name -> google.protobuf.Duration
+	30, // 28: fairlead.v1.RunJobRequest.env:type_name -> fairlead.v1.RunJobRequest.EnvEntry
+	4,  // 29: fairlead.v1.RunJobResponse.run:type_name -> fairlead.v1.Run
+	4,  // 30: fairlead.v1.GetRunResponse.run:type_name -> fairlead.v1.Run
+	4,  // 31: fairlead.v1.ListRunsResponse.runs:type_name -> fairlead.v1.Run
+	27, // 32: fairlead.v1.StreamRunLogsResponse.entries:type_name -> fairlead.v1.TaskLogEntry
+	33, // 33: fairlead.v1.TaskLogEntry.time:type_name -> google.protobuf.Timestamp
+	7,  // 34: fairlead.v1.JobAPIService.DeployJob:input_type -> fairlead.v1.DeployJobRequest
+	9,  // 35: fairlead.v1.JobAPIService.GetJob:input_type -> fairlead.v1.GetJobRequest
+	11, // 36: fairlead.v1.JobAPIService.ListJobs:input_type -> fairlead.v1.ListJobsRequest
+	13, // 37: fairlead.v1.JobAPIService.SuspendJob:input_type -> fairlead.v1.SuspendJobRequest
+	15, // 38: fairlead.v1.JobAPIService.DeleteJob:input_type -> fairlead.v1.DeleteJobRequest
+	17, // 39: fairlead.v1.JobAPIService.RunJob:input_type -> fairlead.v1.RunJobRequest
+	19, // 40: fairlead.v1.JobAPIService.GetRun:input_type -> fairlead.v1.GetRunRequest
+	21, // 41: fairlead.v1.JobAPIService.ListRuns:input_type -> fairlead.v1.ListRunsRequest
+	23, // 42: fairlead.v1.JobAPIService.CancelRun:input_type -> fairlead.v1.CancelRunRequest
+	25, // 43: fairlead.v1.JobAPIService.StreamRunLogs:input_type -> fairlead.v1.StreamRunLogsRequest
+	8,  // 44: fairlead.v1.JobAPIService.DeployJob:output_type -> fairlead.v1.DeployJobResponse
+	10, // 45: fairlead.v1.JobAPIService.GetJob:output_type -> fairlead.v1.GetJobResponse
+	12, // 46: fairlead.v1.JobAPIService.ListJobs:output_type -> fairlead.v1.ListJobsResponse
+	14, // 47: fairlead.v1.JobAPIService.SuspendJob:output_type -> fairlead.v1.SuspendJobResponse
+	16, // 48: fairlead.v1.JobAPIService.DeleteJob:output_type -> fairlead.v1.DeleteJobResponse
+	18, // 49: fairlead.v1.JobAPIService.RunJob:output_type -> fairlead.v1.RunJobResponse
+	20, // 50: fairlead.v1.JobAPIService.GetRun:output_type -> fairlead.v1.GetRunResponse
+	22, // 51: fairlead.v1.JobAPIService.ListRuns:output_type -> fairlead.v1.ListRunsResponse
+	24, // 52: fairlead.v1.JobAPIService.CancelRun:output_type -> fairlead.v1.CancelRunResponse
+	26, // 53: fairlead.v1.JobAPIService.StreamRunLogs:output_type -> fairlead.v1.StreamRunLogsResponse
+	44, // [44:54] is the sub-list for method output_type
+	34, // [34:44] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_job_proto_init() }

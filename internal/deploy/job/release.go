@@ -86,6 +86,12 @@ func (j Job) EffectiveSpec() Spec {
 	return j.Spec
 }
 
+// FailedWithRelease reports whether the job has stayed with its previous template because another workload failed.
+func (j Job) FailedWithRelease() bool {
+	d := j.Deployment
+	return d.Stage == StageFailed && d.Cause.Reason != ReasonDeployRunFailed && len(d.Earlier) > 0
+}
+
 // AwaitsFirstTemplate reports whether no template of the job has been in effect yet.
 func (j Job) AwaitsFirstTemplate() bool {
 	return j.Deployment.Stage != InEffect && len(j.Deployment.Earlier) == 0
