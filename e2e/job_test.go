@@ -315,4 +315,7 @@ func TestJob_EditDoesNotShipAFailedRelease(t *testing.T) {
 	if _, edited := w.jobRun(0, "status", run).GetSpec().GetTemplate().GetEnv()["A"]; !edited {
 		t.Error("the run lacks the new variable")
 	}
+	if r := w.run("retry", "shop-web"); !strings.Contains(r.stderr, "not part of the release") || !strings.Contains(r.stderr, "shop-nightly") {
+		t.Errorf("retry does not warn that it leaves the job behind:\n%s", r.all())
+	}
 }

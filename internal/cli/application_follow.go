@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -12,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
@@ -192,5 +194,25 @@ func (cmd *retryCmd) retryRelease(c *invocation, cl *client) (handled bool, _ er
 			retried = append(retried, m)
 		}
 	}
-	return true, c.applyExitError(true, cmp.Or(err, c.followRelease(cl, cmd.operation("", "retry", 0), retried)))
+	err = cmp.Or(err, c.followRelease(cl, cmd.operation("", "retry", 0), retried))
+	if left := leftBehind(before, retried); len(left) > 0 {
+		fmt.Fprintf(c.env.Stderr, "warning: these are not part of the release, and stay on the program that it replaces: %s. "+
+			"Later deploys leave them out until you deploy the new program to each.\n", strings.Join(left, ", "))
+	}
+	return true, c.applyExitError(true, err)
+}
+
+// leftBehind names the workloads that keep asking for a program which the retried ones give up.
+func leftBehind(before, retried []member) (names []string) {
+	program := func(t *pb.Template) string { return workloadpb.TemplateFromProto(t).Program() }
+	isRetried := func(m member) bool { return slices.ContainsFunc(retried, func(r member) bool { return r.name == m.name }) }
+	for _, m := range before {
+		leaves := func(r member) bool {
+			return isRetried(r) && program(r.running()) == program(m.template) && program(r.template) != program(m.template)
+		}
+		if !isRetried(m) && program(m.template) != "" && slices.ContainsFunc(before, leaves) {
+			names = append(names, m.name)
+		}
+	}
+	return names
 }
