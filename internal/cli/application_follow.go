@@ -205,7 +205,9 @@ func (cmd *retryCmd) retryRelease(c *invocation, cl *client) (handled bool, _ er
 // leftBehind names the workloads that keep asking for a program which the retried ones give up.
 func leftBehind(before, retried []member) (names []string) {
 	program := func(t *pb.Template) string { return workloadpb.TemplateFromProto(t).Program() }
-	isRetried := func(m member) bool { return slices.ContainsFunc(retried, func(r member) bool { return r.name == m.name }) }
+	isRetried := func(m member) bool {
+		return slices.ContainsFunc(retried, func(r member) bool { return r.name == m.name })
+	}
 	for _, m := range before {
 		leaves := func(r member) bool {
 			return isRetried(r) && program(r.running()) == program(m.template) && program(r.template) != program(m.template)
