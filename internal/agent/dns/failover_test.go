@@ -45,3 +45,18 @@ func TestBuildRecords_OmitGatewaysThatRequireMTLS(t *testing.T) {
 		}
 	}
 }
+
+func TestBuildRecords_OmitALostZoneThatTheGuardKeeps(t *testing.T) {
+	v := &view.Service{Name: "s", Endpoints: []view.Endpoint{
+		{ID: "dead", Address: "10.0.0.1:80", Zone: "a", Weight: 1, Verdict: view.Ineligible, Capped: true},
+		{ID: "returning", Address: "10.0.0.2:80", Zone: "b", Weight: 100, Verdict: view.Eligible, Capped: true},
+	}}
+	for zone, want := range map[string]string{"": "10.0.0.2", "a": "10.0.0.1"} {
+		for _, clientZone := range []string{"", "a", "b"} {
+			set := buildRecords(v, recordKey{qtype: dns.TypeSRV, zone: zone}, clientZone)
+			if len(set.primary) != 1 || set.primary[0].ip.String() != want || len(set.standby) > 0 {
+				t.Errorf("records of zone %q for a client in %q = %+v, want only %s", zone, clientZone, set, want)
+			}
+		}
+	}
+}

@@ -130,7 +130,9 @@ func buildRecords(v *view.Service, key recordKey, clientZone string) *recordSet 
 	if key.zone != "" {
 		targets = slices.DeleteFunc(targets, func(t balance.Target) bool { return !strings.EqualFold(t.Zone, key.zone) })
 	}
-	if key.qtype != dns.TypeSRV { // address records have no weights
+	if key.qtype == dns.TypeSRV { // many clients ignore the weights
+		targets = balance.WithoutFailing(targets)
+	} else { // address records have no weights
 		targets = withFixedPorts(v, balance.WithoutCapped(targets))
 		// A gateway cannot limit a request to one zone.
 		if key.zone == "" && usesGateways(v, key.tag, targets) {

@@ -73,6 +73,16 @@ func WithoutCapped(targets []Target) []Target {
 	return slices.DeleteFunc(targets, func(t Target) bool { return t.Capped })
 }
 
+// WithoutFailing omits the targets that several signals call faulty, unless there are no others. The fraction guard
+// gives them a trickle of requests, which is of no use to a client that reports no outcomes.
+func WithoutFailing(targets []Target) []Target {
+	failing := func(t Target) bool { return t.Capped && !t.Verdict.InRotation() }
+	if !slices.ContainsFunc(targets, func(t Target) bool { return !failing(t) }) {
+		return targets
+	}
+	return slices.DeleteFunc(targets, failing)
+}
+
 // LastResorts returns the healthy endpoints in evacuated zones that could serve a tag or, if it is
 // empty, the traffic split. They are standby targets with equal shares.
 func LastResorts(v *view.Service, tag string) (targets []Target) {
