@@ -72,12 +72,14 @@ func (s *State) ServesDespiteProbes(c *Params, nowTick int64) bool {
 		!o.failing(c) && (o.Last > o.LastFailure || o.Last == o.LastHealthy)
 }
 
-// HealthUnknown reports whether the instance's verdict is due to a lack of evidence: there is none, too little to act
-// on its failing requests, or no prober has checked it although its source calls it ready.
+// HealthUnknown reports whether evidence is missing to say if the instance can serve. That is so if it has no recent
+// evidence, if too few clients report its failures, or if its first probe is overdue. A starting instance that a new
+// leader has yet to check counts too, because it may have served since before the election.
 func (s *State) HealthUnknown(c *Params, nowTick int64) bool {
 	switch {
 	case !s.InRotation():
-		return s.Rule == Starting && s.Probes.At == 0 && s.probeOverdue(nowTick)
+		unchecked := c.isFresh(c.LeaderSince, nowTick) && !s.Self.recentlyUnready(c, nowTick)
+		return s.Rule == Starting && s.Probes.At == 0 && (unchecked || s.probeOverdue(nowTick))
 	case s.Verdict == Unknown:
 		return true
 	case !c.Profile.Probe && !c.Profile.Self, c.Static && !c.isFresh(s.Probes.Last, nowTick):

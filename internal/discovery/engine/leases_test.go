@@ -596,6 +596,8 @@ func TestLease_StartingInstanceIsProbedAfterFailover(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		if all, _ := second.InstanceStatuses("m"); len(all) != 1 || !all[0].Listening || all[0].EverReady {
 			t.Errorf("instances = %+v, want one that is listening but has never been ready", all)
+		} else if !all[0].HealthUnknown {
+			t.Error("the new leader has not checked the instance, but claims to know its health")
 		}
 	})
 }
