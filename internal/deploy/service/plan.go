@@ -406,7 +406,7 @@ func (p planner) planRestart() Work {
 }
 
 // restartInterrupted reports whether the last restart gave way to a change that leaves it requested, such as scaling.
-// An exclusive revision records a restart before its new instances are ready, so it cannot show that.
+// It reads the sagas, because an exclusive revision is marked as restarted before its new instances are ready.
 func (p planner) restartInterrupted() bool {
 	var last saga.Record
 	for _, doc := range p.snapshot.Sagas {

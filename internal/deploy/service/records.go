@@ -43,7 +43,7 @@ type Desired struct {
 	// Attachments are the secrets, volumes and queue that anyone who may deploy the service may keep using. A deploy sets
 	// them. A rollback or abort never adds any, even if the template that it restores has more.
 	Attachments []Attachment `json:"attachments,omitempty"`
-	// Tenant is the last user who changed the service and could not deploy every service.
+	// Tenant names the last scoped user who changed the service. A scoped user may deploy only some services.
 	Tenant string `json:"tenant,omitempty"`
 	// Instances is the fixed instance count; zero stops the workload. With Autoscaling, it is the minimum, but at least 1.
 	Instances   int         `json:"instances"`
@@ -282,7 +282,7 @@ type HostNameClaim struct {
 	Service string `json:"service"`
 	// Exposed marks a claim that is written and deleted with the exposure of an external service.
 	Exposed bool `json:"exposed,omitempty"`
-	// Tenant is the user who added the name, if that user could not deploy every service.
+	// Tenant is the user who added the name, if that user may deploy only some services.
 	Tenant string `json:"tenant,omitempty"`
 }
 

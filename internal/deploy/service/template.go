@@ -387,7 +387,8 @@ func (t Template) AccessBeyond(other Template) (phrases []string) {
 	return slices.Compact(phrases)
 }
 
-// Reattached returns those of next's attachments that a deploy has removed, but that a serving revision or a rollback has kept.
+// Reattached returns the attachments that next would bring back after a deploy removed them from [Desired.Attachments].
+// It considers only those that a serving revision, or the template that a rollback restored, still has.
 func (d Desired) Reattached(next Template, c Catalog, revisions []Revision) []Attachment {
 	kept := d.Template.Attachments()
 	for _, r := range revisions {
