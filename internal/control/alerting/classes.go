@@ -36,7 +36,7 @@ type class struct {
 var needPerson = []alert.Reason{
 	"ReleaseRolledBack", "NeedsOperator", "CrashLoop", "ScheduledJobFailed", "HostUnreachable", "GatewayUnreachable",
 	"InstanceQuarantined", "SourceFailing", "CertificateExpiring", "CAExpiring", "VolumeDataLost", ReasonReceiverFailing,
-	"TokenExpiring", "NoStandby",
+	"TokenExpiring", "NoStandby", "StandbyClockSkew",
 }
 
 // allReasons is the element of a receiver's reasons that selects every warning.
@@ -98,6 +98,7 @@ var classes = map[alert.Reason]class{
 	"InstancesUnsupervised": {Warning, 2 * time.Minute, "", "host-problem"},
 	"HostUnreachable":       {Warning, time.Minute, "host", "host-problem"},
 	"HostClockSkew":         {Warning, time.Minute, "host", "wrong-clock"},
+	"StandbyClockSkew":      {Warning, time.Minute, "address", "wrong-clock"},
 	"ControlClockSkew":      {Warning, time.Minute, "", "wrong-clock"},
 	"HostPartitioned":       {Warning, time.Minute, "host", "host-problem"},
 	"HostRevoked":           {Warning, time.Minute, "host", "host-problem"},

@@ -39,6 +39,7 @@ type Config struct {
 	Logger    *slog.Logger
 
 	extraDelay func() time.Duration // lets tests simulate a shortage of CPU time
+	clockError time.Duration        // lets tests simulate a wrong clock
 }
 
 // Elector campaigns for leadership on behalf of one replica. It is safe for concurrent use.
@@ -57,6 +58,7 @@ type Elector struct {
 	announcedAt time.Time     // when this standby last wrote its record
 	peerSeenAt  time.Time     // when another replica was last known to run
 	promisedAt  time.Time     // when this standby last extended the leader's lease
+	clockOffset time.Duration // how far this standby's clock is ahead of the leader's; zero if less than maxClockOffset
 	resumed     chan struct{} // closed when the current drill ends; nil if there is none
 }
 
@@ -178,7 +180,7 @@ func (e *Elector) runTerm(parent context.Context, t *Term, components []Componen
 func (e *Elector) setTerm(t *Term, starting bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.term, e.starting, e.knownLeader = t, starting, Info{}
+	e.term, e.starting, e.knownLeader, e.clockOffset = t, starting, Info{}, 0
 	e.termChanged.Notify()
 }
 

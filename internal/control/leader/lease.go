@@ -34,6 +34,11 @@ const (
 	leasePerDelay    = 50
 	maxLeaseDuration = 30 * time.Second
 
+	// A standby whose clock differs from the leader's by maxClockOffset waits for skewedDelay before it takes over.
+	// As the leader it might reject its hosts' certificates, so any other standby is a better choice.
+	maxClockOffset = time.Minute
+	skewedDelay    = 2 * time.Second
+
 	reasonFirstElection = "FirstElection"
 )
 
@@ -73,6 +78,7 @@ type lease struct {
 	epochVersion, heartbeatVersion uint64
 
 	epoch     epochRecord
+	renewedAt time.Time // by the leader's clock
 	extension time.Duration
 	released  bool // the leader gave up the lease
 }
@@ -92,7 +98,7 @@ func readLease(ctx context.Context, s store.Getter) (lease, error) {
 		// Continue from the version of an unreadable record, because each election takes a commit.
 		l.epoch = epochRecord{Number: l.epochVersion}
 	} else if json.Unmarshal(docs[1].Body, &heartbeat) == nil {
-		l.released = heartbeat.Released && heartbeat.Nonce == l.epoch.Nonce
+		l.renewedAt, l.released = heartbeat.At, heartbeat.Released && heartbeat.Nonce == l.epoch.Nonce
 		l.extension = min(heartbeat.Extension, maxLeaseDuration-leaseDuration) // it outlasts [Term.RaiseEpoch]
 	}
 	return l, nil
@@ -112,6 +118,9 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 			if !since.IsZero() {
 				e.recordPeer()
 			}
+			if l.heartbeatVersion > last.heartbeatVersion && time.Since(since) < leaseDuration { // so the renewal is recent
+				e.compareClocks(l.renewedAt)
+			}
 			last, since = l, time.Now() // not start: the renewal may have happened during the read
 		}
 		if l.extension > 0 && start.Sub(since) >= leaseDuration && e.hasExited(ctx, l.epoch) {
@@ -120,8 +129,9 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 		e.mu.Lock()
 		e.knownLeader, e.renewedAt = Info{Holder: l.epoch.Holder, Address: l.epoch.Address}, since.Add(l.extension)
 		unrenewed := min(start.Sub(e.renewedAt), start.Sub(e.promisedAt))
+		yielding := e.clockOffset != 0 && (unrenewed < skewedDelay || !l.released && unrenewed < leaseDuration+skewedDelay)
 		e.mu.Unlock()
-		if reason := e.reasonToAcquire(l, unrenewed); reason != "" {
+		if reason := e.reasonToAcquire(l, unrenewed); reason != "" && !yielding {
 			if t, err := e.acquire(ctx, l, reason); store.AsConflict(err) == nil {
 				return t, err
 			}
@@ -129,6 +139,16 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 		}
 	}
 	return nil, ctx.Err()
+}
+
+// compareClocks records the offset of this replica's clock, given the leader's time.
+func (e *Elector) compareClocks(leaderTime time.Time) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.clockOffset = 0
+	if offset := time.Since(leaderTime) + e.cfg.clockError; offset.Abs() >= maxClockOffset && !leaderTime.IsZero() {
+		e.clockOffset = offset.Round(time.Minute)
+	}
 }
 
 // hasExited reports whether the process that holds a lease is gone, so that its extension need not be waited for.

@@ -26,6 +26,8 @@ var kindStandby = kind.New[standbyRecord]("standby")
 
 type standbyRecord struct {
 	Address string `json:"address"`
+	// ClockOffset is how far the standby's clock is ahead of the leader's, in whole minutes.
+	ClockOffset time.Duration `json:"clockOffset,omitempty"`
 }
 
 const (
@@ -62,7 +64,10 @@ func (e *Elector) runAnnouncements(ctx context.Context) {
 			continue
 		}
 		var tx records.Tx
-		records.Overwrite(&tx, kindStandby, e.id, standbyRecord{e.cfg.Address})
+		e.mu.Lock()
+		record := standbyRecord{e.cfg.Address, e.clockOffset}
+		e.mu.Unlock()
+		records.Overwrite(&tx, kindStandby, e.id, record)
 		attempt, cancel := context.WithTimeout(ctx, leaseDuration)
 		if tx.Commit(attempt, e.cfg.Store) == nil {
 			e.mu.Lock()
@@ -79,9 +84,15 @@ func (e *Elector) recordPeer() {
 	e.peerSeenAt = time.Now()
 }
 
-// Alerts reports a leader that has lost its last standby. Replicas are not declared, so after a day it assumes
-// that this was intended.
+// Alerts reports the standbys whose clocks differ from the leader's, and a leader that has lost its last standby.
+// Replicas are not declared, so after a day it assumes that the loss was intended.
 func (e *Elector) Alerts() (out alert.List) {
+	for standby := range table.All(e.cfg.Tables.Snapshot(), kindStandby, "") {
+		if s := standby.Value; s.ClockOffset != 0 && !(standby.Name == e.id && e.Leading()) {
+			out.Add("StandbyClockSkew", "The clock of the standby at {address} differs from the leader's by {offset}. A leader with a wrong "+
+				"clock rejects certificates, and cannot deploy. Check the clocks of both machines.", s.Address, s.ClockOffset.Abs())
+		}
+	}
 	leading := e.Leading()
 	e.mu.Lock()
 	defer e.mu.Unlock()

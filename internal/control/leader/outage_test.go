@@ -3,6 +3,8 @@ package leader
 import (
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -124,6 +126,9 @@ func withCluster(t *testing.T, name string, addresses []string, test func(*clust
 	})
 }
 
+// clockErrors has the replicas whose clocks are wrong, by address.
+var clockErrors = map[string]time.Duration{"ahead": 400 * 24 * time.Hour, "behind": -2 * time.Hour}
+
 func (c *cluster) add(address string) *replica {
 	ctx, stop := context.WithCancel(c.t.Context())
 	r := &replica{Store: c.store, stop: stop}
@@ -131,7 +136,7 @@ func (c *cluster) add(address string) *replica {
 		extraDelay: func() time.Duration {
 			return time.Duration(r.delay.Load()) + time.Duration(r.pauses.Swap(0))*time.Second
 		},
-		Store: r, Name: address, Address: address, ExclusiveStore: c.exclusive,
+		Store: r, Name: address, Address: address, ExclusiveStore: c.exclusive, clockError: clockErrors[address],
 		OnChange: func(leading bool) {
 			if !leading {
 				c.leaders.Add(-1)
@@ -445,4 +450,28 @@ func TestAlerts_NoStandby(t *testing.T) {
 			c.t.Errorf("alerts = %v", all[0].Alerts())
 		}
 	})
+}
+
+func TestElection_StandbyWithWrongClockIsReportedAndElectedLast(t *testing.T) {
+	for address := range clockErrors {
+		for how, end := range map[string]func(*cluster, *replica){
+			"stops":           func(_ *cluster, r *replica) { r.stop() },
+			"loses the store": func(c *cluster, r *replica) { c.set(down, r) },
+		} {
+			// The order of the standbys decides which one polls first.
+			for _, order := range [][]string{{"a", address, "b"}, {"a", "b", address}} {
+				withCluster(t, "the leader "+how+"/"+strings.Join(order, ","), order, func(c *cluster, all []*replica) {
+					good, skewed := all[slices.Index(order, "b")], all[slices.Index(order, address)]
+					time.Sleep(time.Minute)
+					if got := all[0].Alerts(); len(got) != 1 || got[0].Reason != "StandbyClockSkew" || got[0].Details["address"] != address {
+						c.t.Errorf("alerts = %v, want StandbyClockSkew for %s", got, address)
+					}
+					end(c, all[0])
+					c.after(time.Minute, good)
+					end(c, good)
+					c.after(time.Minute, skewed)
+				})
+			}
+		}
+	}
 }
