@@ -293,6 +293,7 @@ func (e *Engine) VisitVerdicts(name string, visit func(*InstanceStatus)) (ok boo
 		var s InstanceStatus
 		for s.InstanceStatus = range sh.eval.Health(name).Statuses(false) {
 			s.ProbeDoubt = sh.probeDoubt(&s.InstanceStatus)
+			s.HealthUnknown = s.HealthUnknown || sh.tickCount == 0 && s.Rule == eligibility.Starting // this leader has evaluated nothing yet
 			visit(&s)
 		}
 	})

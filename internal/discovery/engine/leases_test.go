@@ -593,11 +593,16 @@ func TestLease_StartingInstanceIsProbedAfterFailover(t *testing.T) {
 		first.stop()
 		second := r.startLeader()
 		defer second.stop()
-		time.Sleep(2 * time.Second)
+		for range 40 {
+			time.Sleep(50 * time.Millisecond)
+			second.VisitVerdicts("m", func(s *InstanceStatus) {
+				if !s.HealthUnknown {
+					t.Error("the new leader has not checked the instance, but claims to know its health")
+				}
+			})
+		}
 		if all, _ := second.InstanceStatuses("m"); len(all) != 1 || !all[0].Listening || all[0].EverReady {
 			t.Errorf("instances = %+v, want one that is listening but has never been ready", all)
-		} else if !all[0].HealthUnknown {
-			t.Error("the new leader has not checked the instance, but claims to know its health")
 		}
 	})
 }
