@@ -29,7 +29,7 @@ func (w *Writer) pinImage(ctx context.Context, r Request, c *service.Container, 
 	if c.Image == "" || c.IsUploaded() || !pods && (r.DryRun || c.Digest != "" && c.PullSecret == "") {
 		return nil
 	}
-	earlier, err := w.earlierUses(ctx, r.Service, *c)
+	earlier, err := w.earlierUses(ctx, r.Service, *c, pods)
 	if i := slices.IndexFunc(earlier, func(o service.Container) bool { return o.ImageUser != "" }); pods && i >= 0 {
 		c.ImageUser, c.ExposedPort = earlier[i].ImageUser, earlier[i].ExposedPort
 	}
@@ -49,23 +49,35 @@ func (w *Writer) pinImage(ctx context.Context, r Request, c *service.Container, 
 		c.Digest, c.ImageUser, c.ExposedPort = digest, cmp.Or(config.User, "root"), image.OnlyPort(config)
 		return nil
 	}
-	// Perhaps only the nodes can read it. Without an ImageUser, they prove that to the registry at every start.
+	// Perhaps only the nodes can read it. Without an ImageUser, they ask the registry at every start.
 	unreadable := errcode.HasReason(err, image.ReasonAccessDenied) || errcode.HasReason(err, image.ReasonUnreachable)
 	if _, pinned, ok := strings.Cut(c.Image, "@"); ok && unreadable && c.PullSecret == "" {
 		c.Digest = pinned
-		return nil
+		return w.checkUnreadImage(ctx, r, *c)
 	}
 	return hideNetworkError(ctx, *c, err)
 }
 
+// checkUnreadImage keeps a scoped user from giving a workload an image that the control plane cannot read. That user's
+// own registry could tell a node to use any image in its cache.
+func (w *Writer) checkUnreadImage(ctx context.Context, r Request, c service.Container) error {
+	earlier, err := w.earlierUses(ctx, r.Service, c, true)
+	if err != nil || r.Author.Tenant == "" || len(earlier) > 0 {
+		return err
+	}
+	return errcode.New(errcode.Invalid, "use --pull-secret, or ask an operator to share the registry's login with --share-registry-login",
+		"the control plane cannot read image %s, and only a user without a scope may leave that to the nodes", c.Image).WithReason(image.ReasonAccessDenied)
+}
+
 // earlierUses returns the containers for which deploys of the named workload pinned c's image with the same secret.
-func (w *Writer) earlierUses(ctx context.Context, name string, c service.Container) (uses []service.Container, _ error) {
+// For pods, it omits the deploys to hosts, which check a public image only when they pull it.
+func (w *Writer) earlierUses(ctx context.Context, name string, c service.Container, pods bool) (uses []service.Container, _ error) {
 	if c.Digest == "" {
 		return nil, nil
 	}
 	add := func(t service.Template) {
 		for _, other := range t.Containers() {
-			if o := other.Container; o.Image == c.Image && o.Digest == c.Digest && o.PullSecret == c.PullSecret {
+			if o := other.Container; o.Image == c.Image && o.Digest == c.Digest && o.PullSecret == c.PullSecret && (!pods || t.KubernetesRuntime() != "") {
 				uses = append(uses, o)
 			}
 		}

@@ -49,7 +49,11 @@ func TestPinImage_ForPodsWithoutAccessToTheRegistry(t *testing.T) {
 	tagged, pinned := address+"/app:1", address+"/app@"+digest
 	var tx records.Tx
 	known := service.Container{Image: tagged, Digest: digest, ImageUser: "101"}
-	records.Put(&tx, service.KindDesired, "web", 0, service.Desired{Template: service.Template{Container: known}})
+	records.Put(&tx, service.KindDesired, "web", 0, service.Desired{Template: service.Template{Runtime: "k", Container: known}})
+	for name, runtime := range map[string]string{"team-old": "k", "team-hosts": ""} {
+		unread := service.Template{Runtime: runtime, Container: service.Container{Image: pinned, Digest: digest}}
+		records.Put(&tx, service.KindDesired, name, 0, service.Desired{Template: unread})
+	}
 	if err := tx.Commit(t.Context(), st); err != nil {
 		t.Fatal(err)
 	}
@@ -62,11 +66,18 @@ func TestPinImage_ForPodsWithoutAccessToTheRegistry(t *testing.T) {
 		"read by an earlier deploy": {"web", service.Container{Image: tagged, Digest: digest}, true, "101"},
 		"read for another workload": {"other", service.Container{Image: tagged, Digest: digest}, true, "error"},
 		"left to the nodes":         {"other", service.Container{Image: pinned}, true, ""},
+		"by a scoped user":          {"team-new", service.Container{Image: pinned}, true, "error"},
+		"kept by a scoped user":     {"team-old", service.Container{Image: pinned}, true, ""},
+		"moved by a scoped user":    {"team-hosts", service.Container{Image: pinned}, true, "error"},
 		"with a pull secret":        {"other", service.Container{Image: pinned, PullSecret: "login"}, true, "error"},
 		"moved to hosts":            {"web", known, false, ""},
 	} {
 		tc.in.ImageUser = "claimed"
-		err := w.pinImage(t.Context(), Request{Service: tc.workload}, &tc.in, tc.pods)
+		r := Request{Service: tc.workload}
+		if strings.HasPrefix(tc.workload, "team-") {
+			r.Author.Tenant = "team"
+		}
+		err := w.pinImage(t.Context(), r, &tc.in, tc.pods)
 		if (err != nil) != (tc.want == "error") || err == nil && (tc.in.ImageUser != tc.want || tc.in.Digest != digest) {
 			t.Errorf("%s: container = %+v, error = %v, want %q", name, tc.in, err, tc.want)
 		}
