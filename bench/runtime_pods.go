@@ -63,6 +63,8 @@ func benchRuntimePods(ctx context.Context, b *bench) (*section, error) {
 		if err != nil {
 			return nil, err
 		}
+		counts.podWrites.Store(0) // the runtime has stored its signing key
+		counts.creates.Store(0)
 		start := time.Now()
 		if err := r.startSimulatedPods(ctx, services, perService); err != nil {
 			return nil, err

@@ -86,7 +86,11 @@ func (inst *instance) probeAddr() netip.AddrPort {
 
 // findPods is like findInstances. It adds the slots that only the pods still know of to lostSlots.
 func (l *launcher) findPods(ctx context.Context, records map[string]instanceRecord, lostSlots map[string]bool) ([]foundInstance, error) {
-	backups, err := l.pods.Load(ctx)
+	stored := map[string]service.Template{}
+	for id, r := range records {
+		stored[id] = r.Assignment.Template
+	}
+	backups, err := l.pods.Load(ctx, stored)
 	if err != nil {
 		return nil, err
 	}

@@ -50,7 +50,8 @@ func (p Policy) allowsClaim(workload string, c claim) bool {
 }
 
 // listClaims updates d.claims. A volume's name means the same data in all namespaces, so if several claims have it,
-// only the first counts: the runtime's own, or else the oldest.
+// only the first counts: the one that the runtime has signed, or else the oldest. One that only has the runtime's labels
+// comes last.
 func (d *Driver) listClaims(ctx context.Context) error {
 	d.listing.Lock()
 	defer d.listing.Unlock()
@@ -72,7 +73,9 @@ func (d *Driver) listClaims(ctx context.Context) error {
 			return err
 		}
 	}
-	rank := func(c claim) string { return fmt.Sprint(!c.own, c.CreationTimestamp.Unix()) }
+	rank := func(c claim) string {
+		return fmt.Sprint(!d.isSigned(c, c.Annotations[annotationVolume], nil), c.own, c.CreationTimestamp.Unix())
+	}
 	slices.SortStableFunc(all, func(a, b claim) int { return cmp.Compare(rank(a), rank(b)) })
 	for i, c := range all {
 		if name := cmp.Or(c.Annotations[annotationVolume], c.Name); !taken[name] && d.cfg.Allow.allowsClaim("", c) && service.CheckVolumeName(name) == nil {
@@ -130,6 +133,8 @@ func (d *Driver) claimFor(ctx context.Context, workload, namespace, volume strin
 	case c == claim{} && create:
 		c.PersistentVolumeClaim = &corev1.PersistentVolumeClaim{Spec: corev1.PersistentVolumeClaimSpec{StorageClassName: d.cfg.StorageClass}}
 		c.Name, c.Labels, c.Annotations = claimName(volume), d.owner(), labels.Set{annotationVolume: volume} // nothing owns it
+		c.Namespace = namespace
+		c.Annotations[annotationSignature] = d.signature(c, volume, nil)
 		c.Spec.AccessModes = []corev1.PersistentVolumeAccessMode{corev1.ReadWriteOnce}
 		c.Spec.Resources.Requests = corev1.ResourceList{corev1.ResourceStorage: *resource.NewQuantity(d.cfg.VolumeBytes, resource.BinarySI)}
 		err = cmp.Or(d.write(ctx, d.core.Post().Namespace(namespace).Resource(resourceClaims).Body(c.PersistentVolumeClaim), nil), d.listClaims(ctx))

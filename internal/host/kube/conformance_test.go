@@ -57,7 +57,7 @@ func (h *suiteHost) restart() {
 	var err error
 	h.ctx, h.stop = context.WithCancel(h.t.Context())
 	if h.Driver, err = kube.New(h.ctx, h.cfg); err == nil {
-		_, err = h.Load(h.ctx)
+		_, err = h.Load(h.ctx, nil)
 	}
 	if err != nil {
 		h.t.Error(err)

@@ -49,6 +49,7 @@ const (
 
 const (
 	pingInterval = 5 * time.Second
+	pingsPerKey  = 12 // for each check that the signing key is stored
 	maxWrites    = 16 // at a time
 )
 
@@ -86,6 +87,7 @@ type Driver struct {
 	creating, listing sync.Mutex // of claims, in the order in which they are taken
 	claims            atomic.Pointer[[]claim]
 	skipped           map[string]error // why Load could not read a namespace
+	signingKey        []byte           // set by Load
 	outdated          chan struct{}
 
 	mu       sync.Mutex
@@ -137,27 +139,32 @@ func (d *Driver) owned(client *rest.RESTClient, resource, namespace string) *kub
 	return &kubeconfig.Stream{Client: client, Resource: resource, Namespace: namespace, Labels: d.owner().String()}
 }
 
-// Load finds the runtime's instances, and then follows their pods. It returns their [driver.Spec.Record] by ID,
-// which is nil if the Secret is missing. It waits for the API server, and fails only if ctx is done first.
+// Load finds the runtime's instances, and then follows their pods. It returns their [driver.Spec.Record] by ID. It
+// deletes the objects of instances that have no signed Secret, unless stored has a template for their ID and namespace.
+// It waits for the API server, and fails only if ctx is done first.
 // It skips a namespace, other than the default, to which access is denied; see [Driver.Outdated].
-func (d *Driver) Load(ctx context.Context) (records map[string][]byte, err error) {
+func (d *Driver) Load(ctx context.Context, stored map[string]service.Template) (records map[string][]byte, err error) {
+	if !d.retry(ctx, func() error { return d.loadSigningKey(ctx) }) {
+		return nil, ctx.Err()
+	}
 	records = map[string][]byte{}
 	for _, namespace := range d.cfg.Allow.namespaces() {
 		found := func(object runtime.Object) {
 			meta := object.(metav1.Object)
 			id := meta.GetLabels()[LabelInstance]
-			if id == "" {
-				return
-			}
+			secret, isSecret := object.(*corev1.Secret)
+			signed := isSecret && d.isSigned(secret, id, secret.Data[keyRecord])
 			p := d.pod(id)
-			if p == nil {
+			if t, known := stored[id]; p == nil && (signed || known && d.cfg.Allow.namespaceOf(t) == namespace) {
 				p = d.add(&Pod{id: id, namespace: namespace, name: meta.GetName(), revisionUID: meta.GetLabels()[LabelRevisionUID], created: time.Now()})
-				records[id] = nil
 			}
-			if secret, ok := object.(*corev1.Secret); ok {
+			switch {
+			case id == "":
+			case p == nil || p.namespace != namespace || p.name != meta.GetName():
+				d.removeUnsigned(meta, isSecret)
+			case signed:
 				records[id] = secret.Data[keyRecord]
-				p.update(func() { p.identity, p.renewed = identityIn(secret), time.Now() })
-				p.update(func() { p.token = string(secret.Data[keyToken]) })
+				p.update(func() { p.identity, p.renewed, p.token = identityIn(secret), time.Now(), string(secret.Data[keyToken]) })
 			}
 		}
 		pods := d.owned(d.core, "pods", namespace)
@@ -186,6 +193,18 @@ func (d *Driver) Load(ctx context.Context) (records map[string][]byte, err error
 	}
 	d.workers.Go(d.ping)
 	return records, nil
+}
+
+// removeUnsigned deletes, in the background, a Secret or pod that has the runtime's labels but belongs to no instance.
+func (d *Driver) removeUnsigned(o metav1.Object, isSecret bool) {
+	resource := "pods"
+	if isSecret {
+		resource = "secrets"
+	}
+	d.cfg.Log.Warn("deleting an object that has the runtime's labels, but not its signature", "resource", resource, "name", o.GetNamespace()+"/"+o.GetName())
+	d.workers.Go(func() { // once, because its namespace may refuse, and that must not pause the runtime
+		_ = d.remove(d.ctx, d.core, resource, o.GetNamespace(), o.GetName(), nil)
+	})
 }
 
 // Outdated returns a channel that receives once a namespace that Load has skipped can be read. The host must then start
@@ -259,7 +278,10 @@ func (d *Driver) relist(ctx context.Context, pods *kubeconfig.Stream) error {
 
 // ping notices an API server that has stopped answering, which a quiet watch would not. It also follows the claims.
 func (d *Driver) ping() {
-	for retry.Sleep(d.ctx, pingInterval) {
+	for n := 1; retry.Sleep(d.ctx, pingInterval); n++ {
+		if n%pingsPerKey == 0 {
+			d.keepSigningKey(d.ctx)
+		}
 		d.retry(d.ctx, func() error {
 			err := d.listClaims(d.ctx)
 			if errors.Is(err, context.DeadlineExceeded) {
@@ -367,6 +389,8 @@ func isPermissionDenied(err error) bool {
 
 func describeUnavailable(err error) string {
 	switch {
+	case errors.Is(err, errcode.Invalid):
+		return err.Error()
 	case isPermissionDenied(err):
 		return err.Error() + "; add the permission to the runtime's Role"
 	case apierrors.IsUnauthorized(err):

@@ -96,6 +96,7 @@ func (d *Driver) objects(ctx context.Context, spec driver.Spec) (*corev1.Secret,
 			},
 		}},
 	}
+	b.secret.Annotations = map[string]string{annotationSignature: d.signature(b.secret, spec.ID, spec.Record)}
 	// kubectl drain and node autoscalers refuse to evict a pod that nothing controls.
 	b.pod.OwnerReferences = []metav1.OwnerReference{{APIVersion: "v1", Kind: "Secret", Name: meta.Name, Controller: new(true)}}
 	b.pod.Annotations = map[string]string{annotationMain: mainName(t), "cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
