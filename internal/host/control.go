@@ -41,7 +41,8 @@ type controlClient struct {
 	leader    leaderConn
 	managed   atomic.Bool // the host has a leader that can write to the store, and so can make decisions
 	shutdown  shutdownState
-	welcomed  bool // a leader has judged the slots from the disk; only run uses it
+	duplicate chan error // receives once if the host must start nothing, because another process has its identity
+	welcomed  bool       // a leader has judged the slots from the disk; only run uses it
 
 	supervisor *supervisor
 	launcher   *launcher
@@ -99,8 +100,11 @@ func (c *controlClient) run() {
 	outage := logthrottle.Throttle{Grace: logthrottle.ReconnectGrace}
 	conns := &reconnect.ConnCache{Options: c.cfg.DialControl}
 	defer conns.Close()
-	defer c.supervisor.startSupervising()
-	for attempt := 0; c.ctx.Err() == nil && !notify.IsClosed(c.shutdown.stopped) && len(c.cfg.Control) > 0; attempt++ {
+	if len(c.cfg.Control) == 0 {
+		c.supervisor.startSupervising()
+		return
+	}
+	for attempt := 0; c.ctx.Err() == nil && !notify.IsClosed(c.shutdown.stopped); attempt++ {
 		addr := c.cfg.Control[attempt%len(c.cfg.Control)]
 		err := conns.Use(c.ctx, addr, func(conn *grpc.ClientConn) error { return c.runSession(conn, &outage) })
 		if c.ctx.Err() != nil || notify.IsClosed(c.shutdown.stopped) {
@@ -110,7 +114,15 @@ func (c *controlClient) run() {
 			// The instances get no traffic any more, and may already have been replaced elsewhere.
 			c.log.Error("this host was retired or revoked; stopping its instances", "error", err)
 			c.supervisor.stopSlots(c.supervisor.table.slotNames(), "the host was retired or revoked")
+			c.supervisor.startSupervising()
 			return
+		}
+		if errcode.HasReason(err, fleet.ReasonDuplicateHost) && !notify.IsClosed(c.supervisor.started) {
+			c.duplicate <- errcode.FromGRPC(err)
+			select {
+			case <-c.ctx.Done():
+			case <-c.supervisor.started: // the answer came too late
+			}
 		}
 		if now := time.Now(); outage.RecordFailure(now) {
 			c.log.Warn("control plane is unreachable; instances keep running", "address", addr, "error", err, "for", outage.Downtime(now).Round(time.Second))

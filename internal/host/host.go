@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -61,7 +62,8 @@ type Host struct {
 	ctx     context.Context // outlives Run's context, to stay connected while instances drain
 	cancel  context.CancelFunc
 	workers sync.WaitGroup
-	keep    atomic.Bool // see KeepInstances
+	keep    atomic.Bool           // see KeepInstances
+	refusal atomic.Pointer[error] // see standAside
 }
 
 // New locks the host's directory and loads its assignments. It returns [errcode.Conflict] if
@@ -151,7 +153,7 @@ func (h *Host) assemble(cfg Config) error {
 	h.supervisor, h.launcher, h.credits, h.corruptSlots = sv, l, sv.credits, corrupt
 	h.control = &controlClient{
 		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session,
-		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(),
+		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(), duplicate: make(chan error, 1),
 		supervisor: sv, launcher: l, credits: h.credits,
 		logs: logs.Sender{CurrentLogs: sv.table.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs)), Tasks: sv.taskLogs},
 	}
@@ -182,8 +184,9 @@ func (h *Host) assemble(cfg Config) error {
 	return err
 }
 
-// Health returns [errcode.Exhausted] while the host's disk is full or refuses writes.
-func (h *Host) Health() error { return h.dir.Health() }
+// Health returns [errcode.Exhausted] while the host's disk is full or refuses writes, and [errcode.Conflict] if the
+// leader has refused it as a copy of another.
+func (h *Host) Health() error { return cmp.Or(*cmp.Or(h.refusal.Load(), new(error)), h.dir.Health()) }
 
 // Connected reports whether the host has a session with the control-plane leader.
 func (h *Host) Connected() bool { return h.control.connected() }
@@ -218,7 +221,9 @@ func (h *Host) Run(ctx context.Context) error {
 	h.supervisor.files.setFinal(false)
 	leftovers := h.launcher.volumes.store.Leftovers()
 	h.workers.Go(func() { h.launcher.volumes.discard(leftovers...) })
-	if pods := h.launcher.pods; pods == nil || len(pods.Denied()) == 0 { // otherwise the leader may know of more survivors
+	// Without survivors, it may be a copy of a running host. With a denied namespace, the leader may know of more survivors.
+	survivors := slices.ContainsFunc(h.supervisor.table.storedSlots(), (*pb.StoredSlot).GetRunning)
+	if pods := h.launcher.pods; pods == nil && survivors || pods != nil && len(pods.Denied()) == 0 {
 		h.credits.Start()
 	}
 	h.workers.Go(h.control.run)
@@ -231,6 +236,8 @@ func (h *Host) Run(ctx context.Context) error {
 	case <-h.supervisor.started: // a leader has answered, or none can
 	case <-time.After(h.cfg.Timing.FirstContactTimeout):
 	case <-ctx.Done():
+	case err := <-h.control.duplicate:
+		return h.standAside(ctx, err)
 	}
 	h.credits.Start()
 	h.supervisor.startSupervising()
@@ -254,6 +261,17 @@ func (h *Host) Run(ctx context.Context) error {
 	h.supervisor.slotWorkers.Wait()
 	h.supervisor.files.setFinal(true)
 	return cmp.Or(h.credits.SaveExits(), err)
+}
+
+// standAside keeps a copy of a running host idle until ctx is done. If it exited, it would be started again, and take
+// the original's place during its next restart. A runtime has no data of its own, so it may do that.
+func (h *Host) standAside(ctx context.Context, refusal error) error {
+	if h.launcher.pods == nil {
+		h.refusal.Store(&refusal)
+		h.log.Error("this host starts no instances until it is restarted", "error", refusal)
+		<-ctx.Done()
+	}
+	return refusal
 }
 
 // awaitExitsReported waits up to a second for the leader and gateways to learn that the instances

@@ -36,7 +36,7 @@ type class struct {
 var needPerson = []alert.Reason{
 	"ReleaseRolledBack", "NeedsOperator", "CrashLoop", "ScheduledJobFailed", "HostUnreachable", "GatewayUnreachable",
 	"InstanceQuarantined", "SourceFailing", "CertificateExpiring", "CAExpiring", "VolumeDataLost", ReasonReceiverFailing,
-	"TokenExpiring", "NoStandby", "StandbyClockSkew",
+	"TokenExpiring", "NoStandby", "StandbyClockSkew", "DuplicateHost",
 }
 
 // allReasons is the element of a receiver's reasons that selects every warning.
@@ -96,6 +96,7 @@ var classes = map[alert.Reason]class{
 	"ScheduleAheadOfClock":  {Warning, time.Minute, "job", "jobs-or-workers-failing"},
 	"TasksExhausted":        {Warning, 0, "queue", "jobs-or-workers-failing"},
 	"InstancesUnsupervised": {Warning, 2 * time.Minute, "", "host-problem"},
+	"DuplicateHost":         {Warning, 0, "host", "host-problem"},
 	"HostUnreachable":       {Warning, time.Minute, "host", "host-problem"},
 	"HostClockSkew":         {Warning, time.Minute, "host", "wrong-clock"},
 	"StandbyClockSkew":      {Warning, time.Minute, "address", "wrong-clock"},

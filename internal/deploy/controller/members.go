@@ -325,7 +325,7 @@ func (m *membership) updateClusterAlerts(w *service.ClusterState) {
 		termAge = 0
 	}
 	hosts, unreachable := hostAlerts(m.cache, w, termAge)
-	m.alerts.replace(slices.Concat(hosts, clockAlerts(w.Hosts, w.IsRetired), gatewayAlerts(m.cache, w), corruptRecordAlerts(m.cache))...)
+	m.alerts.replace(slices.Concat(hosts, duplicateAlerts(w), clockAlerts(w.Hosts, w.IsRetired), gatewayAlerts(m.cache, w), corruptRecordAlerts(m.cache))...)
 	m.metrics.unreachableHosts.Set(float64(unreachable))
 }
 

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/netip"
 	"os"
 	"strings"
 	"testing"
@@ -22,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -305,4 +307,31 @@ func TestPrepare_FetchesArtifactFromLeader(t *testing.T) {
 	if err := p.Prepare(t.Context(), epoch, "alpha", "hello-00002", tmpl); err == nil || errors.Is(err, hostrpc.ErrNoResponse) || errors.Is(err, hostrpc.ErrNotConnected) {
 		t.Errorf("a missing artifact: %v", err)
 	}
+}
+
+func TestAttach_CopyOfARunningHostStartsNothing(t *testing.T) {
+	p := newFixture(t, nil)
+	p.start(t, "alpha")
+	cfg := hostConfig("alpha", t.TempDir(), p.addr)
+	cfg.Advertise, cfg.Timing.FirstContactTimeout = netip.MustParseAddr("127.0.0.2"), time.Hour
+	clone, err := host.New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	result := make(chan error)
+	go func() { result <- clone.Run(ctx) }()
+	st := p.await(t, "the copy is refused", func(st fleet.HostState) bool { return st.DuplicateIP == "127.0.0.2" && clone.Health() != nil })
+	if !st.Connected || st.IP == st.DuplicateIP || st.FullReports != 1 {
+		t.Errorf("the original was displaced: %+v", st)
+	}
+	if stop(); !errcode.HasReason(<-result, fleet.ReasonDuplicateHost) {
+		t.Error("Run does not report the refusal")
+	}
+}
+
+func TestAttach_HostThatMovedReplacesItsSilentConnection(t *testing.T) {
+	p := newFixture(t, nil)
+	p.dial(t, "alpha", "alpha")
+	p.start(t, "alpha")
 }

@@ -29,6 +29,8 @@ type hostEntry struct {
 	fullReports uint64                  // number of full instance reports received
 	connectedAt time.Time               // when the last of them arrived
 	listing     atomic.Pointer[listing] // replaced with Server.mu held
+	duplicateAt time.Time               // see [fleet.HostState.DuplicateAt]
+	duplicateIP string
 
 	version  uint64        // of the server at the host's last change
 	position *list.Element // in Server.byVersion
@@ -103,7 +105,7 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 		return nil
 	}
 	c := &conn{
-		name: h.Name, host: h, contact: &contact{},
+		name: h.Name, process: hello.GetSession(), host: h, contact: &contact{},
 		sendQueue: make(chan *pb.AttachResponse, sendQueueSize), closed: make(chan struct{}),
 	}
 	a := s.hosts[h.Name]
@@ -353,7 +355,7 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		WrittenVolumes: capacity.GetWrittenVolumes(), ManagedVolumes: capacity.GetManagedVolumes(), VolumeWriters: volumeWriters(capacity),
 		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),
 		Instances: slices.Clip(l.instances), Tasks: slices.Clip(l.tasks), RecentlyExited: slices.Clip(l.exitedIDs),
-		Rejected: slices.Clone(l.rejected),
+		Rejected: slices.Clone(l.rejected), DuplicateAt: e.duplicateAt, DuplicateIP: e.duplicateIP,
 	}
 	if e.conn != nil && e.contact.verifying.Load() {
 		st.SinceLastSeen = 0

@@ -27,6 +27,9 @@ const (
 	// heartbeatInterval is well below the 5 s after which a host gives up on a silent leader.
 	heartbeatInterval = 2 * time.Second
 	sendQueueSize     = 64
+	// A running host sends a message every hostHeartbeat. One that is silent for hostSilence may have lost power.
+	hostHeartbeat = time.Second
+	hostSilence   = 5 * hostHeartbeat / 2
 )
 
 type attachStream = grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse]
@@ -35,6 +38,7 @@ type attachStream = grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse
 // other.
 type conn struct {
 	name        string
+	process     string // identifies the host's process
 	sendQueue   chan *pb.AttachResponse
 	closed      chan struct{}
 	once        sync.Once
@@ -62,6 +66,9 @@ func (s *Server) Attach(st attachStream) error {
 	if err != nil {
 		return err
 	}
+	if err := s.checkDuplicate(h, hello.GetSession()); err != nil {
+		return errcode.ToGRPC(err)
+	}
 	hostEpoch := wire.Epoch(hello.GetEpoch())
 	epoch, stepDownCount, err := s.admit(st.Context(), h, hostEpoch)
 	if err != nil {
@@ -88,6 +95,35 @@ func (s *Server) Attach(st attachStream) error {
 	received := make(chan error, 1)
 	go func() { received <- s.receiveLoop(st, c) }() // exits when this handler returns
 	return s.sendLoop(st, c, received)
+}
+
+// checkDuplicate refuses a process while another one is connected as the same host from elsewhere, as after a disk was
+// cloned. The host may also have moved, so it waits to see whether the old connection still carries messages.
+func (s *Server) checkDuplicate(h fleet.Host, process string) error {
+	var old *conn
+	s.mu.Lock()
+	if entry := s.hosts[h.Name]; entry != nil {
+		old = entry.conn
+	}
+	s.mu.Unlock()
+	if old == nil || old.process == process || old.host.IP == h.IP && !h.Kubernetes {
+		return nil
+	}
+	for asked := time.Now(); ; time.Sleep(hostHeartbeat / 20) {
+		if seen := *old.contact.lastSeen.Load(); notify.IsClosed(old.closed) || time.Since(seen) > hostSilence {
+			return nil
+		} else if seen.Sub(asked) > hostHeartbeat {
+			break
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.hosts[h.Name] == old.entry { // otherwise this replica has stepped down
+		old.entry.duplicateAt, old.entry.duplicateIP = time.Now(), h.IP
+		s.markChangedLocked(old.entry)
+	}
+	return errcode.New(errcode.Conflict, "if this machine is a copy, delete its data directory, and join with a new token and name",
+		"another process is connected as host %s", h.Name).WithReason(fleet.ReasonDuplicateHost)
 }
 
 // unreadablePods returns the pods that a runtime last reported as live in the denied namespaces, and that still have a slot.

@@ -11,6 +11,9 @@ func (h HostState) Reachable() bool { return h.Connected && h.SinceLastSeen < Un
 // UnreachableAfter is how long a host or gateway may be silent before it counts as unreachable.
 const UnreachableAfter = 5 * time.Second
 
+// ReasonDuplicateHost marks the error for a process that has the identity of a host which is connected from elsewhere.
+const ReasonDuplicateHost = "DuplicateHost"
+
 // Host is the stored record of a host.
 type Host struct {
 	Name   string    `json:"name"`
@@ -51,6 +54,9 @@ type HostState struct {
 	SinceLastSeen time.Duration
 	// ClockOffset is how far the host's clock is ahead of the leader's, in whole minutes.
 	ClockOffset time.Duration
+	// DuplicateAt is when the leader last refused a second process with the host's identity, and DuplicateIP is its address.
+	DuplicateAt time.Time
+	DuplicateIP string
 	// Reported is true if the host has listed its instances since it connected.
 	Reported bool
 	// Instances is immutable, and so are its elements. One that has not changed keeps its pointer.
