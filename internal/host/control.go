@@ -41,7 +41,7 @@ type controlClient struct {
 	leader    leaderConn
 	managed   atomic.Bool // the host has a leader that can write to the store, and so can make decisions
 	shutdown  shutdownState
-	duplicate chan error // receives once if the host must start nothing, because another process has its identity
+	duplicate chan error // receives the leader's refusal if another process has the host's identity
 	welcomed  bool       // a leader has judged the slots from the disk; only run uses it
 
 	supervisor *supervisor
@@ -117,12 +117,9 @@ func (c *controlClient) run() {
 			c.supervisor.startSupervising()
 			return
 		}
-		if errcode.HasReason(err, fleet.ReasonDuplicateHost) && !notify.IsClosed(c.supervisor.started) {
+		if errcode.HasReason(err, fleet.ReasonDuplicateHost) {
 			c.duplicate <- errcode.FromGRPC(err)
-			select {
-			case <-c.ctx.Done():
-			case <-c.supervisor.started: // the answer came too late
-			}
+			return
 		}
 		if now := time.Now(); outage.RecordFailure(now) {
 			c.log.Warn("control plane is unreachable; instances keep running", "address", addr, "error", err, "for", outage.Downtime(now).Round(time.Second))

@@ -23,6 +23,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
@@ -248,6 +249,8 @@ func (h *Host) Run(ctx context.Context) error {
 	}
 	select {
 	case <-ctx.Done():
+	case err := <-h.control.duplicate:
+		return h.standAside(ctx, err)
 	case <-outdated:
 		err = errcode.New(errcode.Unavailable, "start it again", "the runtime has regained access to a namespace, and exits to take over the pods there")
 	}
@@ -263,14 +266,22 @@ func (h *Host) Run(ctx context.Context) error {
 	return cmp.Or(h.credits.SaveExits(), err)
 }
 
-// standAside keeps a copy of a running host idle until ctx is done. If it exited, it would be started again, and take
-// the original's place during its next restart. A runtime has no data of its own, so it may do that.
+// standAside leaves the gateways to the process that the leader has accepted, and stops what this host has started.
+// It then idles until ctx is done: if it exited, it would be started again, and replace the other during its next
+// restart. A runtime shares its pods with the other process and has no data, so it only exits.
 func (h *Host) standAside(ctx context.Context, refusal error) error {
-	if h.launcher.pods == nil {
-		h.refusal.Store(&refusal)
-		h.log.Error("this host starts no instances until it is restarted", "error", refusal)
-		<-ctx.Done()
+	defer h.supervisor.slotWorkers.Wait()
+	defer h.cancel()
+	if h.launcher.pods != nil {
+		return refusal
 	}
+	h.log.Error("this host runs no instances until it is restarted", "error", refusal)
+	h.credits.Disconnect()
+	if notify.IsClosed(h.supervisor.started) {
+		h.supervisor.stopSlots(h.supervisor.table.slotNames(), "another process is connected as this host")
+	}
+	h.refusal.Store(&refusal)
+	<-ctx.Done()
 	return refusal
 }
 

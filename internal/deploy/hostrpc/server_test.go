@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"os"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -328,6 +329,27 @@ func TestAttach_CopyOfARunningHostStartsNothing(t *testing.T) {
 	if stop(); !errcode.HasReason(<-result, fleet.ReasonDuplicateHost) {
 		t.Error("Run does not report the refusal")
 	}
+}
+
+func TestAttach_OriginalDisplacesACopyThatReachedTheLeaderFirst(t *testing.T) {
+	p := newFixture(t, nil)
+	var hosts [2]*host.Host // in the order of their creation
+	for i := range hosts {
+		cfg := hostConfig("alpha", t.TempDir(), p.addr)
+		cfg.Advertise = netip.AddrFrom4([4]byte{127, 0, 0, byte(1 + i)})
+		var err error
+		if hosts[i], err = host.New(cfg); err != nil {
+			t.Fatal(err)
+		}
+		hosts[i].KeepInstances()
+		time.Sleep(2 * time.Millisecond) // the resolution of IDs
+	}
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() { _ = hosts[1].Run(t.Context()) })
+	p.await(t, "the copy is connected", func(st fleet.HostState) bool { return st.Reported })
+	running.Go(func() { _ = hosts[0].Run(t.Context()) })
+	p.await(t, "the copy stands aside", func(st fleet.HostState) bool { return st.Connected && st.IP == "127.0.0.1" && hosts[1].Health() != nil })
 }
 
 func TestAttach_HostThatMovedReplacesItsSilentConnection(t *testing.T) {

@@ -105,7 +105,7 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 		return nil
 	}
 	c := &conn{
-		name: h.Name, process: hello.GetSession(), host: h, contact: &contact{},
+		name: h.Name, process: hello.GetSession(), opened: time.Now(), host: h, contact: &contact{},
 		sendQueue: make(chan *pb.AttachResponse, sendQueueSize), closed: make(chan struct{}),
 	}
 	a := s.hosts[h.Name]
@@ -123,6 +123,9 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 	c.contact.lastSeen.Store(new(time.Now()))
 	c.contact.capacity.Store(hello.GetCapacity())
 	a.host, a.conn, a.contact, a.reported = h, c, c.contact, false
+	if a.duplicateIP == h.IP && !h.Kubernetes { // the other has been stopped
+		a.duplicateAt = time.Time{}
+	}
 	a.leaving, a.left, c.entry = hello.GetLeaving(), false, a
 	if s.gateways != nil {
 		c.sendQueue <- gatewaysMessage(s.gateways) // cannot block: the queue is empty

@@ -30,6 +30,7 @@ const (
 	// A running host sends a message every hostHeartbeat. One that is silent for hostSilence may have lost power.
 	hostHeartbeat = time.Second
 	hostSilence   = 5 * hostHeartbeat / 2
+	reconnectTime = 10 * time.Second // in which running hosts find a new leader
 )
 
 type attachStream = grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse]
@@ -39,6 +40,7 @@ type attachStream = grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse
 type conn struct {
 	name        string
 	process     string // identifies the host's process
+	opened      time.Time
 	sendQueue   chan *pb.AttachResponse
 	closed      chan struct{}
 	once        sync.Once
@@ -107,6 +109,10 @@ func (s *Server) checkDuplicate(h fleet.Host, process string) error {
 	}
 	s.mu.Unlock()
 	if old == nil || old.process == process || old.host.IP == h.IP && !h.Kubernetes {
+		return nil
+	}
+	// After an outage both connect at about the same time, and the older process is the original. IDs sort by time.
+	if process < old.process && time.Since(old.opened) < reconnectTime {
 		return nil
 	}
 	for asked := time.Now(); ; time.Sleep(hostHeartbeat / 20) {

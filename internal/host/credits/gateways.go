@@ -42,6 +42,13 @@ func (b *Broker) SetGateways(addresses map[string]string) error {
 	return nil
 }
 
+// Disconnect closes the links to all gateways, until [Broker.SetGateways] is called. The saved list stays.
+func (b *Broker) Disconnect() {
+	b.listMu.Lock()
+	defer b.listMu.Unlock()
+	b.applyGateways(nil)
+}
+
 // SetHasLeader tells the gateways whether the host has a session with the leader. Initially it has none.
 // Without one, unlisted gateways get credits too.
 func (b *Broker) SetHasLeader(hasLeader bool) {
