@@ -47,7 +47,10 @@ func (w *Writer) pinImage(ctx context.Context, r Request, c *service.Container, 
 	digest, config, err := w.Registry.Inspect(ctx, c.PinnedImage(), creds)
 	if err == nil {
 		c.Digest, c.ImageUser, c.ExposedPort = digest, cmp.Or(config.User, "root"), image.OnlyPort(config)
-		return nil
+		if r.Author.Tenant != "" {
+			err = w.Registry.CheckVariants(ctx, c.PinnedImage(), creds)
+		}
+		return hideNetworkError(ctx, *c, err)
 	}
 	// Perhaps only the nodes can read it. Without an ImageUser, they ask the registry at every start.
 	unreadable := errcode.HasReason(err, image.ReasonAccessDenied) || errcode.HasReason(err, image.ReasonUnreachable)

@@ -1,8 +1,12 @@
 package desired
 
 import (
+	"crypto/sha256"
+	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"path"
 	"strings"
 	"testing"
 
@@ -80,6 +84,45 @@ func TestPinImage_ForPodsWithoutAccessToTheRegistry(t *testing.T) {
 		err := w.pinImage(t.Context(), r, &tc.in, tc.pods)
 		if (err != nil) != (tc.want == "error") || err == nil && (tc.in.ImageUser != tc.want || tc.in.Digest != digest) {
 			t.Errorf("%s: container = %+v, error = %v, want %q", name, tc.in, err, tc.want)
+		}
+	}
+}
+
+func TestPinImage_ScopedUsersIndexCannotNameAnotherImage(t *testing.T) {
+	blobs := map[string]string{}
+	add := func(content string) (descriptor string) {
+		digest := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(content)))
+		blobs[digest] = content
+		return fmt.Sprintf(`"digest":%q,"size":%d`, digest, len(content))
+	}
+	registry := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		content, found := blobs[path.Base(r.URL.Path)]
+		if !found && r.URL.Path != "/v2/" {
+			w.WriteHeader(http.StatusNotFound)
+		} else if strings.Contains(content, "manifests") {
+			w.Header().Set("Content-Type", "application/vnd.oci.image.index.v1+json")
+		} else {
+			w.Header().Set("Content-Type", "application/vnd.oci.image.manifest.v1+json")
+		}
+		io.WriteString(w, content)
+	}))
+	defer registry.Close()
+	own, foreign := add(`{"config":{`+add(`{"os":"linux"}`)+`}}`), `"digest":"sha256:`+strings.Repeat("a", 64)+`"`
+	index := func(other string) string {
+		return `{"manifests":[{` + own + `,"platform":{"os":"linux"}},{` + other + `,"platform":{"os":"linux","architecture":"x86_64"}}]}`
+	}
+	blobs["honest"], blobs["foreign"], blobs["nested"] = index(own), index(foreign), index(add(index(foreign)))
+	add(blobs["honest"])
+	add(blobs["nested"])
+	st, address := memory.Open(memory.Options{}), registry.Listener.Addr().String()
+	defer st.Close()
+	w := &Writer{Store: st, State: &state.Reader{Store: st}, Registry: image.Client{Insecure: []string{address}}}
+	for _, tag := range []string{"honest", "foreign", "nested"} {
+		for _, tenant := range []string{"", "team"} {
+			r := Request{Service: "web", Author: service.Author{Tenant: tenant}}
+			if err := w.pinImage(t.Context(), r, &service.Container{Image: address + "/app:" + tag}, true); (err == nil) != (tag == "honest" || tenant == "") {
+				t.Errorf("%s, deployed by %q: error = %v", tag, tenant, err)
+			}
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	egress "github.com/fairlead-platform/fairlead/internal/base/remote"
@@ -42,6 +43,7 @@ const (
 	maxConfigBytes   = 4 << 20
 	maxManifestBytes = 4 << 20
 	maxIndexDepth    = 4
+	maxVariants      = 64
 )
 
 // Client accesses registries. The zero value is ready to use.
@@ -63,6 +65,37 @@ func (c Client) Resolve(ctx context.Context, reference string, creds Credentials
 		return "", fmt.Errorf("cannot resolve image %s: %w", reference, err)
 	}
 	return desc.Digest.String(), nil
+}
+
+// CheckVariants returns an error unless the registry has every variant of the image that reference names by its digest.
+// Otherwise an index could name another user's image, which a Kubernetes node would take from its cache.
+func (c Client) CheckVariants(ctx context.Context, reference string, creds Credentials) error {
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+	defer cancel()
+	variantsOf := func(reference string, limit int) ([]v1.Descriptor, error) {
+		desc, err := c.get(ctx, reference, creds)
+		if err != nil {
+			return nil, fmt.Errorf("cannot read image %s: %w", reference, err)
+		}
+		index, err := v1.ParseIndexManifest(bytes.NewReader(desc.Manifest)) // whatever media type this response claims
+		if err != nil || len(index.Manifests) > limit {
+			return nil, Corrupt(errcode.Invalid, "image %s has an invalid or nested index, or more than %d variants", reference, maxVariants)
+		}
+		return index.Manifests, nil
+	}
+	variants, err := variantsOf(reference, maxVariants)
+	repository, _, _ := strings.Cut(reference, "@")
+	var reading errgroup.Group
+	reading.SetLimit(8)
+	for _, v := range variants {
+		if v.Platform == nil || v.Platform.OS != "unknown" { // no node runs an attestation
+			reading.Go(func() error {
+				_, err := variantsOf(repository+"@"+v.Digest.String(), 0)
+				return err
+			})
+		}
+	}
+	return cmp.Or(err, reading.Wait())
 }
 
 // Open returns the variant of an image that can run on this machine. Its layers are downloaded when
