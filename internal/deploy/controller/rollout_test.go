@@ -810,6 +810,9 @@ func TestCanary_Autoscaled(t *testing.T) {
 	scaled := func(d *service.Desired) { d.Autoscaling = service.Autoscaling{Min: 4, Max: 10} }
 	for _, surge := range []service.Surge{"", "50%"} {
 		withRollout(t, 4, scaled, func(r *rolloutFixture) {
+			r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+				return hosttest.Behaviour{DrainFor: 5 * time.Second} // long enough for the trace to see an overlap
+			})
 			s := canaryAt(25)
 			s.MaxSurge = surge
 			stop := r.trace(4)

@@ -360,14 +360,14 @@ func (v RolloutView) Resized(cs *ClusterState) bool {
 
 // awaitsExit reports whether a stopped process still counts towards a surge limit. Its slot is removed when
 // its host accepts the stop, but it runs until it has drained. A process that is overdue or on a
-// disconnected host does not count, so that it cannot block a rollback. Nor does one of an autoscaled
-// service, whose limit is approximate.
+// disconnected host does not count, so that it cannot block a rollback. With autoscaling, only the baseline's
+// processes count, and only between forward steps.
 func (s Releases) awaitsExit(cs *ClusterState) bool {
-	if s.Scaling().Autoscaled() {
-		return false
-	}
-	slots := s.SlotFinder()
+	slots, autoscaled, r := s.SlotFinder(), s.Scaling().Autoscaled(), s.Catalog.Value.Rollout
 	return slices.ContainsFunc(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
+		if autoscaled && (r.Phase != PhaseProgressing || i.Revision != r.Baseline) {
+			return false
+		}
 		return i.State != fleet.InstanceExited && !slots.HasSlot(i) && !s.Lingers(i) && cs.Hosts[i.Host].Connected &&
 			cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < s.Revision(i.Revision).Value.Template.StopTime()+StrayGracePeriod
 	})
