@@ -229,7 +229,11 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 				h.UnreachableHosts = append(h.UnreachableHosts, slot.Host)
 				continue
 			}
-			if health := r.In(cs).SlotHealth(slot, verdicts); health <= InstanceStarting && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
+			// A gateway lists a host that has vanished until their connection times out, so that is no proof of health.
+			silent := cs.ReachableOnlyVia(slot.Host) != "" && cs.Hosts[slot.Host].SinceLastSeen >= fleet.UnreachableAfter
+			if health := r.In(cs).SlotHealth(slot, verdicts); silent && (health <= InstanceStarting || health == InstanceHealthy) {
+				h.addUnreported(slot)
+			} else if health <= InstanceStarting && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
 				h.Dormant++
 			} else if health <= InstanceStarting && cs.ReachableOnlyVia(slot.Host) != "" {
 				h.addUnreported(slot)

@@ -194,6 +194,19 @@ func TestDeployedHealth_PartitionedHostMayHaveStartedAnInstance(t *testing.T) {
 	}
 }
 
+func TestDeployedHealth_GatewayDoesNotVouchForASilentHost(t *testing.T) {
+	for silence, want := range map[time.Duration]HealthState{time.Second: HealthReady, fleet.UnreachableAfter: HealthUnknown} {
+		cs := parseCluster("a1:web+")
+		host := cs.Hosts["a1"]
+		host.Connected, host.SinceLastSeen = false, silence
+		cs.Hosts["a1"], cs.GatewayByHost = host, map[string]string{"a1": "gw"}
+		h := DeployedHealth(Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}, []Revision{cs.revision("web")}, cs, nil, false)
+		if got, _ := h.State(); got != want {
+			t.Errorf("after %s: %s, want %s", silence, got, want)
+		}
+	}
+}
+
 func TestDeployedHealth_HostThatANewLeaderHasNotHeardFrom(t *testing.T) {
 	for arriving, want := range map[bool]HealthReason{true: ReasonNoEvidence, false: ReasonHostUnreachable} {
 		cs := parseCluster("a1:web+")
