@@ -107,7 +107,7 @@ func (sv *supervisor) adoptRunning(f foundInstance) {
 	}
 	sv.log.Info("resumed supervising a running instance", "instance", r.ID, "slot", s.name, "pid", r.Pid)
 	inst := sv.addAdoptedLocked(s, f)
-	inst.unreachable = exposeErr != nil
+	inst.unreachable = exposeErr
 	sv.startMonitoring(inst)
 }
 

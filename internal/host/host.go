@@ -266,9 +266,9 @@ func (h *Host) Run(ctx context.Context) error {
 	return cmp.Or(h.credits.SaveExits(), err)
 }
 
-// standAside leaves the gateways to the process that the leader has accepted, and stops what this host has started.
-// It then idles until ctx is done: if it exited, it would be started again, and replace the other during its next
-// restart. A runtime shares its pods with the other process and has no data, so it only exits.
+// standAside handles the leader's refusal of this host as a copy of another. It disconnects from the gateways, stops
+// its instances, and waits until ctx is done. It must not exit, because systemd would restart it until the leader
+// accepted it in the original's place. A Kubernetes runtime shares its pods with the original, so it just returns.
 func (h *Host) standAside(ctx context.Context, refusal error) error {
 	defer h.supervisor.slotWorkers.Wait()
 	defer h.cancel()

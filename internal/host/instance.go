@@ -66,7 +66,7 @@ type instance struct {
 	sleep         fleet.SleepGeneration // copied from the slot
 	podStatus     kube.Status
 	disruption    string // why it must be replaced through no fault of its own, if it must
-	unreachable   bool   // it was adopted, and cannot be reached at the host's new address
+	unreachable   error  // why it was adopted but cannot be reached at the host's new address, or nil
 	overdue       bool   // its pod is about to be stopped, so it cannot wait for a successor
 	wasLive       bool
 	stopping      bool   // the host is draining or stopping it

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
@@ -118,7 +119,9 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 			portBusy = portBusy || inst.failedProbe()
 		case other:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the slot was reassigned to a different revision UID"}
-		case inst.unreachable:
+		case errors.Is(inst.unreachable, syscall.EADDRNOTAVAIL): // its requests cannot finish
+			return slotAction{stop: inst, drain: failedProbeDrain, reason: "the host has lost its former address"}
+		case inst.unreachable != nil:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the host's address has changed"}
 		case inst.disruption != "" && (exclusive || inst.overdue || !inst.wasLive || old != nil):
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: inst.disruption}

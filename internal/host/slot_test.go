@@ -1,6 +1,8 @@
 package host
 
 import (
+	"net"
+	"syscall"
 	"testing"
 	"time"
 
@@ -33,6 +35,17 @@ func TestSlot_IsNoSuccessorOnceItHasStopped(t *testing.T) {
 	}
 	if process.state = fleet.InstanceExited; table.successorOf(old) != nil {
 		t.Error("the replaced slot may not start after its successor has exited")
+	}
+}
+
+func TestSlot_DoesNotDrainAnInstanceWhoseAddressIsGone(t *testing.T) {
+	a := service.Assignment{Template: service.Template{Drain: time.Minute}}
+	for errno, want := range map[syscall.Errno]time.Duration{syscall.EADDRNOTAVAIL: failedProbeDrain, syscall.EADDRINUSE: time.Minute} {
+		s := newSlot(slotRecord{Assignment: a})
+		s.instances = []*instance{{rec: instanceRecord{Assignment: a}, state: fleet.InstanceLive, unreachable: &net.OpError{Err: errno}}}
+		if got := s.nextActionLocked(false, time.Now()); got.stop == nil || got.drain != want {
+			t.Errorf("%v: action = %+v, want a stop after %s", errno, got, want)
+		}
 	}
 }
 

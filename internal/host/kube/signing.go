@@ -17,7 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
 )
 
-// This file tells the runtime's objects from forgeries. Whoever can write in one namespace can copy the runtime's labels,
+// This file signs the objects that the runtime creates, to detect forgeries. Whoever can write in one namespace can copy the runtime's labels,
 // so instances and claims carry a signature. Its key is a Secret in the default namespace, which outlasts the state directory.
 
 const (
