@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"runtime"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -61,6 +62,8 @@ type Config struct {
 	Signer Signer
 	// OnRejectedInstance is called when a host reports an instance that it may not run.
 	OnRejectedInstance func(host string)
+	// ReconnectTime is how long running hosts may take to find a new leader. It defaults to 10 s.
+	ReconnectTime time.Duration
 	// OnForcedKill is called when a host removes an instance that outlasted its grace period.
 	// It must not block.
 	OnForcedKill func(fleet.Instance)
@@ -91,6 +94,7 @@ type Server struct {
 
 // New returns a Server with no hosts.
 func New(cfg Config) *Server {
+	cfg.ReconnectTime = cmp.Or(cfg.ReconnectTime, 10*time.Second)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Server{
 		cfg: cfg, log: cfg.Logger, hosts: map[string]*hostEntry{}, logRequests: map[string]*logRequest{},

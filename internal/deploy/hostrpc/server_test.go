@@ -332,7 +332,7 @@ func TestAttach_CopyOfARunningHostStartsNothing(t *testing.T) {
 }
 
 func TestAttach_OriginalDisplacesACopyThatReachedTheLeaderFirst(t *testing.T) {
-	p := newFixture(t, nil)
+	p := newFixture(t, nil, func(c *hostrpc.Config) { c.ReconnectTime = time.Hour })
 	var hosts [2]*host.Host // in the order of their creation
 	for i := range hosts {
 		cfg := hostConfig("alpha", t.TempDir(), p.addr)

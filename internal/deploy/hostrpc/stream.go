@@ -30,7 +30,6 @@ const (
 	// A running host sends a message every hostHeartbeat. One that is silent for hostSilence may have lost power.
 	hostHeartbeat = time.Second
 	hostSilence   = 5 * hostHeartbeat / 2
-	reconnectTime = 10 * time.Second // in which running hosts find a new leader
 )
 
 type attachStream = grpc.BidiStreamingServer[pb.AttachRequest, pb.AttachResponse]
@@ -112,7 +111,7 @@ func (s *Server) checkDuplicate(h fleet.Host, process string) error {
 		return nil
 	}
 	// After an outage both connect at about the same time, and the older process is the original. IDs sort by time.
-	if process < old.process && time.Since(old.opened) < reconnectTime {
+	if process < old.process && time.Since(old.opened) < s.cfg.ReconnectTime {
 		return nil
 	}
 	for asked := time.Now(); ; time.Sleep(hostHeartbeat / 20) {
