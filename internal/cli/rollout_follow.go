@@ -240,6 +240,9 @@ func (f *rolloutFollower) readTraffic(result *fairleadv1.DeploymentResult) {
 		}
 	}
 	result.Serving, result.Traffic = c.ObservedTrafficSummary(available), resp.GetTraffic()
+	if kind := service.WorkloadKind(resp.GetKind()); kind == service.PoolWorkload {
+		result.Serving = c.Summary(kind)
+	}
 	result.Url, result.Access = resp.GetUrl(), resp.GetAccess()
 	shares, _ := getSourceTraffic(ctx, f.cl, f.op.service)
 	for _, s := range shares.GetSources() {

@@ -91,6 +91,10 @@ func (c Client) CheckVariants(ctx context.Context, reference string, creds Crede
 		if v.Platform == nil || v.Platform.OS != "unknown" { // no node runs an attestation
 			reading.Go(func() error {
 				_, err := variantsOf(repository+"@"+v.Digest.String(), 0)
+				if errcode.HasReason(err, ReasonNotFound) {
+					return errcode.New(errcode.Invalid, "push the image for every platform that its index lists",
+						"the registry lacks variant %s of image %s", v.Digest, reference).WithReason(ReasonNotFound)
+				}
 				return err
 			})
 		}
