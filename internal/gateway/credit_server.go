@@ -41,7 +41,10 @@ func (s *creditServer) Exchange(stream grpc.BidiStreamingServer[pb.ExchangeReque
 		return err
 	}
 	g := s.g
-	h, box := g.router.attachHost(hello.GetHost(), &pb.CreditWelcome{Gateway: g.cfg.Name, Session: g.cfg.Session, Process: thisProcess()})
+	h, box := g.router.attachHost(hello.GetHost(), hello.GetSession(), &pb.CreditWelcome{Gateway: g.cfg.Name, Session: g.cfg.Session, Process: thisProcess()})
+	if box == nil {
+		return status.Errorf(codes.AlreadyExists, "another process is connected as host %s; stop the copy, and delete its data directory", h.name)
+	}
 	defer g.router.detachHost(h, box)
 	log := g.log.With("host", h.name)
 	log.Info("host connected", "session", hello.GetSession())

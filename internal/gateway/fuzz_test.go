@@ -56,7 +56,7 @@ func FuzzCreditMessages(f *testing.F) {
 			{Service: "s", Splits: []routing.Split{{Revision: "r", Percent: 100, Group: "g", Allowed: []string{"r"}}}},
 		}))
 		p := &creditServer{g: g}
-		h, box := g.router.attachHost("h", &pb.CreditWelcome{})
+		h, box := g.router.attachHost("h", "1", &pb.CreditWelcome{})
 		for len(b) > 0 {
 			n := min(int(b[0]), len(b)-1)
 			m := &pb.ExchangeRequest{}

@@ -22,6 +22,8 @@ type host struct {
 	mu              sync.Mutex
 	instances       map[string]bool // IDs of the host's backends; true if announced on the current stream
 	rejectionLogged bool            // a rejected announcement was logged on the current stream
+	session         string          // identifies the process of the latest stream; IDs sort by start time
+	cloned          bool            // that process has taken the stream back from a younger one
 }
 
 // send queues the message for a command that concerns n credits of an instance, or drops it if the host is
@@ -75,10 +77,18 @@ func (rt *requestRouter) ensureHost(name string) *host {
 
 // attachHost registers a new stream from the named host, replacing any previous one. It adds the
 // gateway's credit balances to welcome, and queues welcome as the first message in the new outbox.
-func (rt *requestRouter) attachHost(name string, welcome *pb.CreditWelcome) (*host, *outbox) {
+//
+// If an older process displaces a younger one, both are running, as after a disk is cloned. While the older one
+// stays connected, younger ones get a nil outbox. They would otherwise keep replacing each other's instances.
+func (rt *requestRouter) attachHost(name, session string, welcome *pb.CreditWelcome) (*host, *outbox) {
 	box, h := newOutbox(), rt.ensureHost(name)
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	connected := h.outbox.Load() != nil
+	if connected && h.cloned && session > h.session {
+		return h, nil
+	}
+	h.session, h.cloned = session, connected && (h.cloned || session < h.session)
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	h.rejectionLogged = false
