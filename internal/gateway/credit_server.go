@@ -157,7 +157,7 @@ func (s *creditServer) handleOffer(h *host, box *outbox, o *pb.InstanceOffer) {
 		err = s.g.router.applyOffer(h, o)
 	}
 	if err == nil {
-		h.instances[id] = true
+		h.instances[id], h.offered = true, true
 		return
 	}
 	s.g.metrics.rejectedOffers.WithLabelValues(h.name).Inc()

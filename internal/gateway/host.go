@@ -22,9 +22,13 @@ type host struct {
 	mu              sync.Mutex
 	instances       map[string]bool // IDs of the host's backends; true if announced on the current stream
 	rejectionLogged bool            // a rejected announcement was logged on the current stream
-	session         string          // identifies the process of the latest stream; IDs sort by start time
-	cloned          bool            // that process has taken the stream back from a younger one
+	session         string          // identifies the process of the latest stream
+	offered         bool            // an instance was accepted on that stream
+	displaced       []string        // the latest processes whose open streams another one replaced
 }
+
+// maxDisplaced limits the length of host.displaced.
+const maxDisplaced = 64
 
 // send queues the message for a command that concerns n credits of an instance, or drops it if the host is
 // disconnected. That is safe because each new stream starts with the gateway's current credit balances.
@@ -78,17 +82,19 @@ func (rt *requestRouter) ensureHost(name string) *host {
 // attachHost registers a new stream from the named host, replacing any previous one. It adds the
 // gateway's credit balances to welcome, and queues welcome as the first message in the new outbox.
 //
-// If an older process displaces a younger one, both are running, as after a disk is cloned. While the older one
-// stays connected, younger ones get a nil outbox. They would otherwise keep replacing each other's instances.
+// If a displaced process returns, two are running, as after a disk is cloned. They must not keep replacing each other's
+// instances, so it gets a nil outbox if the other's were accepted. A copy's are not, because tokens name the host's address.
 func (rt *requestRouter) attachHost(name, session string, welcome *pb.CreditWelcome) (*host, *outbox) {
 	box, h := newOutbox(), rt.ensureHost(name)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	connected := h.outbox.Load() != nil
-	if connected && h.cloned && session > h.session {
-		return h, nil
+	if h.outbox.Load() != nil && session != h.session {
+		if h.offered && slices.Contains(h.displaced, session) {
+			return h, nil
+		}
+		h.displaced = append(h.displaced[max(len(h.displaced)-maxDisplaced, 0):], h.session)
 	}
-	h.session, h.cloned = session, connected && (h.cloned || session < h.session)
+	h.session, h.offered = session, false
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	h.rejectionLogged = false

@@ -1,28 +1,33 @@
 package gateway
 
 import (
+	"log/slog"
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
-func TestAttachHost_KeepsTheOlderOfTwoRunningProcesses(t *testing.T) {
-	rt := newRequestRouter(noViews{}, "")
+func TestAttachHost_KeepsTheProcessWhoseInstancesAreAccepted(t *testing.T) {
+	s := &creditServer{g: &Gateway{log: slog.New(slog.DiscardHandler), metrics: newMetrics(nil), router: newRequestRouter(noViews{}, "")}}
 	attach := func(session string, want bool) (detach func()) {
 		t.Helper()
-		h, box := rt.attachHost("h", session, &pb.CreditWelcome{})
+		h, box := s.g.router.attachHost("h", session, &pb.CreditWelcome{})
 		if got := box != nil; got != want {
-			t.Fatalf("process %s accepted = %v, want %v", session, got, want)
+			t.Fatalf("%s accepted = %v, want %v", session, got, want)
 		}
-		return func() { rt.detachHost(h, box) }
+		if want && session != "copy" {
+			offer := &pb.InstanceOffer{Instance: "a", Service: "s", Revision: "r", Group: "g", Address: "127.0.0.1:1"}
+			s.handleMessage(h, box, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: offer}})
+		}
+		return func() { s.g.router.detachHost(h, box) }
 	}
-	attach("1", true)
-	attach("2", true) // the host may have restarted after a power cut
-	attach("1", true)
-	attach("2", false)
-	detach := attach("1", true)
-	attach("3", false)
-	detach()
-	attach("2", true)
-	attach("3", true)
+	attach("original", true)
+	attach("copy", true) // the host may have restarted after a power cut
+	attach("original", true)
+	attach("copy", false)
+	attach("original", true)()
+	attach("copy", true)
+	attach("restarted", true)
+	attach("copy", false)
+	attach("rebooted", true)
 }
