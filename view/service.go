@@ -92,6 +92,9 @@ type Attributes struct {
 	SessionAffinity bool `json:"sessionAffinity,omitempty"`
 	// Application is the application in which the service is deployed, if any. Only a deployed template sets it.
 	Application string `json:"application,omitempty"`
+	// Claimant is set if the name went to whoever asked first, because the service is not deployed and lists no sources.
+	// It is the Kubernetes namespace, ECS cluster or Auto Scaling group of the instances, or else [OtherClaimant].
+	Claimant string `json:"claimant,omitempty"`
 	// Directory is set only in the view named [DirectoryName]. It is sorted by name.
 	Directory []DirectoryEntry `json:"directory,omitempty"`
 
@@ -142,8 +145,12 @@ type DirectoryEntry struct {
 	Tags         []string  `json:"tags,omitempty"`
 	Callers      []string  `json:"callers,omitempty"`      // see [Attributes.Callers]
 	Application  string    `json:"application,omitempty"`  // see [Attributes.Application]
+	Claimant     string    `json:"claimant,omitempty"`     // see [Attributes.Claimant]
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
+
+// OtherClaimant is the [Attributes.Claimant] of a service whose instances registered themselves, or that has had none.
+const OtherClaimant = "*"
 
 // Tag is a name by which clients can select some of a service's revisions.
 type Tag struct {

@@ -38,6 +38,7 @@ type machineConfig struct {
 	IdentityDir string
 	// Node is set if the callers are pods. PodDir then holds what the old and new pod of an update do not share.
 	Node, PodDir string
+	InboundPorts [2]int // see [proxy.MachineConfig]
 }
 
 // proxyNetwork returns the network of the node proxy, which is invalid if that is off.
@@ -66,6 +67,7 @@ func proxyNetwork(o options.NodeProxy) (netip.Prefix, error) {
 func (a *agentRole) startProxy(ctx context.Context, network netip.Prefix) error {
 	cfg := hostAgentConfig{Name: a.opts.Name, Zone: a.opts.Zone, Servers: a.opts.Control}
 	cfg.Machine = machineConfig{Network: network, Workloads: a.opts.Workloads, Node: a.opts.Proxy.Pods}
+	cfg.Machine.InboundPorts = [2]int{int(a.opts.Proxy.Ports.First), int(a.opts.Proxy.Ports.Last)}
 	cfg.HostDir, _ = filepath.Abs(a.dir) // the working directory exists
 	if a.identityDir != nil {
 		cfg.Machine.IdentityDir, _ = filepath.Abs(a.opts.IdentityDir)
@@ -143,7 +145,7 @@ func (a *hostAgent) serveMachine(ctx context.Context, shared *agent.Agent, serve
 	c, p := a.cfg.Machine, a.host.Proxy
 	cfg := proxy.MachineConfig{
 		Network: c.Network, NamesDir: a.cfg.path("names"), Workloads: c.Workloads, Credential: a.cfg, NewReporter: shared.NewReporter,
-		Revoked: a.host.Revoked, ViewsDir: a.cfg.path("workloads"), OpenAgent: a.openAgentAs,
+		Revoked: a.host.Revoked, ViewsDir: a.cfg.path("workloads"), OpenAgent: a.openAgentAs, InboundPorts: c.InboundPorts,
 	}
 	if _, err := os.Stat(proxy.KubeletPodsDir); err == nil && c.Node != "" { // it serves a runtime's pods
 		if cfg.Revoked, err = loadRevocations(a.cfg.path("")); err != nil {

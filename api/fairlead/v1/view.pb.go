@@ -3062,7 +3062,10 @@ type ViewAttributes struct {
 	// Set if a cookie keeps the requests of a session on one instance.
 	SessionAffinity bool `protobuf:"varint,28,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"`
 	// The application in which the service is deployed, if any. Only a deployed template sets it.
-	Application   string `protobuf:"bytes,29,opt,name=application,proto3" json:"application,omitempty"`
+	Application string `protobuf:"bytes,29,opt,name=application,proto3" json:"application,omitempty"`
+	// Set if the name went to whoever asked first, because the service is not deployed and lists no sources. It is the
+	// Kubernetes namespace, ECS cluster or Auto Scaling group of the instances, or else "*".
+	Claimant      string `protobuf:"bytes,30,opt,name=claimant,proto3" json:"claimant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3300,6 +3303,13 @@ func (x *ViewAttributes) GetApplication() string {
 	return ""
 }
 
+func (x *ViewAttributes) GetClaimant() string {
+	if x != nil {
+		return x.Claimant
+	}
+	return ""
+}
+
 // ViewPort is a named port of a service.
 type ViewPort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3425,7 +3435,9 @@ type DirectoryEntry struct {
 	// As in ViewAttributes.
 	AllowedCallers []string `protobuf:"bytes,4,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
 	// As in ViewAttributes.
-	Application   string `protobuf:"bytes,5,opt,name=application,proto3" json:"application,omitempty"`
+	Application string `protobuf:"bytes,5,opt,name=application,proto3" json:"application,omitempty"`
+	// As in ViewAttributes.
+	Claimant      string `protobuf:"bytes,6,opt,name=claimant,proto3" json:"claimant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3491,6 +3503,13 @@ func (x *DirectoryEntry) GetAllowedCallers() []string {
 func (x *DirectoryEntry) GetApplication() string {
 	if x != nil {
 		return x.Application
+	}
+	return ""
+}
+
+func (x *DirectoryEntry) GetClaimant() string {
+	if x != nil {
+		return x.Claimant
 	}
 	return ""
 }
@@ -4908,7 +4927,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xbc\t\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xd8\t\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -4943,7 +4962,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"idempotent\x12\x14\n" +
 	"\x05rules\x18\x1b \x01(\tR\x05rules\x12)\n" +
 	"\x10session_affinity\x18\x1c \x01(\bR\x0fsessionAffinity\x12 \n" +
-	"\vapplication\x18\x1d \x01(\tR\vapplication\x1a9\n" +
+	"\vapplication\x18\x1d \x01(\tR\vapplication\x12\x1a\n" +
+	"\bclaimant\x18\x1e \x01(\tR\bclaimant\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +
@@ -4953,13 +4973,14 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"J\n" +
 	"\x10RevisionProtocol\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x1a\n" +
-	"\bprotocol\x18\x02 \x01(\tR\bprotocol\"\x9d\x01\n" +
+	"\bprotocol\x18\x02 \x01(\tR\bprotocol\"\xb9\x01\n" +
 	"\x0eDirectoryEntry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaliases\x18\x02 \x03(\tR\aaliases\x12\x12\n" +
 	"\x04tags\x18\x03 \x03(\tR\x04tags\x12'\n" +
 	"\x0fallowed_callers\x18\x04 \x03(\tR\x0eallowedCallers\x12 \n" +
-	"\vapplication\x18\x05 \x01(\tR\vapplication\":\n" +
+	"\vapplication\x18\x05 \x01(\tR\vapplication\x12\x1a\n" +
+	"\bclaimant\x18\x06 \x01(\tR\bclaimant\":\n" +
 	"\x10ViewFailureCodes\x12\x12\n" +
 	"\x04http\x18\x01 \x03(\rR\x04http\x12\x12\n" +
 	"\x04grpc\x18\x02 \x03(\rR\x04grpc\"w\n" +

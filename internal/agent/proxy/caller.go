@@ -34,6 +34,8 @@ type CallerConfig struct {
 	Application string
 	// Aliases maps host names to services. They take precedence over all other names.
 	Aliases map[string]string
+	// KubernetesDomain is NAMESPACE.svc.DOMAIN for a pod that searches that domain, and otherwise empty.
+	KubernetesDomain string
 	// MTLS presents the workload's certificate. If it is nil, calls to instances with mutual TLS fail.
 	MTLS upstream.Handshaker
 	// Report sends the workload's outcomes, at most once a second. It must not block.
@@ -68,6 +70,8 @@ type Caller struct {
 	client *downstream.Client
 	open   atomic.Int64  // connections
 	added  chan struct{} // capacity 1; signaled when callees gets an entry
+
+	kubernetesNames sync.Map // the names for which prefersKubernetes has found a Service
 
 	mu      sync.Mutex
 	callees map[string]*callee // by service

@@ -83,7 +83,7 @@ func newTestbed(t *testing.T, services ...view.Service) *testbed {
 	t.Cleanup(func() { outside.Close() })
 	go dns.ActivateAndServe(nil, outside, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		r, name := new(dns.Msg).SetRcode(q, dns.RcodeNameError), q.Question[0].Name
-		if name == "example.com." || name == "printer." {
+		if name == "example.com." || name == "printer." || name == "redis.shop.svc.cluster.local." {
 			r.Rcode, r.Answer = dns.RcodeSuccess, []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(outsideAddress)}}
 		}
 		w.WriteMsg(r)
@@ -110,7 +110,7 @@ func (b *testbed) publish(services ...view.Service) {
 		b.views.Deliver(&v, viewdiff.Adds, nil)
 	}
 	for _, v := range b.services {
-		e := view.DirectoryEntry{Name: v.Name, Aliases: v.Aliases, Callers: v.Callers, Application: v.Application}
+		e := view.DirectoryEntry{Name: v.Name, Aliases: v.Aliases, Callers: v.Callers, Application: v.Application, Claimant: v.Claimant}
 		for _, tag := range v.Tags {
 			e.Tags = append(e.Tags, tag.Name)
 		}

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -30,6 +31,8 @@ type inbound struct {
 	owner      *uint32
 	credential credential.Source
 	revoked    *identity.RevocationList
+	// choose, if set, returns the inbound that handles a connection from its TLS hello on; see [nodePort].
+	choose func(serverName string) *inbound
 
 	mu   sync.Mutex
 	open inboundConns
@@ -67,12 +70,12 @@ func (in *inbound) serve(socket *net.TCPConn) {
 		in.handshakes = in.handshakes[1:]
 	}
 	in.p.connections.Add(1)
-	go in.terminate(socket, in.isPod && len(in.open) == 0)
+	go in.terminate(socket)
 }
 
 // backendListens reports whether the instance has its port. While it does not, another workload could.
 func (in *inbound) backendListens() bool {
-	if in.isPod { // see terminate
+	if in.isPod { // see admitToPod
 		return true
 	}
 	address, _ := netip.ParseAddrPort(in.backend) // the host wrote it
@@ -80,21 +83,40 @@ func (in *inbound) backendListens() bool {
 	return listening && (in.owner == nil || uid == *in.owner) || !canFindListeners()
 }
 
-// terminate handles a connection. The sockets of a pod are not visible, so if it may have exited, probe is set.
-func (in *inbound) terminate(socket *net.TCPConn, probe bool) {
+// admitToPod reports whether a pod can take a further connection. Its sockets are not visible, so if it has no
+// connection and may have exited, this tries one.
+func (in *inbound) admitToPod() bool {
+	in.mu.Lock()
+	open := len(in.open)
+	in.mu.Unlock()
+	if open >= in.p.cfg.MaxConnections {
+		in.p.metrics.limited.WithLabelValues(authz.RoleService + "/" + in.service).Inc()
+		return false
+	} else if open > 0 {
+		return true
+	}
+	conn, err := net.DialTimeout("tcp", in.backend, time.Second)
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil
+}
+
+// terminate handles a connection.
+func (in *inbound) terminate(socket *net.TCPConn) {
+	front := in
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	defer cancel()
 	c, result, stopWatching := &inboundConn{}, "handshake", func() {}
-	if probe {
-		if conn, err := net.DialTimeout("tcp", in.backend, time.Second); err == nil {
-			conn.Close()
-		} else {
-			result = "unreachable"
-			splice.Reset(socket) // as in serve
-		}
-	}
 	cfg := &tls.Config{MinVersion: tls.VersionTLS13, ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true}
 	cfg.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if front.choose != nil {
+			if in = cmp.Or(front.choose(hello.ServerName), front); in == front || !in.admitToPod() {
+				result = "unreachable"
+				splice.Reset(socket) // as in serve
+				return nil, errors.New("no pod can take the connection")
+			}
+		}
 		own, err := in.credential.Current()
 		if err != nil {
 			return nil, err
@@ -130,9 +152,11 @@ func (in *inbound) terminate(socket *net.TCPConn, probe bool) {
 	}
 	conn := tls.Server(socket, cfg)
 	err := conn.HandshakeContext(ctx)
+	front.mu.Lock()
+	front.handshakes = slices.DeleteFunc(front.handshakes, func(other *net.TCPConn) bool { return other == socket })
+	front.mu.Unlock()
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.handshakes = slices.DeleteFunc(in.handshakes, func(other *net.TCPConn) bool { return other == socket })
 	finish := func() {
 		stopWatching()
 		in.p.connections.Done()

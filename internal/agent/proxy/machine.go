@@ -36,7 +36,7 @@ func SplitNetwork(network netip.Prefix) (nameServer netip.AddrPort, names netip.
 }
 
 // MachineConfig configures a Machine. Only Workloads and Pods are optional, and only Pods needs
-// OpenAgent and ViewsDir.
+// OpenAgent, ViewsDir and InboundPorts.
 type MachineConfig struct {
 	// Network is divided by [SplitNetwork]. Without Pods, it must be a loopback network.
 	Network netip.Prefix
@@ -53,6 +53,8 @@ type MachineConfig struct {
 	// OpenAgent returns an agent that has a workload's identity, and caches its views in a directory in ViewsDir.
 	OpenAgent func(workload, dir string, own credential.Source) (*agent.Agent, error)
 	ViewsDir  string
+	// InboundPorts is the first and last of the node's ports on which pods may ask it to accept mutual TLS.
+	InboundPorts [2]int
 }
 
 // Machine serves programs that Fairlead did not start, on ordinary sockets at the services' addresses.
@@ -100,7 +102,7 @@ func (p *Proxy) ServeMachine(ctx, accepting context.Context, cfg MachineConfig) 
 	m.listeners = newListeners(accepting, m)
 	var podsChanged <-chan struct{}
 	if cfg.Pods != nil {
-		m.runtime, podsChanged = &runtimePods{m: m, pods: map[string]*runtimePod{}, groups: map[string]*podGroup{}}, cfg.Pods.changed
+		m.runtime, podsChanged = &runtimePods{m: m, pods: map[string]*runtimePod{}, groups: map[string]*podGroup{}, ports: map[string]*nodePort{}}, cfg.Pods.changed
 		m.runtime.refresh()
 		m.runtime.pruneViews()
 	}
@@ -243,6 +245,9 @@ func (m *Machine) caller(id callerID, from netip.AddrPort, err error) *machineCa
 			}
 			send(r)
 		}}
+		if m.cfg.Pods != nil {
+			cfg.KubernetesDomain = m.cfg.Pods.table.Load().Domains[from.Addr().Unmap()]
+		}
 		if !id.Anonymous || m.cfg.Workloads == nil { // otherwise it could be a user who is not allowed
 			cfg.MTLS = identity.ServiceClient{Credential: m.cfg.Credential, Revoked: m.cfg.Revoked}
 		}

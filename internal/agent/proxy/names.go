@@ -113,6 +113,8 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 		return c.answerAlias(q, aliased)
 	case name == zone:
 		return reply(q, dns.RcodeSuccess)
+	case searched && c.prefersKubernetes(c.qualify(short)):
+		return reply(q, dns.RcodeNameError) // the resolver then tries the pod's namespace
 	case searched:
 		return c.answer(q, c.qualify(short))
 	case inZone:
@@ -135,6 +137,28 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 		}
 	}
 	return r
+}
+
+// prefersKubernetes reports whether a short name should lead to the Kubernetes Service in the pod's namespace. Anyone can
+// claim a free service name, and must not get another namespace's calls that way. If the cluster's DNS does not
+// answer, its previous answer applies.
+func (c *Caller) prefersKubernetes(name string) bool {
+	namespace, _, isPod := strings.Cut(c.cfg.KubernetesDomain, ".")
+	if !isPod {
+		return false
+	}
+	c.p.awaitDirectory()
+	if e, _ := c.p.describe(name); e.Claimant == "" || e.Claimant == namespace {
+		return false
+	}
+	switch c.forward(new(dns.Msg).SetQuestion(dns.Fqdn(name+"."+c.cfg.KubernetesDomain), dns.TypeA), "udp", labelTimeout).Rcode {
+	case dns.RcodeSuccess:
+		c.kubernetesNames.Store(name, true)
+	case dns.RcodeNameError:
+		c.kubernetesNames.Delete(name)
+	}
+	_, exists := c.kubernetesNames.Load(name)
+	return exists
 }
 
 // reply returns a response of ours. Stub resolvers skip a server that does not claim to offer recursion.

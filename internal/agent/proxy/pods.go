@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -40,6 +42,7 @@ type Pods struct {
 type podTable struct {
 	Workloads map[netip.Addr]string `json:"workloads"` // NAMESPACE.SERVICE_ACCOUNT, or "" if several pods have the address
 	HostPorts map[int]bool          `json:"hostPorts"` // those that Kubernetes redirects from all of the node's addresses
+	Domains   map[netip.Addr]string `json:"domains"`   // see [CallerConfig.KubernetesDomain]
 	// Attachments describes the pods that claim to be instances of a Kubernetes runtime.
 	Attachments map[netip.Addr]podAttachment `json:"attachments"`
 }
@@ -56,7 +59,7 @@ func attachmentOf(pod *corev1.Pod) (a podAttachment, ok bool) {
 		return a, false
 	}
 	a.Identity = filepath.Join(KubeletPodsDir, string(pod.UID), "volumes/kubernetes.io~secret", fleet.IdentityVolume)
-	if _, port, err := net.SplitHostPort(a.Backend); err == nil && a.InboundPort >= 1024 && pod.Status.HostIP != "" {
+	if _, port, err := net.SplitHostPort(a.Backend); err == nil && pod.Status.HostIP != "" {
 		a.Backend, a.Listen = net.JoinHostPort(pod.Status.PodIP, port), net.JoinHostPort(pod.Status.HostIP, strconv.Itoa(a.InboundPort))
 	}
 	return a, true
@@ -136,7 +139,9 @@ func bootTime() time.Time {
 // newPodTable describes the pods that have a running container, which started after since. The status of any
 // other pod may list an address that it no longer has.
 func newPodTable(pods []corev1.Pod, since time.Time) *podTable {
-	t := &podTable{Workloads: map[netip.Addr]string{}, HostPorts: map[int]bool{}, Attachments: map[netip.Addr]podAttachment{}}
+	t := &podTable{
+		Workloads: map[netip.Addr]string{}, HostPorts: map[int]bool{}, Domains: map[netip.Addr]string{}, Attachments: map[netip.Addr]podAttachment{},
+	}
 	running := func(c corev1.ContainerStatus) bool {
 		return c.State.Running != nil && c.State.Running.StartedAt.After(since)
 	}
@@ -146,6 +151,11 @@ func newPodTable(pods []corev1.Pod, since time.Time) *podTable {
 		}
 		for _, ip := range pod.Status.PodIPs {
 			address, _ := netip.ParseAddr(ip.IP)
+			for _, domain := range cmp.Or(pod.Spec.DNSConfig, &corev1.PodDNSConfig{}).Searches {
+				if strings.HasPrefix(domain, pod.Namespace+".svc.") {
+					t.Domains[address] = domain
+				}
+			}
 			_, shared := t.Workloads[address]
 			if t.Workloads[address] = pod.Namespace + "." + pod.Spec.ServiceAccountName; shared {
 				t.Workloads[address] = ""

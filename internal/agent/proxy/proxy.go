@@ -145,7 +145,7 @@ func (p *Proxy) describe(service string) (e view.DirectoryEntry, exists bool) {
 	if v == nil || v.Deleted || service == view.DirectoryName || !exists && d != nil && v.Epoch == d.Epoch {
 		return e, exists
 	}
-	e = view.DirectoryEntry{Name: service, Callers: v.Callers, Application: v.Application}
+	e = view.DirectoryEntry{Name: service, Callers: v.Callers, Application: v.Application, Claimant: v.Claimant}
 	for _, tag := range v.Tags {
 		e.Tags = append(e.Tags, tag.Name)
 	}

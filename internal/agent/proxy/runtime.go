@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -34,6 +35,7 @@ type runtimePods struct {
 	m       *Machine
 	pods    map[string]*runtimePod // by the directory of their certificate
 	groups  map[string]*podGroup
+	ports   map[string]*nodePort                 // by address
 	members atomic.Pointer[map[string]*podGroup] // the group of each of pods
 }
 
@@ -41,9 +43,30 @@ type runtimePod struct {
 	credential *credential.Dir
 	group      *podGroup
 	inbound    *inbound // nil unless it is listening
-	address    string   // at which it listens
 	close      func()
 	failure    string // the latest that was logged
+}
+
+// nodePort accepts mutual TLS at one of the node's ports. A pod can ask for any port, so workloads share it, and each
+// gets the connections that name it. Otherwise one could take another's port.
+type nodePort struct {
+	close func()
+
+	mu        sync.Mutex
+	workloads map[string]*inbound
+}
+
+// choose returns the recipient of a connection that requests a TLS server name, or nil. One that has the port to itself
+// gets all connections.
+func (n *nodePort) choose(serverName string) *inbound {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for workload, in := range n.workloads {
+		if workload == serverName || len(n.workloads) == 1 {
+			return in
+		}
+	}
+	return nil
 }
 
 // podGroup is the pods of one revision, or a single pod that has no valid certificate.
@@ -60,7 +83,7 @@ func (g *podGroup) Current() (*credential.Credential, error) { return g.credenti
 // refresh applies the table of pods.
 func (r *runtimePods) refresh() {
 	members := map[string]*podGroup{}
-	for _, a := range r.m.cfg.Pods.table.Load().Attachments {
+	for address, a := range r.m.cfg.Pods.table.Load().Attachments {
 		if _, err := os.Stat(a.Identity); err != nil { // the pod has ended, and another may have its address
 			continue
 		}
@@ -70,7 +93,7 @@ func (r *runtimePods) refresh() {
 			pod.credential, _ = credential.Open(a.Identity) // it is read again at each use, and may not exist yet
 			r.pods[a.Identity] = pod
 		}
-		if err := r.update(pod, a); err != nil && err.Error() != pod.failure {
+		if err := r.update(pod, address, a); err != nil && err.Error() != pod.failure {
 			pod.failure = err.Error()
 			r.m.p.cfg.Log.Warn("cannot serve a pod as its workload", "instance", a.Instance, "workload", a.Workload, "error", err)
 		}
@@ -104,7 +127,7 @@ func (r *runtimePods) pruneViews() {
 }
 
 // update makes a pod a member of its revision's group, and terminates mutual TLS for it if it has that.
-func (r *runtimePods) update(pod *runtimePod, a podAttachment) error {
+func (r *runtimePods) update(pod *runtimePod, address netip.Addr, a podAttachment) error {
 	m := r.m
 	if pod.group.peer.Anonymous() {
 		peer, err := verifyPod(a.Attachment, m.cfg.Credential)
@@ -118,7 +141,7 @@ func (r *runtimePods) update(pod *runtimePod, a podAttachment) error {
 			r.groups[key] = pod.group
 			// It has called before, and its programs may still have addresses, whose ports only its views know.
 			if cached, _ := filepath.Glob(filepath.Join(m.cfg.ViewsDir, a.Workload, "*.view")); len(cached) > 0 {
-				m.caller(callerID{downstream.Identity{Caller: peer.Caller()}, pod.group}, netip.AddrPort{}, nil)
+				m.caller(callerID{downstream.Identity{Caller: peer.Caller()}, pod.group}, netip.AddrPortFrom(address, 0), nil)
 			}
 		}
 	}
@@ -126,20 +149,41 @@ func (r *runtimePods) update(pod *runtimePod, a podAttachment) error {
 	if a.Listen == "" || pod.inbound != nil || m.listeners.accepting.Err() != nil {
 		return nil
 	}
-	for _, other := range r.pods {
-		if other.address == a.Listen { // the kernel would let them share it
-			return fmt.Errorf("another pod has the address %s", a.Listen)
-		}
+	if ports := m.cfg.InboundPorts; a.InboundPort < ports[0] || a.InboundPort > ports[1] {
+		return fmt.Errorf("port %d is not in --proxy-port-range, which must match the runtime's --port-range", a.InboundPort)
 	}
-	l, err := ListenShared(a.Listen)
-	if err != nil {
-		return err
-	}
-	pod.inbound = &inbound{
+	return r.listen(pod, a.Listen, &inbound{
 		p: m.p, service: a.Workload, backend: a.Backend, http1: a.HTTP1, isPod: true, credential: pod.credential, revoked: m.cfg.Revoked,
 		open: inboundConns{},
+	})
+}
+
+// listen gives in the connections for its workload at an address of the node, until the pod is closed.
+func (r *runtimePods) listen(pod *runtimePod, address string, in *inbound) error {
+	port := r.ports[address]
+	if port == nil {
+		l, err := ListenShared(address)
+		if err != nil {
+			return err
+		}
+		port = &nodePort{workloads: map[string]*inbound{}}
+		front := &inbound{p: in.p, service: in.service, isPod: true, choose: port.choose}
+		port.close, r.ports[address] = r.m.listeners.accept(l, front.serve), port
 	}
-	pod.address, pod.close = a.Listen, m.listeners.accept(l, pod.inbound.serve)
+	port.mu.Lock()
+	defer port.mu.Unlock()
+	if port.workloads[in.service] != nil {
+		return fmt.Errorf("another of the workload's pods has the address %s", address)
+	}
+	port.workloads[in.service], pod.inbound = in, in
+	pod.close = func() {
+		port.mu.Lock()
+		defer port.mu.Unlock()
+		if delete(port.workloads, in.service); len(port.workloads) == 0 {
+			port.close()
+			delete(r.ports, address)
+		}
+	}
 	return nil
 }
 

@@ -1,11 +1,16 @@
 package proxy
 
 import (
+	"crypto/tls"
 	"errors"
 	"io/fs"
+	"net"
+	"net/netip"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -57,7 +62,6 @@ func TestVerifyPod(t *testing.T) {
 func TestAttachmentOf_IgnoresPathsAndAddressesInTheAnnotation(t *testing.T) {
 	for annotation, want := range map[string]string{
 		`{"identity":"/etc","backend":"127.0.0.2:80","inboundPort":20001}`: "10.1.0.1:20001",
-		`{"backend":"127.0.0.2:80","inboundPort":443}`:                     "",
 		`{"listen":"10.1.0.1:443"}`:                                        "",
 	} {
 		a, _ := attachmentOf(&corev1.Pod{
@@ -90,6 +94,65 @@ func TestAliases_OpenThePortsOfANode(t *testing.T) {
 			t.Errorf("%s: opened %v, want %v", role, opened, want)
 		}
 	}
+}
+
+func TestLookup_PrefersTheNamespacesServiceToAClaimedName(t *testing.T) {
+	b := newTestbed(t)
+	c := b.caller("web")
+	c.cfg.KubernetesDomain = "shop.svc.cluster.local" // it has a Service named redis
+	for _, tc := range []struct {
+		name, claimant string
+		resolves       bool
+	}{{"redis", "other", false}, {"redis", view.OtherClaimant, false}, {"redis", "shop", true}, {"redis", "", true}, {"api", "other", true}} {
+		b.publish(service(tc.name, view.Attributes{Claimant: tc.claimant}))
+		if got := c.lookUp(tc.name+".short.fairlead.internal", dns.TypeA); (got != "NXDOMAIN") != tc.resolves {
+			t.Errorf("%+v: got %s", tc, got)
+		}
+		if got := c.lookUp(tc.name+".fairlead.internal", dns.TypeA); got[0] != '1' {
+			t.Errorf("%+v: the full name got %s", tc, got)
+		}
+	}
+}
+
+func TestRuntimePods_ShareAPortByServerName(t *testing.T) {
+	b, ca := newTestbed(t), orPanic(identity.OpenCA(filepath.Join(t.TempDir(), "ca"), identity.CAOptions{}))
+	defer ca.Close()
+	backend, free := orPanic(net.Listen("tcp", "127.0.0.1:0")), orPanic(net.Listen("tcp", "127.0.0.1:0"))
+	defer backend.Close()
+	free.Close()
+	address := free.Addr().(*net.TCPAddr)
+	m := &Machine{p: b.Proxy, cfg: MachineConfig{InboundPorts: [2]int{address.Port, address.Port}}}
+	m.listeners = newListeners(t.Context(), m)
+	r := &runtimePods{m: m, ports: map[string]*nodePort{}}
+	start := func(workload string, port int) (*runtimePod, error) {
+		key, dir := orPanic(credential.NewKey()), t.TempDir()
+		id := identity.ID{TrustDomain: ca.TrustDomain(), Role: identity.Service, Name: workload}
+		b.check(credential.Files{Key: key.PEM, Cert: orPanic(ca.Sign(orPanic(key.NewCSR()), id)), Bundle: ca.Bundle()}.Write(dir))
+		pod := &runtimePod{credential: orPanic(credential.Open(dir)), group: &podGroup{peer: identity.Peer{ID: id}}}
+		a := fleet.Attachment{Workload: workload, Backend: backend.Addr().String(), InboundPort: port}
+		return pod, r.update(pod, netip.Addr{}, podAttachment{a, "127.0.0.1:" + strconv.Itoa(port)})
+	}
+	want := func(serverName, workload string) {
+		t.Helper()
+		got := ""
+		if conn, err := tls.Dial("tcp", address.String(), &tls.Config{ServerName: serverName, InsecureSkipVerify: true}); err == nil {
+			got = path.Base(conn.ConnectionState().PeerCertificates[0].URIs[0].Path)
+			conn.Close()
+		}
+		if got != workload {
+			t.Errorf("a connection for %q reached %q, want %q", serverName, got, workload)
+		}
+	}
+	if _, err := start("squatter", address.Port+1); err == nil {
+		t.Error("it listens outside the range")
+	}
+	squatter := orPanic(start("squatter", address.Port))
+	orPanic(start("web", address.Port))
+	want("web", "web")
+	want("squatter", "squatter")
+	want("other", "")
+	squatter.close()
+	want("", "web")
 }
 
 func TestPruneViews_KeepsUsedAndRecentOnes(t *testing.T) {

@@ -304,6 +304,7 @@ type NodeProxy struct {
 	On      bool   `name:"proxy" help:"Let this machine's programs call services by name. Their name server must be 127.77.0.53."`
 	Network string `name:"proxy-network" placeholder:"CIDR" help:"The proxy's addresses. Default: 127.77.0.0/16, or for pods 198.19.128.0/17."`
 	Pods    string `name:"proxy-pods" placeholder:"NODE" help:"Make the proxy serve the pods of this Kubernetes node, not local users."`
+	Ports   Range  `name:"proxy-port-range" placeholder:"FIRST-LAST" default:"20000-29999" help:"The node's ports on which a runtime's pods may accept mutual TLS."`
 }
 
 // Relay configures `fairlead relay`.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -89,6 +90,9 @@ func (sh *shard) applyAttributes(name string) {
 	a.Slow, a.FailureCodes = c.Latency.Published(), c.FailureCodes.Published()
 	a.Protocol, a.Unconfirmed = sh.protocol(name), sh.services.get(name).unconfirmed
 	a = sh.services.get(name).withDeployed(a, sh.leader.ViewAttributes(name, a, *sh.inputs.gateways))
+	if origin := sh.services.get(name).declared.origin; !a.Deployed && !sh.inputs.declared.Sources[name].Declared() && (origin != "" || a.Rules == "") {
+		a.Claimant = cmp.Or(origin, view.OtherClaimant)
+	}
 	a.Ports = slices.Clone(a.Ports)
 	for i, p := range a.Ports {
 		if a.Ports[i].Protocol = cmp.Or(p.Protocol, view.HTTP); i == 0 {
@@ -121,6 +125,8 @@ func (sh *shard) protocol(name string) view.Protocol {
 type SourceSettings struct {
 	Protocol        view.Protocol // may be empty
 	FollowReadiness bool
+	// origin is the namespace, cluster or group of an orchestrator's instances, or empty.
+	origin string
 }
 
 // sourceSettings returns what a service's running instances declare or, if there are none, what the last
@@ -135,6 +141,9 @@ func (sh *shard) sourceSettings(name string) (s SourceSettings) {
 			s.Protocol = min(cmp.Or(s.Protocol, x.Protocol), x.Protocol)
 		}
 		s.FollowReadiness = s.FollowReadiness || x.FollowReadiness
+		if origin, _, _ := strings.Cut(x.Name, "/"); x.Source == registry.Orchestrator {
+			s.origin = min(cmp.Or(s.origin, origin), origin)
+		}
 	}
 	if !anyRunning {
 		return sh.services.get(name).declared

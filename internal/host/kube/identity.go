@@ -154,7 +154,7 @@ func (p *Pod) checkProxy() driver.SocketState {
 	}
 	addr, found := netip.AddrPortFrom(node, uint16(a.InboundPort)), false
 	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: dialTimeout}, "tcp", addr.String(), &tls.Config{
-		MinVersion: tls.VersionTLS13, InsecureSkipVerify: true, // nothing is sent, and real clients verify the certificate
+		ServerName: a.Workload, MinVersion: tls.VersionTLS13, InsecureSkipVerify: true, // nothing is sent, and real clients verify the certificate
 	})
 	if err == nil {
 		found = slices.Contains(credential.RevocationEntries(conn.ConnectionState().PeerCertificates[0]), "service/"+a.Workload)

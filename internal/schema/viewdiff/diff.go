@@ -115,14 +115,14 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		a.Unconfirmed == b.Unconfirmed && slices.Equal(a.Ports, b.Ports) && slices.Equal(a.Aliases, b.Aliases) &&
 		slices.Equal(a.ConsulTags, b.ConsulTags) && slices.Equal(a.Protocols, b.Protocols) && a.DrainSeconds == b.DrainSeconds &&
 		a.ServicePort == b.ServicePort && a.Concurrency == b.Concurrency && a.TimeoutMillis == b.TimeoutMillis && a.Idempotent == b.Idempotent &&
-		a.Rules == b.Rules && a.SessionAffinity == b.SessionAffinity && a.Application == b.Application &&
+		a.Rules == b.Rules && a.SessionAffinity == b.SessionAffinity && a.Application == b.Application && a.Claimant == b.Claimant &&
 		slices.EqualFunc(a.Directory, b.Directory, EqualDirectoryEntries) && a.Unrecognized == b.Unrecognized
 }
 
 // EqualDirectoryEntries reports whether a and b have the same content.
 func EqualDirectoryEntries(a, b view.DirectoryEntry) bool {
 	return a.Name == b.Name && slices.Equal(a.Aliases, b.Aliases) && slices.Equal(a.Tags, b.Tags) &&
-		slices.Equal(a.Callers, b.Callers) && a.Application == b.Application && a.Unrecognized == b.Unrecognized
+		slices.Equal(a.Callers, b.Callers) && a.Application == b.Application && a.Claimant == b.Claimant && a.Unrecognized == b.Unrecognized
 }
 
 // EqualFailureCodes reports whether a and b have the same content.

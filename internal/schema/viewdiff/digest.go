@@ -130,10 +130,10 @@ func attributesDigest(a *view.Attributes) Digest {
 	m = m.Int(21, int64(a.DrainSeconds))
 	for _, e := range a.Directory {
 		m = m.Nested(22, canonical.Message{}.Text(1, e.Name).List(2, e.Aliases).List(3, e.Tags).List(4, e.Callers).
-			Text(5, e.Application).Raw(e.Unrecognized))
+			Text(5, e.Application).Text(6, e.Claimant).Raw(e.Unrecognized))
 	}
 	m = m.Int(23, int64(a.ServicePort)).Int(24, int64(a.Concurrency)).Int(25, int64(a.TimeoutMillis)).Bool(26, a.Idempotent)
-	return Hash(m.Text(27, a.Rules).Bool(28, a.SessionAffinity).Text(29, a.Application).Raw(a.Unrecognized))
+	return Hash(m.Text(27, a.Rules).Bool(28, a.SessionAffinity).Text(29, a.Application).Text(30, a.Claimant).Raw(a.Unrecognized))
 }
 
 func encodeFailover(f *view.Failover) (m canonical.Message) {

@@ -37,7 +37,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Protocols: MapSlice(a.Protocols, revisionProtocolProto), DrainSeconds: clampUint32(a.DrainSeconds),
 			Directory: MapSlice(a.Directory, directoryEntryProto), ServicePort: clampUint32(a.ServicePort),
 			Concurrency: clampUint32(a.Concurrency), TimeoutMillis: clampUint32(a.TimeoutMillis), Idempotent: a.Idempotent,
-			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application,
+			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application, Claimant: a.Claimant,
 		})
 	}
 	return p
@@ -72,7 +72,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Unconfirmed: a.Unconfirmed, Ports: MapSlice(a.Ports, decodePort), Aliases: a.Aliases, ConsulTags: a.ConsulTags,
 			Protocols: MapSlice(a.Protocols, decodeRevisionProtocol), DrainSeconds: int(a.DrainSeconds),
 			ServicePort: int(a.ServicePort), Concurrency: int(a.Concurrency), TimeoutMillis: int(a.TimeoutMillis), Idempotent: a.Idempotent,
-			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application,
+			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application, Claimant: a.Claimant,
 			Directory: MapSlice(a.Directory, decodeDirectoryEntry), Unrecognized: unknownFields(a),
 		}
 	}
@@ -175,13 +175,13 @@ func decodeRevisionProtocol(p *pb.RevisionProtocol) view.RevisionProtocol {
 
 func directoryEntryProto(e view.DirectoryEntry) *pb.DirectoryEntry {
 	return withUnknownFields(e.Unrecognized, &pb.DirectoryEntry{
-		Name: e.Name, Aliases: e.Aliases, Tags: e.Tags, AllowedCallers: e.Callers, Application: e.Application,
+		Name: e.Name, Aliases: e.Aliases, Tags: e.Tags, AllowedCallers: e.Callers, Application: e.Application, Claimant: e.Claimant,
 	})
 }
 
 func decodeDirectoryEntry(p *pb.DirectoryEntry) view.DirectoryEntry {
 	return view.DirectoryEntry{
-		Name: p.Name, Aliases: p.Aliases, Tags: p.Tags, Callers: p.AllowedCallers, Application: p.Application,
+		Name: p.Name, Aliases: p.Aliases, Tags: p.Tags, Callers: p.AllowedCallers, Application: p.Application, Claimant: p.Claimant,
 		Unrecognized: unknownFields(p),
 	}
 }
