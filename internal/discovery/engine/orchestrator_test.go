@@ -375,6 +375,18 @@ func TestOrchestrator(t *testing.T) {
 				t.Errorf("explained exits caused %d listings", a.listings-1)
 			}
 		},
+		"ViewNamesTheClaimantUntilSourcesAreListed": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			next := pods("b1")
+			next[0].Name = "shop/b1"
+			a.event(next, strings.Fields(all)...)
+			if f.expect(settle, "b1"); f.leader.View("web").Claimant != "shop" {
+				t.Errorf("claimant = %q, want shop", f.leader.View("web").Claimant)
+			}
+			f.mustShare("a")
+			if f.expect(settle, "b1"); f.leader.View("web").Claimant != "" {
+				t.Errorf("claimant = %q, want none", f.leader.View("web").Claimant)
+			}
+		},
 		"ClusterUnderTwoNamesProvidesEachPodOnce": func(t *testing.T, f *clusterFixture, _ *fakeCluster) {
 			want := f.leader.View("web").InRotation()
 			f.add("k", all)
