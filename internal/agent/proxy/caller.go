@@ -71,7 +71,7 @@ type Caller struct {
 	open   atomic.Int64  // connections
 	added  chan struct{} // capacity 1; signaled when callees gets an entry
 
-	kubernetesNames sync.Map // the names for which prefersKubernetes has found a Service
+	notInKubernetes sync.Map // the names for which prefersKubernetes has found no Service
 
 	mu      sync.Mutex
 	callees map[string]*callee // by service

@@ -119,6 +119,8 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 		return c.answer(q, c.qualify(short))
 	case inZone:
 		return c.answer(q, label)
+	case dns.CountLabel(name) == 1 && isAddress && c.prefersKubernetes(c.qualify(strings.TrimSuffix(name, "."))):
+		return reply(q, dns.RcodeNameError) // the resolver has tried its search domains
 	case dns.CountLabel(name) == 1 && isAddress: // other types are for top-level domains
 		if r := c.answer(q, c.qualify(strings.TrimSuffix(name, "."))); r.Rcode == dns.RcodeSuccess {
 			return r
@@ -141,7 +143,7 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 
 // prefersKubernetes reports whether a short name should lead to the Kubernetes Service in the pod's namespace. Anyone can
 // claim a free service name, and must not get another namespace's calls that way. If the cluster's DNS does not
-// answer, its previous answer applies.
+// answer, its previous answer applies; without one, the Service may exist.
 func (c *Caller) prefersKubernetes(name string) bool {
 	namespace, _, isPod := strings.Cut(c.cfg.KubernetesDomain, ".")
 	if !isPod {
@@ -151,14 +153,14 @@ func (c *Caller) prefersKubernetes(name string) bool {
 	if e, _ := c.p.describe(name); e.Claimant == "" || e.Claimant == namespace {
 		return false
 	}
-	switch c.forward(new(dns.Msg).SetQuestion(dns.Fqdn(name+"."+c.cfg.KubernetesDomain), dns.TypeA), "udp", labelTimeout).Rcode {
-	case dns.RcodeSuccess:
-		c.kubernetesNames.Store(name, true)
-	case dns.RcodeNameError:
-		c.kubernetesNames.Delete(name)
+	r := c.forward(new(dns.Msg).SetQuestion(dns.Fqdn(name+"."+c.cfg.KubernetesDomain), dns.TypeA), "udp", labelTimeout)
+	if r.Rcode == dns.RcodeNameError && len(r.Answer) == 0 { // an ExternalName Service has a CNAME even if its target is missing
+		c.notInKubernetes.Store(name, true)
+	} else if r.Rcode != dns.RcodeServerFailure {
+		c.notInKubernetes.Delete(name)
 	}
-	_, exists := c.kubernetesNames.Load(name)
-	return exists
+	_, absent := c.notInKubernetes.Load(name)
+	return !absent
 }
 
 // reply returns a response of ours. Stub resolvers skip a server that does not claim to offer recursion.

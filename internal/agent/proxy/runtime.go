@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -59,10 +60,12 @@ type nodePort struct {
 // choose returns the recipient of a connection that requests a TLS server name, or nil. One that has the port to itself
 // gets all connections.
 func (n *nodePort) choose(serverName string) *inbound {
+	label, _, _ := strings.Cut(strings.ToLower(serverName), ".")
+	_, service, _ := naming.CutTag(label)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for workload, in := range n.workloads {
-		if workload == serverName || len(n.workloads) == 1 {
+		if workload == service || len(n.workloads) == 1 {
 			return in
 		}
 	}

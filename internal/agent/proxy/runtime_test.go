@@ -100,18 +100,29 @@ func TestLookup_PrefersTheNamespacesServiceToAClaimedName(t *testing.T) {
 	b := newTestbed(t)
 	c := b.caller("web")
 	c.cfg.KubernetesDomain = "shop.svc.cluster.local" // it has a Service named redis
+	check := func(name string, resolves bool) {
+		t.Helper()
+		for _, query := range []string{name + ".short.fairlead.internal", name} {
+			if got := c.lookUp(query, dns.TypeA); (got != "NXDOMAIN") != resolves {
+				t.Errorf("%s, claimed by %q: got %s", query, b.services[name].Claimant, got)
+			}
+		}
+	}
 	for _, tc := range []struct {
 		name, claimant string
 		resolves       bool
 	}{{"redis", "other", false}, {"redis", view.OtherClaimant, false}, {"redis", "shop", true}, {"redis", "", true}, {"api", "other", true}} {
 		b.publish(service(tc.name, view.Attributes{Claimant: tc.claimant}))
-		if got := c.lookUp(tc.name+".short.fairlead.internal", dns.TypeA); (got != "NXDOMAIN") != tc.resolves {
-			t.Errorf("%+v: got %s", tc, got)
-		}
+		check(tc.name, tc.resolves)
 		if got := c.lookUp(tc.name+".fairlead.internal", dns.TypeA); got[0] != '1' {
 			t.Errorf("%+v: the full name got %s", tc, got)
 		}
 	}
+	b.publish(service("redis", view.Attributes{Claimant: "other"}), service("new", view.Attributes{Claimant: "other"}))
+	b.cfg.NameServers = func() []string { return nil } // the cluster's DNS is down
+	check("redis", false)
+	check("api", true)
+	check("new", false)
 }
 
 func TestRuntimePods_ShareAPortByServerName(t *testing.T) {
@@ -149,6 +160,7 @@ func TestRuntimePods_ShareAPortByServerName(t *testing.T) {
 	squatter := orPanic(start("squatter", address.Port))
 	orPanic(start("web", address.Port))
 	want("web", "web")
+	want("next---web.fairlead.internal", "web")
 	want("squatter", "squatter")
 	want("other", "")
 	squatter.close()
