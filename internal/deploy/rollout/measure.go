@@ -218,9 +218,11 @@ func (j *judge) countCrashes(revision string) crashCount {
 }
 
 // suspectsHost reports whether r's instances exit only on one host, soon after they start, while they run
-// on another. Moving them shows whether the host or the revision is at fault.
+// on another. Moving them shows whether the host or the revision is at fault. If they cannot move, the suspicion
+// ends, unless they are only replacements for instances that still work.
 func (j *judge) suspectsHost(r service.Revision) bool {
 	failing, working := map[string]bool{}, map[string]bool{}
+	stuck, stable := false, 0
 	for host := range r.FailedHosts {
 		failing[host] = true
 	}
@@ -228,16 +230,16 @@ func (j *judge) suspectsHost(r service.Revision) bool {
 		exits, liveFor, _ := r.In(j.cs).SlotExits(slot)
 		early := slices.ContainsFunc(r.Processes(slot.ID, j.cs), func(i fleet.Instance) bool { return i.EarlyExits > 0 })
 		switch exits -= j.ExitsBefore[slot.ID]; {
-		case exits >= exitsOnOneHost || exits > 0 && !early:
+		case exits > 0 && !early:
 			return false
 		case exits > 0:
-			failing[slot.Host] = true
+			failing[slot.Host], stuck = true, stuck || exits >= exitsOnOneHost
 		case liveFor > 0:
-			working[slot.Host] = true
+			working[slot.Host], stable = true, stable+1
 		}
 	}
 	maps.DeleteFunc(working, func(host string, _ bool) bool { return failing[host] })
-	return len(failing) == 1 && len(working) > 0
+	return len(failing) == 1 && len(working) > 0 && (!stuck || stable >= j.s.Scaling().InstanceCount(r))
 }
 
 // slotHealth is like [service.RunningRevision.SlotHealth], with the verdicts that cs has.
