@@ -300,7 +300,7 @@ func duplicateAlerts(cs *service.ClusterState) (out alert.List) {
 	for name, h := range cs.Hosts {
 		if cs.Now.Sub(h.DuplicateAt) < 10*time.Minute {
 			out.Add(fleet.ReasonDuplicateHost, "Two processes have the identity of host {host}, as after a disk is cloned. The one at {address} is in use, and "+
-				"the one at {duplicate} was refused. Stop the copy, and delete its data directory.", name, cmp.Or(h.IP, "one runtime pod"), cmp.Or(h.DuplicateIP, "another"))
+				"the one at {duplicate} was refused. Either may be the original. Stop the copy, and delete its data directory.", name, cmp.Or(h.IP, "one runtime pod"), cmp.Or(h.DuplicateIP, "another"))
 		}
 	}
 	return out

@@ -197,6 +197,37 @@ func TestBadHost_ExitsRollBackOnlyIfTheyFollowTheInstance(t *testing.T) {
 	}
 }
 
+func TestBadHost_DrainOfAnExclusiveServiceEndsAtTheNextHost(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.startExclusive(1)
+		r.breakHosts(hostFaults["exits"], "b")
+		if err := c.DrainHost(r.t.Context(), "a", true); err != nil {
+			r.t.Fatal(err)
+		}
+		r.within(10*time.Second, "the move begins", func() bool { return r.saga("solo", service.WorkScale).ID != "" })
+		r.hosts.Add(fleet.Host{Name: "c", Zone: "z3"})
+		r.within(30*time.Second, "the move ends", func() bool { return r.saga("solo", service.WorkScale).State == saga.Done })
+		if live := r.live("solo-00001"); len(live) != 1 || live[0].Host != "c" {
+			r.t.Errorf("live instances = %v, want one on c", live)
+		}
+	})
+}
+
+func TestBadHost_FailingReplacementRollsNothingBack(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.release("two", service.Strategy{})
+		r.awaitStatus(time.Minute, service.PhaseWatching, service.ReasonWatching)
+		good := r.live(rev2)[0].Host
+		r.breakHosts(hostFaults["exits"], map[string]string{"a": "b", "b": "a"}[good])
+		r.admit(r.leader, good)
+		if err := r.leader.DrainHost(r.t.Context(), good, true); err != nil {
+			r.t.Fatal(err)
+		}
+		time.Sleep(2 * time.Minute)
+		r.awaitShare(0, rev2, 100)
+	})
+}
+
 func TestBadHost_FailedLaunchesRollBackOnlyToARunningRevision(t *testing.T) {
 	for name, handover := range map[string]string{rev1: "", rev2: service.HandoverExclusive} {
 		t.Run(name, func(t *testing.T) {

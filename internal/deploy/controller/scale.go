@@ -121,7 +121,8 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 		}
 		slots, known := sc.op.snapshot().Scaling().SlotsToAwait(rev.Value, w), rev.Value
 		err := sc.starter.retryElsewhere(ctx, r, rev.Value.Name, func(rev service.Revision) error {
-			slots, known = slices.Concat(service.SlotsExcept(slots, rev.Leaving), slotsAdded(known, rev)), rev
+			moved := service.SlotsExcept(slots, rev.Slots) // an exclusive one is no longer even in Leaving
+			slots, known = slices.Concat(service.SlotsExcept(slots, moved), slotsAdded(known, rev)), rev
 			return sc.readiness.awaitReady(ctx, r, slots, sc.readiness.newHealthTracker(rev, 0, true), rev.Template.EffectiveReadyTimeout())
 		})
 		if err != nil {
