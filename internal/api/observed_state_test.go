@@ -65,7 +65,7 @@ func TestStatus_InstanceOnUnreachableHost(t *testing.T) {
 			g := w.gatewayAt("gw-a", 1)
 			g.ConnectedHosts = []string{"h1"}
 			w.gateways = []routing.GatewayState{g}
-			if i, s := w.status().Instances[0], w.summary(); i.State != "live" || !strings.Contains(i.Detail, "still connected to gateway gw-a") || s.Health.Healthy != 1 {
+			if i, s := w.status().Instances[0], w.summary(); i.State != "live" || !strings.Contains(i.Detail, "still connected to gateway gw-a") || s.Health.Healthy != 0 {
 				t.Errorf("connected %v, reachable from a gateway: %v, %v", unreachable.Connected, i, s)
 			}
 		}

@@ -197,7 +197,7 @@ func (cmd *retryCmd) retryRelease(c *invocation, cl *client) (handled bool, _ er
 	err = cmp.Or(err, c.followRelease(cl, cmd.operation("", "retry", 0), retried))
 	if left := leftBehind(before, retried); len(left) > 0 {
 		fmt.Fprintf(c.env.Stderr, "warning: these are not part of the release, and stay on the program that it replaces: %s. "+
-			"Later deploys leave them out until you deploy the new program to each, with `fairlead job deploy` or `fairlead pool deploy`.\n", strings.Join(left, ", "))
+			"Later deploys leave them out until you deploy the new program to each, with `fairlead deploy` or `fairlead job deploy`.\n", strings.Join(left, ", "))
 	}
 	return true, c.applyExitError(true, err)
 }
