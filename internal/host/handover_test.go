@@ -78,6 +78,7 @@ func testHandoverIsNotUndone(t *testing.T, lost bool) {
 	}
 	r = startHostIn(t, r.dir, nil)
 	next.Template, next.RestartGeneration = hosttest.TemplateOf(hosttest.Exits), 1
+	next.MinReady = time.Hour // or its brief life would complete the handover
 	if err := r.Assign(next); err != nil {
 		t.Fatal(err)
 	}
