@@ -78,7 +78,11 @@ func (c *cluster) recordIfFailing(i fleet.Instance, downFor time.Duration, cs *s
 		}
 	}
 	liveThere := func(o fleet.Instance) bool { return there(o) && o.State == fleet.InstanceLive }
-	if cause != "" && !slices.ContainsFunc(cs.InstancesOf(i.Service), liveThere) {
+	switch {
+	case cause == "":
+	case slices.ContainsFunc(cs.InstancesOf(i.Service), liveThere):
+		c.failures.Doubt(rev, i.Host, cs.Now.Add(-downFor), cs.Now)
+	default:
 		record(rev, i.Host, cause, cs.Now)
 	}
 }

@@ -152,6 +152,38 @@ func TestBadProgram_FlagsNoHostAndStopsMoving(t *testing.T) {
 	}
 }
 
+// Running instances survive the loss of a database, for example, while no new one can start.
+func TestBadProgram_OlderInstancesProveNoHostBad(t *testing.T) {
+	for name, fault := range hostFaults {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				c := r.start(options{})
+				expectNoAlert := func(period time.Duration) {
+					for end := time.Now().Add(period); time.Now().Before(end); time.Sleep(time.Second) {
+						if c.hasAlert(controller.ReasonHostUnhealthy) {
+							t.Fatalf("alerts = %v\n%s", c.Alerts(), r.dump())
+						}
+					}
+				}
+				r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+				time.Sleep(time.Minute)
+				r.breakHosts(fault, "a", "b")
+				r.hosts.Kill(r.hosts.Running()[0].ID)
+				expectNoAlert(5 * time.Minute)
+				r.breakHosts(fault)
+				for _, i := range r.hosts.Running() {
+					if i.State != fleet.InstanceLive {
+						r.hosts.Kill(i.ID)
+					}
+				}
+				if expectNoAlert(6 * time.Minute); len(r.live("hello-00001")) != 2 {
+					t.Errorf("the service did not recover\n%s", r.dump())
+				}
+			})
+		})
+	}
+}
+
 // The release is rolled back before the moved instance has failed repeatedly on the second host.
 func TestBadProgram_GoodStartElsewhereFlagsNoHost(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {

@@ -34,31 +34,35 @@ type FailureLog struct {
 // hostResults holds one program's results, by host. No host has both failed and succeeded.
 type hostResults struct {
 	failed      map[string]hostFailure
-	succeeded   map[string]bool  // true if a task finished or a process became stable, false if one only started
-	failedTasks map[string]int   // since the last success
-	tooSmall    map[string]int64 // the free disk space, in bytes, into which the program did not fit
+	succeeded   map[string]time.Time // when a task last finished or a stable process became live; zero if one only started
+	failedTasks map[string]int       // since the last success
+	tooSmall    map[string]int64     // the free disk space, in bytes, into which the program did not fit
 	updated     time.Time
 }
 
 type hostFailure struct {
-	at    time.Time
-	cause string
-	lone  bool // see [FailureLog.Suspect]
+	first, at time.Time // the first and latest times
+	cause     string
+	lone      bool // see [FailureLog.Suspect]
+	shared    bool // see [FailureLog.Doubt]
 }
 
 // blamesHosts reports whether the failures are few enough to be the hosts' fault. Otherwise moving the
 // program would not help, and would pile its instances on the hosts where it has yet to fail.
 func (h *hostResults) blamesHosts() bool { return len(h.failed) <= len(h.succeeded)+1 }
 
-// confirmed reports whether the program works on some host, and fails on few others. A good start is not
-// enough, because a program may crash everywhere after a few seconds.
-func (h *hostResults) confirmed() bool {
-	return h.blamesHosts() && slices.Contains(slices.Collect(maps.Values(h.succeeded)), true)
+// confirmed reports whether f is known to be its host's fault: the program fails on few hosts, and has since
+// started and become stable on another. An older process proves nothing, because a program may fail at every
+// start, as when its database is down. Nor does a good start, because it may crash after a few seconds.
+func (h *hostResults) confirmed(f hostFailure) bool {
+	later := func(t time.Time) bool { return !t.Before(f.first) }
+	return h.blamesHosts() && !f.shared && slices.ContainsFunc(slices.Collect(maps.Values(h.succeeded)), later)
 }
 
 func (h *hostResults) fail(host string, f hostFailure) {
-	if earlier, failed := h.failed[host]; failed && !earlier.lone {
-		f.lone = false
+	f.first = f.at
+	if earlier, failed := h.failed[host]; failed {
+		f.first, f.lone, f.shared = earlier.first, f.lone && earlier.lone, earlier.shared
 	}
 	h.failed[host] = f
 	delete(h.succeeded, host)
@@ -71,7 +75,10 @@ func (h *hostResults) succeed(host string, since time.Time, stable bool) {
 		clear(h.failed)
 		clear(h.failedTasks)
 	}
-	h.succeeded[host] = h.succeeded[host] || stable
+	if latest := h.succeeded[host]; !stable || since.Before(latest) {
+		since = latest
+	}
+	h.succeeded[host] = since
 	delete(h.failedTasks, host)
 	delete(h.tooSmall, host)
 }
@@ -90,7 +97,7 @@ func (l *FailureLog) update(r Revision, now time.Time, change func(*hostResults)
 	}
 	h := l.workloads[r.Service][r.Digest]
 	if h == nil {
-		h = &hostResults{failed: map[string]hostFailure{}, succeeded: map[string]bool{}, failedTasks: map[string]int{}, tooSmall: map[string]int64{}}
+		h = &hostResults{failed: map[string]hostFailure{}, succeeded: map[string]time.Time{}, failedTasks: map[string]int{}, tooSmall: map[string]int64{}}
 		l.workloads[r.Service][r.Digest] = h
 	}
 	h.updated = now
@@ -106,6 +113,17 @@ func (l *FailureLog) Fail(r Revision, host, cause string, now time.Time) {
 // to move it, but the host gets an alert only if it fails another workload too.
 func (l *FailureLog) Suspect(r Revision, host, cause string, now time.Time) {
 	l.update(r, now, func(h *hostResults) { h.fail(host, hostFailure{at: now, cause: cause, lone: true}) })
+}
+
+// Doubt records that an instance of r has been failing since the given time, on host, where others run well.
+// The program is therefore the likely cause of its earlier failures on other hosts.
+func (l *FailureLog) Doubt(r Revision, host string, since, now time.Time) {
+	l.update(r, now, func(h *hostResults) {
+		for other, f := range h.failed {
+			f.shared = f.shared || other != host && !since.Before(f.first)
+			h.failed[other] = f
+		}
+	})
 }
 
 // DoesNotFit records that host could not install r with that much free disk space. It is not the host's fault.
@@ -151,7 +169,7 @@ func (l *FailureLog) RecordTask(r Revision, host string, failed bool, now time.T
 			return
 		}
 		h.failedTasks[host]++
-		if n := h.failedTasks[host]; n >= failedTasksOnProvenHost || n >= failedTasksOnNewHost && !h.succeeded[host] {
+		if n := h.failedTasks[host]; n >= failedTasksOnProvenHost || n >= failedTasksOnNewHost && h.succeeded[host].IsZero() {
 			h.fail(host, hostFailure{at: now, cause: "its tasks keep failing"})
 		}
 	})
@@ -166,13 +184,13 @@ func (l *FailureLog) Avoided(r Revision) (hosts map[string]bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for digest, h := range l.workloads[r.Service] {
-		if len(h.failed) == 0 || !h.confirmed() && (digest != r.Digest || !h.blamesHosts()) {
-			continue
-		}
-		if hosts == nil {
-			hosts = map[string]bool{}
-		}
-		for host := range h.failed {
+		for host, f := range h.failed {
+			if !h.confirmed(f) && (digest != r.Digest || !h.blamesHosts()) {
+				continue
+			}
+			if hosts == nil {
+				hosts = map[string]bool{}
+			}
 			hosts[host] = true
 		}
 	}
@@ -215,8 +233,8 @@ func (l *FailureLog) Alerts(workload string) (out alert.List) {
 	for name, programs := range l.workloads {
 		for _, digest := range slices.Sorted(maps.Keys(programs)) {
 			for host, f := range programs[digest].failed {
-				if workload != "" && name != workload || !programs[digest].confirmed() {
-					break
+				if workload != "" && name != workload || !programs[digest].confirmed(f) {
+					continue
 				}
 				if causes[host] == nil {
 					causes[host] = map[string]string{}
