@@ -275,7 +275,7 @@ func (p *progressPrinter) printStep(s *fairleadv1.StepProgress) {
 	case "failed":
 		state, text = p.out.colorize(red, "failed"), "" // printFailure prints the reason
 	default:
-		state = p.out.colorize(red, s.GetState()) // paused, or waiting for a dependency
+		state = p.out.colorize(red, s.GetState()) // such as paused or interrupted
 	}
 	took := ""
 	if s.GetDuration() != nil {

@@ -706,8 +706,8 @@ type StepProgress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of queue, install, instances, ready, routes and finalize.
 	Step string `protobuf:"bytes,1,opt,name=step,proto3" json:"step,omitempty"`
-	// One of running, done, failed, paused, pending (for a Kubernetes runtime or its pods) and waiting (a
-	// deletion blocked by an unreachable host or gateway).
+	// One of running, done, failed, interrupted (by a later request), paused, pending (for a Kubernetes runtime or
+	// its pods) and waiting (a deletion blocked by an unreachable host or gateway).
 	State    string               `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	Text     string               `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
 	Duration *durationpb.Duration `protobuf:"bytes,4,opt,name=duration,proto3" json:"duration,omitempty"`

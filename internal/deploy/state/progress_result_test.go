@@ -35,3 +35,13 @@ func TestWatch_AutomaticRollbackIsNotBlamedOnTheRequester(t *testing.T) {
 		t.Errorf("reason = %q, want the rollback's", end.Reason)
 	}
 }
+
+func TestWatch_InterruptedStepHasNotFailed(t *testing.T) {
+	for code, want := range map[saga.Code]string{"": "interrupted", service.FailureCrashLoop: "failed"} {
+		f := &watcher{sentSteps: map[string]saga.Step{}}
+		steps := f.changedSteps(saga.Record{Kind: service.WorkScale, Code: code, Steps: []saga.Step{{Name: "ready", State: "failed"}}})
+		if len(steps) != 1 || steps[0].State != want {
+			t.Errorf("with code %q, steps = %v, want one that is %s", code, steps, want)
+		}
+	}
+}

@@ -354,6 +354,8 @@ func (wt *watcher) changedSteps(r saga.Record) []saga.Step {
 		wt.sentSteps[key] = s
 		if s.State == "failed" && r.Kind == service.WorkDelete {
 			s.State, s.Text = "waiting", s.Text+"; retrying automatically"
+		} else if s.State == "failed" && r.Code == "" { // superseded or aborted; a later saga may still apply the change
+			s.State = "interrupted"
 		}
 		out = append(out, s)
 	}
