@@ -166,6 +166,8 @@ runtime:
   # A PersistentVolumeClaim for the runtime's state. With one, a replaced runtime can start during a
   # control-plane outage.
   existingClaim: ""
+  # The nodes' ports on which the proxies accept mutual TLS for its pods. No other server may use them.
+  portRange: 20000-29999
   # Labels the objects that the runtime owns. The default follows from the release's name and namespace.
   clusterID: ""
   resources:

@@ -42,6 +42,7 @@ spec:
         - --proxy
         - --proxy-pods=$(NODE_NAME)
         - --proxy-network={{ .Values.proxy.network }}
+        - --proxy-port-range={{ .Values.runtime.portRange }}
         {{- include "fairlead.args" $this | nindent 8 }}
         env:
         - name: NODE_NAME

@@ -43,6 +43,7 @@ spec:
         - --kubernetes
         - --name={{ $runtime }}
         - --cluster-id={{ $clusterID }}
+        - --port-range={{ $values.portRange }}
         - --advertise=$(POD_IP)
         - --instance-api-url=http://{{ $name }}-runtime.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:7707
         - {{ join "," $entries | printf "--namespaces=%s" | quote }}
