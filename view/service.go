@@ -149,7 +149,8 @@ type DirectoryEntry struct {
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 
-// OtherClaimant is the [Attributes.Claimant] of a service whose instances registered themselves, or that has had none.
+// OtherClaimant is the [Attributes.Claimant] of a service that no namespace, cluster or group has claimed: its instances
+// registered themselves, or it has never had any.
 const OtherClaimant = "*"
 
 // Tag is a name by which clients can select some of a service's revisions.

@@ -82,8 +82,9 @@ func (rt *requestRouter) ensureHost(name string) *host {
 // attachHost registers a new stream from the named host, replacing any previous one. It adds the
 // gateway's credit balances to welcome, and queues welcome as the first message in the new outbox.
 //
-// If a displaced process returns, two are running, as after a disk is cloned. They must not keep replacing each other's
-// instances, so it gets a nil outbox if the other's were accepted. A copy's are not, because tokens name the host's address.
+// Two processes can claim one name, as after a disk is cloned, and would then displace each other forever. So the outbox is
+// nil for a session that was displaced before, if the current session has offered a valid instance. Only the original host
+// can, because an instance's token names that host's address.
 func (rt *requestRouter) attachHost(name, session string, welcome *pb.CreditWelcome) (*host, *outbox) {
 	box, h := newOutbox(), rt.ensureHost(name)
 	h.mu.Lock()

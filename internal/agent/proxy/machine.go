@@ -53,7 +53,7 @@ type MachineConfig struct {
 	// OpenAgent returns an agent that has a workload's identity, and caches its views in a directory in ViewsDir.
 	OpenAgent func(workload, dir string, own credential.Source) (*agent.Agent, error)
 	ViewsDir  string
-	// InboundPorts is the first and last of the node's ports on which pods may ask it to accept mutual TLS.
+	// InboundPorts is the range of the node's ports, inclusive, on which the proxy may accept mutual TLS for pods.
 	InboundPorts [2]int
 }
 

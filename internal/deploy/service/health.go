@@ -229,13 +229,15 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 				h.UnreachableHosts = append(h.UnreachableHosts, slot.Host)
 				continue
 			}
-			// A gateway lists a host that has vanished until their connection times out, so that is no proof of health.
-			silent := cs.ReachableOnlyVia(slot.Host) != "" && cs.Hosts[slot.Host].SinceLastSeen >= fleet.UnreachableAfter
-			if health := r.In(cs).SlotHealth(slot, verdicts); silent && (health <= InstanceStarting || health == InstanceHealthy) {
+			// The leader has no reports from a host that only a gateway reaches. Nor does the gateway prove for long that the
+			// host is up, because it keeps the connection of a vanished host until that times out.
+			health, viaGateway := r.In(cs).SlotHealth(slot, verdicts), cs.ReachableOnlyVia(slot.Host) != ""
+			silent := viaGateway && cs.Hosts[slot.Host].SinceLastSeen >= fleet.UnreachableAfter
+			if silent && (health <= InstanceStarting || health == InstanceHealthy) {
 				h.addUnreported(slot)
 			} else if health <= InstanceStarting && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
 				h.Dormant++
-			} else if health <= InstanceStarting && cs.ReachableOnlyVia(slot.Host) != "" {
+			} else if health <= InstanceStarting && viaGateway {
 				h.addUnreported(slot)
 			} else {
 				h.Add(health)
