@@ -123,6 +123,9 @@ func testReplacement(t *testing.T) {
 		startTime := time.Now()
 		draining, stop := context.WithTimeout(context.Background(), waitTimeout)
 		leave := r.Server().SubscriberCount()
+		params := r.Server().Admission.Params()
+		params.Share = int(network.floor) // as if it had just rejected a client, which does not raise the others' limits
+		r.Server().Admission.SetParams(params)
 		r.Drain(draining)
 		stop()
 		took := time.Since(startTime)

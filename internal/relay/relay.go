@@ -342,7 +342,8 @@ func (r *Relay) Drain(ctx context.Context) {
 	if end, bounded := ctx.Deadline(); bounded {
 		timeLeft = time.Until(end)
 	}
-	period := drainTime(n, d.Share, len(others), timeLeft)
+	// Not d.Share, which is this relay's own limit, and is far from the others' while any server rejects subscribers.
+	period := drainTime(n, d.Floor.ServerLimit(d.Population, len(others)+2), len(others), timeLeft) // +2: this relay and the leader
 	r.cfg.Log.Info("disconnecting clients before the relay shuts down", "subscribers", n, "period", period, "alternatives", others)
 	var draining sync.WaitGroup
 	defer draining.Wait()
@@ -358,10 +359,9 @@ func (r *Relay) Drain(ctx context.Context) {
 // drainTime returns how long to spend redirecting subscribers to the other servers. perServerLimit is
 // the number of connections that each server admits per admission.Window.
 func drainTime(subscribers, perServerLimit, otherServers int, timeAvailable time.Duration) time.Duration {
-	rate := cmp.Or(perServerLimit, admission.DefaultMinLimit) * max(1, otherServers)
-	shortest := admission.TimeToAdmit(subscribers, rate)
-	// If time allows, use only half of the rate, to avoid rejections.
-	return max(minDrainTime, shortest, min(2*shortest, timeAvailable))
+	shortest := admission.TimeToAdmit(subscribers, perServerLimit*max(1, otherServers))
+	// If time allows, use only a third of the rate. Subscribers divide unevenly, and one of two servers may get them all.
+	return max(minDrainTime, shortest, min(3*shortest, timeAvailable))
 }
 
 // NewMetrics returns a collector of the relay's metrics.
