@@ -28,6 +28,10 @@ func (sv *supervisor) adoptInstances(ctx context.Context, corruptSlots map[strin
 	if err != nil {
 		return nil, err
 	}
+	// Otherwise they would run beside their replacements, even those of an exclusive service.
+	if ids, err := process.KillAbandoned(sv.launcher.dir.Path(dirShims)); len(ids) > 0 || err != nil {
+		sv.log.Warn("killing the instances that were left running when the data directory was deleted", "instances", ids, "error", err)
+	}
 	sv.files.addMissingSlots(inferSlots(found, corruptSlots, sv.cfg.Name))
 	sv.files.restoreWakeUps(found)
 	known := map[string]bool{} // instance IDs

@@ -75,6 +75,21 @@ func TestAdopt_IgnoresReusedPID(t *testing.T) {
 	}
 }
 
+func TestAdopt_KillsInstancesOfADeletedDirectory(t *testing.T) {
+	dir, old := killedHost(t)
+	otherDir, other := killedHost(t)
+	if err := os.RemoveAll(dir); err != nil {
+		t.Fatal(err)
+	}
+	startHostIn(t, dir, nil)
+	if pids := host.InstancePIDs(old.GetId()); len(pids) > 0 {
+		t.Errorf("processes %v still run, and nothing can stop them", pids)
+	}
+	if got := startHostIn(t, otherDir, nil).awaitLive(t); got.GetPid() != other.GetPid() {
+		t.Errorf("another host's instance = %v, want it to keep PID %d", got, other.GetPid())
+	}
+}
+
 func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "host")
 	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })

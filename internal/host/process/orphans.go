@@ -1,6 +1,7 @@
 package process
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -27,6 +28,37 @@ func (inst *Instance) killOrphans() error {
 			p.kill(deadline) // the next scan finds survivors
 		}
 	}
+}
+
+// envStateDir is the environment variable that tells [KillAbandoned] where a shim's state directory was.
+const envStateDir = "FAIRLEAD_SHIM_DIR"
+
+// KillAbandoned kills the shims whose state directories were in parent and have been deleted, and their
+// instances, which no host can adopt or stop. It returns the names of those directories.
+func KillAbandoned(parent string) (names []string, _ error) {
+	all, err := List()
+	deadline := time.Now().Add(shim.KillTimeout)
+	for _, p := range all {
+		env, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.PID))
+		_, name, found := strings.Cut(string(env), "\x00"+envStateDir+"="+parent+"/")
+		name, _, _ = strings.Cut(name, "\x00")
+		// The same path is another directory for the shims of a host in a container.
+		if !found || !isMissing(filepath.Join(parent, name)) || !isMissing(fmt.Sprintf("/proc/%d/root%s/%s", p.PID, parent, name)) {
+			continue
+		}
+		for _, pid := range slices.Backward(withDescendants(p.PID)) { // the shim last, because it adopts orphans
+			if process, err := Stat(pid); err == nil {
+				process.kill(deadline)
+			}
+		}
+		names = append(names, name)
+	}
+	return names, err
+}
+
+func isMissing(path string) bool {
+	_, err := os.Stat(path)
+	return errors.Is(err, os.ErrNotExist)
 }
 
 // recordSteps stores the identities of the steps' processes. Nothing else identifies one that

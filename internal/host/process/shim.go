@@ -44,7 +44,7 @@ func startShim(ref driver.Ref, mounts bool) (*os.Process, *shimConn, error) {
 		return nil, nil, err
 	}
 	child, err := os.StartProcess(shim.ThisProgram, []string{shim.Name, ref.ID}, &os.ProcAttr{
-		Dir: "/", Env: []string{"GOMAXPROCS=1", "GOGC=25"}, Files: []*os.File{r, w, w, listener},
+		Dir: "/", Env: []string{"GOMAXPROCS=1", "GOGC=25", envStateDir + "=" + ref.StateDir}, Files: []*os.File{r, w, w, listener},
 		Sys: shimAttributes(mounts),
 	})
 	if err != nil {
