@@ -306,7 +306,7 @@ func TestRelay_DrainsStreamsGradually(t *testing.T) {
 			x.acceptAll()
 			clients = append(clients, x)
 		}
-		r.Server().Admission.SetParams(viewstream.AdmissionParams{Share: 1})
+		r.Server().Admission.SetParams(viewstream.AdmissionParams{Floor: 1})
 		ctx, cancel := context.WithTimeout(t.Context(), 40*time.Second)
 		defer cancel()
 		go r.Drain(ctx)
