@@ -52,6 +52,9 @@ var stringRules = map[string]stringRule{
 	"library":                        singleLine(maxIdentifierBytes),
 	"nack_reason":                    singleLine(maxIdentifierBytes),
 	"token":                          singleLine(maxIdentifierBytes),
+	"Condition.message":              multiLine(maxTextBytes),
+	"IntegrationProblem.message":     multiLine(maxTextBytes),
+	"Rollout.message":                multiLine(maxTextBytes),
 	"AddPeerRequest.token":           singleLine(maxCSRBytes),
 	"security_token":                 singleLine(maxCSRBytes),
 	"RenewAssignmentsRequest.tokens": singleLine(maxTextBytes),
@@ -84,6 +87,7 @@ var checkedByHandler = map[string]bool{
 	"ExecCommand.env":             true,
 	"Subscription.service":        true, // one bad name must not end the client's other subscriptions
 	"SubscriptionEdit.drop":       true,
+	"ServiceRejection.denials":    true, // as long as a route's rules
 	"SubscribeRequest.outcomes":   true,
 	"ProbeBatch.samples":          true, // too many for reflection
 

@@ -54,6 +54,14 @@ func TestRequest_ShortensDiagnostics(t *testing.T) {
 	}
 }
 
+func TestRequest_AllowsTheRulesOfALostRoute(t *testing.T) {
+	denials := strings.Repeat("x", 100_000)
+	ack := &pb.RouteAck{Rejected: []*pb.ServiceRejection{{Denials: denials}}}
+	if err := Request(ack); err != nil || ack.Rejected[0].Denials != denials {
+		t.Errorf("error = %v, with %d bytes left", err, len(ack.Rejected[0].Denials))
+	}
+}
+
 func TestRequest_AllowsArbitraryCommands(t *testing.T) {
 	template := &pb.Template{Command: []string{strings.Repeat("echo\n", 1000)}}
 	if err := Request(&pb.DeployRequest{Template: template}); err != nil {
