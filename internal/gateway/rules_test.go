@@ -122,7 +122,7 @@ func TestRules_ProtectionCannotBeBypassed(t *testing.T) {
 	}
 	for _, host := range []string{"shop.example.com", "www.example.com", "shop.localhost", "shop.fairlead.internal", "shop"} {
 		for path, answer := range map[string]string{
-			"/": "shop", "/administrator": "shop", "/a/../b": "shop", "/admin": "denied", "/admin/x": "denied", "/%61dmin/": "denied",
+			"/": "shop", "/administrator": "shop", "/a//b": "shop", "/admin": "denied", "/admin/x": "denied", "/%61dmin/": "denied",
 			"/ADMIN": rules.ReasonAmbiguous, "//admin": rules.ReasonAmbiguous, "/admin;x": rules.ReasonAmbiguous,
 			"/public/..%2fadmin": rules.ReasonAmbiguous, "/public/..%5cAdmin": rules.ReasonAmbiguous, "/admin%23": rules.ReasonAmbiguous,
 		} {

@@ -3,8 +3,11 @@ package rules
 import (
 	"encoding/hex"
 	"iter"
+	"regexp"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 )
 
 // decodePath returns the form in which paths are compared. It decodes every escape except that of a slash,
@@ -95,15 +98,36 @@ func otherReadings(path string) iter.Seq[string] {
 	}
 }
 
+var (
+	parentSegment = regexp.MustCompile(`(?:[/\\]|%2F)\.\.(?:$|[/\\;#?\x00]|%2F)`)
+	oddAuthority  = regexp.MustCompile(`(?s)^/\\|^//.*[#?\x00%\\;]`)
+)
+
 // leavesPrefix reports whether a server could resolve a ".." in a decoded path.
 func leavesPrefix(path string) bool {
-	has := func(p string) bool { return strings.Contains(p+"/", "/../") }
-	for reading := range otherReadings(path) {
-		if has(reading) {
-			return true
-		}
+	return strings.Contains(path, "..") && parentSegment.MatchString(path)
+}
+
+// isUnpredictable reports whether a decoded path may have readings besides [otherReadings]. What a ".." removes, or where
+// an authority ends, depends on which steps a server takes before it decodes the path, and which after.
+func isUnpredictable(path string) bool {
+	return leavesPrefix(path) || len(path) > 1 && (path[1] == '/' || path[1] == '\\') && oddAuthority.MatchString(path)
+}
+
+// withoutAuthority returns what a URL parser takes for the path of //HOST/PATH. ok is false for any other path.
+func withoutAuthority(path string) (_ string, ok bool) {
+	if !strings.HasPrefix(path, "//") {
+		return "", false
 	}
-	return has(path)
+	_, rest, _ := strings.Cut(strings.TrimLeft(path, "/"), "/")
+	return "/" + rest, true
+}
+
+// trimSpace removes what some server takes for white space from the end of a path. Invalid UTF-8 may be a space in Latin-1.
+func trimSpace(path string) string {
+	return strings.TrimRightFunc(path, func(r rune) bool {
+		return r <= ' ' || r == '/' || r == utf8.RuneError || r == '\uFEFF' || unicode.IsSpace(r)
+	})
 }
 
 // replacePrefix returns an encoded path with a replacement for the segments that prefix matched.

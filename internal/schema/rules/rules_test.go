@@ -83,6 +83,12 @@ func TestDecide_LenientServersCannotEvadeARestriction(t *testing.T) {
 		"GET /" + strings.Repeat("x", maxSteps): ReasonTooLong,
 		"GET /Db/x":                             "closed", "GET /db/x": ReasonAmbiguous, "GET /db": ReasonAmbiguous,
 		"GET /admin#": ReasonAmbiguous, "GET /./admin": ReasonAmbiguous, "GET /admin/Health/..": ReasonAmbiguous,
+
+		"GET //x/admin/a": ReasonAmbiguous, `GET /\x/admin`: ReasonAmbiguous, "GET ///u@x//ADMIN": ReasonAmbiguous, "GET //x%23/admin#": ReasonAmbiguous,
+		"GET /admin\xa0": ReasonAmbiguous, "GET /export\x85": ReasonAmbiguous, "GET /admin%09": ReasonAmbiguous, "GET /export/%C2%A0": ReasonAmbiguous,
+		`GET /x%5Cy\..\admin`: ReasonAmbiguous, "GET /x%23/../admin#/../y": ReasonAmbiguous, "GET /x%252Fy/..%2Fadmin": ReasonAmbiguous,
+		"GET /x/..;/admin/..%3B/../a": ReasonAmbiguous, "GET /.//admin//../a": ReasonAmbiguous,
+		"GET //x/y": "open", "GET /a//admin": "open", "GET /admin%C3%A0": "open", "GET /a..b/..c/d..": "open",
 	} {
 		method, path, _ := strings.Cut(request, " ")
 		if d := table.Decide(&Request{Method: method, Path: path}, 0); d.RuleName()+d.Reason != want {

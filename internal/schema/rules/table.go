@@ -150,9 +150,21 @@ func (ix hostIndex) find(r *Request, path string) (first *Entry) {
 
 // search passes the entries that match r with a decoded path to found, in order of precedence, until that returns true.
 func (ix hostIndex) search(r *Request, path string, found func(*Entry) bool) {
+	ix.anyFor(r, func(p *pathIndex) bool { return p.search(r, path, found) })
+}
+
+// covers reports whether any entry applies to r's host name.
+func (ix hostIndex) covers(r *Request) bool {
+	return ix.anyFor(r, func(*pathIndex) bool { return true })
+}
+
+// anyFor reports whether f is true for one of the indexes for r's host name, which it tries from the most specific.
+func (ix hostIndex) anyFor(r *Request, f func(*pathIndex) bool) bool {
 	for host, exact := r.Host, true; exact || len(host)+min(1, len(host)) >= r.MinSpecificity; exact = false {
-		if p := ix[host]; p != nil && p.search(r, path, found) || host == "" {
-			return
+		if p := ix[host]; p != nil && f(p) {
+			return true
+		} else if host == "" {
+			break
 		}
 		if dot := strings.IndexByte(host[1:], '.'); dot >= 0 {
 			host = host[dot+1:]
@@ -160,6 +172,7 @@ func (ix hostIndex) search(r *Request, path string, found func(*Entry) bool) {
 			host = ""
 		}
 	}
+	return false
 }
 
 func (p *pathIndex) search(r *Request, path string, found func(*Entry) bool) bool {
@@ -228,8 +241,13 @@ func (t *Table) find(r *Request) (e *Entry, protected []*Entry, ok bool) {
 		return nil, nil, true
 	}
 	path := decodePath(r.Path)
-	if e = t.hosts.find(r, path); e != nil && e.Rule.replacesPrefix() && leavesPrefix(path) {
+	if e = t.hosts.find(r, path); e != nil && e.Rule.replacesPrefix() && leavesPrefix(path) || isUnpredictable(path) && t.protected.covers(r) {
 		return e, nil, false
+	}
+	if rest, found := withoutAuthority(path); found {
+		for _, reading := range append(slices.Collect(otherReadings(rest)), rest) {
+			protected = t.appendProtected(protected, r, reading)
+		}
 	}
 	for reading := range otherReadings(path) {
 		if other := t.hosts.find(r, reading); (other == nil) != (e == nil) || e != nil && other.Rule != e.Rule {
@@ -258,15 +276,19 @@ func (e *Entry) isExceptionTo(protected *Entry) bool {
 func (r *Rule) replacesPrefix() bool { return r.Rewrite != nil && r.Rewrite.Prefix != "" }
 
 // appendProtected appends the entries in t.protected that r matches as a lenient server would read it. Express, for
-// one, ignores case and a trailing slash, and answers HEAD with the handler for GET.
+// one, ignores case and a trailing slash, and answers HEAD with the handler for GET. Others drop trailing spaces.
 func (t *Table) appendProtected(list []*Entry, r *Request, path string) []*Entry {
 	if len(t.protected) == 0 {
 		return list
 	}
 	method, path := r.Method, foldPath(path)
+	paths := append(make([]string, 0, 3), path, path+"/") // a regular expression may require the slash
+	if trimmed := trimSpace(path); trimmed != path {
+		paths = append(paths, trimmed)
+	}
 	for _, r.Method = range slices.Compact([]string{method, strings.Replace(strings.ToUpper(method), "HEAD", "GET", 1)}) {
-		for _, slash := range []string{"", "/"} { // a regular expression may require one
-			t.protected.search(r, path+slash, func(e *Entry) bool { list = append(list, e); return false })
+		for _, path := range paths {
+			t.protected.search(r, path, func(e *Entry) bool { list = append(list, e); return false })
 		}
 	}
 	r.Method = method
