@@ -112,6 +112,9 @@ func (c *cluster) recordSuccesses(name string, cs *service.ClusterState) {
 	s := c.cache.snapshot(name)
 	for _, i := range cs.InstancesOf(name) {
 		rev, liveFor := s.Revision(i.Revision).Value, cs.LiveFor(i)
+		if i.EarlyExits > 0 && liveFor >= c.minReady { // it failed there too, until the cause passed
+			c.failures.Doubt(rev, i.Host, cs.Now.Add(-liveFor), cs.Now)
+		}
 		proven := liveFor >= fleet.StableAfter || liveFor >= c.minReady && i.Restarts == 0
 		if proven && rev.Owns(i) && cs.Hosts[i.Host].Reachable() && (!rev.Template.HasPort() || c.verdicts.Lookup(name, i.ID).Ready) {
 			c.failures.Succeed(rev, i.Host, cs.Now.Add(-liveFor), cs.Now)

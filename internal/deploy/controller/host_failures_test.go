@@ -184,6 +184,24 @@ func TestBadProgram_OlderInstancesProveNoHostBad(t *testing.T) {
 	}
 }
 
+func TestBadProgram_ReplacementThatRecoversProvesNoHostBad(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.start(options{})
+		r.deploy("hello", "one")
+		r.awaitServing(10*time.Second, "hello", rev1)
+		r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+			if host == "a" {
+				return hostFaults["exits"]
+			}
+			return hosttest.Behaviour{EarlyExits: 1}
+		})
+		r.hosts.Kill(r.hosts.Running()[0].ID)
+		if time.Sleep(3 * time.Minute); r.revision(rev1).AssignedTo("a") || c.hasAlert(controller.ReasonHostUnhealthy) {
+			t.Errorf("alerts = %v\n%s", c.Alerts(), r.dump())
+		}
+	})
+}
+
 // The release is rolled back before the moved instance has failed repeatedly on the second host.
 func TestBadProgram_GoodStartElsewhereFlagsNoHost(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {

@@ -115,12 +115,12 @@ func (l *FailureLog) Suspect(r Revision, host, cause string, now time.Time) {
 	l.update(r, now, func(h *hostResults) { h.fail(host, hostFailure{at: now, cause: cause, lone: true}) })
 }
 
-// Doubt records that an instance of r has been failing since the given time, on host, where others run well.
-// The program is therefore the likely cause of its earlier failures on other hosts.
-func (l *FailureLog) Doubt(r Revision, host string, since, now time.Time) {
+// Doubt records that an instance of r failed at the given time on host, although r can run there. The program or
+// a dependency is therefore the likely cause of its earlier failures on other hosts.
+func (l *FailureLog) Doubt(r Revision, host string, at, now time.Time) {
 	l.update(r, now, func(h *hostResults) {
 		for other, f := range h.failed {
-			f.shared = f.shared || other != host && !since.Before(f.first)
+			f.shared = f.shared || other != host && !at.Before(f.first)
 			h.failed[other] = f
 		}
 	})
@@ -248,8 +248,9 @@ func (l *FailureLog) Alerts(workload string) (out alert.List) {
 		if len(names) == 1 && !certain[host] {
 			continue
 		}
-		out.Add(ReasonHostUnhealthy, "Host {host} fails workloads that succeed on other hosts: {workloads}. They avoid it for now. "+
-			"The symptom for {workload} is that {cause}. Check the host, or run `fairlead cluster hosts drain {host}`.",
+		out.Add(ReasonHostUnhealthy, "Workloads failed on host {host}, and then succeeded on other hosts: {workloads}. They avoid it for now. "+
+			"The symptom for {workload} is that {cause}. If the host is faulty, run `fairlead cluster hosts drain {host}`. "+
+			"If a dependency was briefly down instead, run `fairlead cluster hosts undrain {host}`.",
 			host, names[:min(len(names), maxListedHosts)], names[0], causes[host][names[0]])
 	}
 	return out
