@@ -1,6 +1,7 @@
 package gateway_test
 
 import (
+	"context"
 	"io"
 	"net/http"
 	"testing"
@@ -103,4 +104,14 @@ func TestSaturation_ReportsBusyInstances(t *testing.T) {
 	if got := r.g.Saturation(); len(got) > 0 {
 		t.Errorf("saturation = %+v", got)
 	}
+}
+
+func TestSaturation_ReportsCreditsThatOtherGatewaysHold(t *testing.T) {
+	r := newFixture(t)
+	r.serve("hello", 0, respondWith("ok"))
+	ctx, cancel := context.WithCancel(t.Context())
+	waiting := r.doAsync(ctx, r.request("GET", "hello.localhost", "/", nil))
+	until(t, "saturation is reported", func() bool { return r.g.Saturation()["hello"].Requests })
+	cancel()
+	<-waiting
 }

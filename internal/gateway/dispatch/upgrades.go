@@ -68,7 +68,7 @@ const saturationDelay = 500 * time.Millisecond
 // RequestsSaturated reports whether requests are delayed or rejected because instances are busy, as
 // opposed to missing.
 func (q *Queue) RequestsSaturated(uptime time.Duration) bool {
-	busy := func(inst *Instance) bool { return inst.inFlight > 0 }
+	busy := func(inst *Instance) bool { return inst.inFlight > 0 || inst.credits == 0 } // other gateways may hold them all
 	return q.waiting.n > 0 && slices.ContainsFunc(q.picker.members, busy) &&
 		(uptime-q.waiting.head.Arrived >= saturationDelay || q.waiting.n >= q.rules.MaxWaiting)
 }
