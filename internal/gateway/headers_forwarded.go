@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"golang.org/x/net/http/httpguts"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
 
 // TrustedProxies lists the networks whose statements about a request's origin are accepted.
@@ -109,25 +111,15 @@ func appendElement(values []string, element string) string {
 
 // setByProxies reports whether applications expect a field to come from a proxy.
 func setByProxies(name string) bool {
-	name = hyphenate(name)
+	name = rules.Hyphenate(name)
 	return name == "Forwarded" || name == "X-Real-Ip" ||
 		strings.HasPrefix(name, "X-Forwarded-") || strings.HasPrefix(name, reservedPrefix)
-}
-
-var hyphenator = strings.NewReplacer("_", "-", ".", "-")
-
-// hyphenate replaces the underscores and dots in a field name, because CGI, WSGI or PHP do not distinguish them from hyphens.
-func hyphenate(name string) string {
-	if strings.Contains(name, "_") || strings.Contains(name, ".") {
-		return http.CanonicalHeaderKey(hyphenator.Replace(name))
-	}
-	return name
 }
 
 // namesField reports whether an application could take name for that of one of the fields.
 func namesField(fields http.Header, name string) bool {
 	for other := range fields {
-		if hyphenate(other) == hyphenate(name) {
+		if rules.Hyphenate(other) == rules.Hyphenate(name) {
 			return true
 		}
 	}
@@ -154,7 +146,7 @@ func headersForAuthentication(request http.Header) http.Header {
 	cleanHeaders(h, false)
 	maps.DeleteFunc(h, func(name string, _ []string) bool {
 		return slices.ContainsFunc([]string{"X-Original-", "Content-", "If-", "Range", "Expect"}, func(prefix string) bool {
-			return strings.HasPrefix(hyphenate(name), prefix)
+			return strings.HasPrefix(rules.Hyphenate(name), prefix)
 		})
 	})
 	return h

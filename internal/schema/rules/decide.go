@@ -22,6 +22,8 @@ type Request struct {
 
 	query url.Values
 	steps int // see maxSteps
+	// lenient makes a condition on a header or parameter accept any value that a server could see.
+	lenient bool
 }
 
 // NewRequest describes r, which a server received or a client is about to send. host is as in [Request].
@@ -167,6 +169,11 @@ func (d *Decision) RewriteURL(u *url.URL) {
 // EditRequest applies the changes of the rule and its back end to a request's header.
 func (d *Decision) EditRequest(h http.Header) {
 	if d.Backend != nil {
+		for name := range h { // a client must not supply a value under another spelling
+			if plain := Hyphenate(name); plain != name && (d.Rule.Request.replaces(plain) || d.Backend.Request.replaces(plain)) {
+				delete(h, name)
+			}
+		}
 		d.Rule.Request.apply(h)
 		d.Backend.Request.apply(h)
 	}
@@ -180,6 +187,22 @@ func (d *Decision) EditResponse(h http.Header) {
 	if d.Backend != nil {
 		d.Backend.Response.apply(h)
 	}
+}
+
+var hyphenator = strings.NewReplacer("_", "-", ".", "-")
+
+// Hyphenate replaces the underscores and dots in a header field's name, because CGI, WSGI or PHP do not distinguish them from hyphens.
+func Hyphenate(name string) string {
+	if strings.Contains(name, "_") || strings.Contains(name, ".") {
+		return http.CanonicalHeaderKey(hyphenator.Replace(name))
+	}
+	return name
+}
+
+// replaces reports whether e sets or removes a field whose name is the given one after [Hyphenate].
+func (e *HeaderEdit) replaces(name string) bool {
+	same := func(other string) bool { return strings.EqualFold(Hyphenate(other), name) }
+	return slices.ContainsFunc(e.Remove, same) || slices.ContainsFunc(e.Set, func(f Header) bool { return same(f.Name) })
 }
 
 func (e *HeaderEdit) apply(h http.Header) {

@@ -97,6 +97,43 @@ func TestDecide_LenientServersCannotEvadeARestriction(t *testing.T) {
 	}
 }
 
+func TestDecide_RepeatedFieldsCannotEvadeARestriction(t *testing.T) {
+	to, admin := []Backend{{Service: "web", Weight: 1}}, []Field{{Name: "X-Mode", Value: "admin"}}
+	table := NewTable([]*Set{compiled(t, &Set{Rules: []Rule{
+		{Name: "open", Matches: []Match{{}}, Backends: to},
+		{Name: "closed", Matches: []Match{{Headers: admin}, {Query: admin}}, Backends: to, Protection: &Protection{AllowFrom: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}},
+	}})})
+	for want, requests := range map[string][]Request{
+		"open":   {{Query: "X-Mode=a&b=admin"}, {Header: http.Header{"X-Mode": {"a", "b"}}}},
+		"closed": {{Query: "X-Mode=admin&X-Mode=a"}, {Header: http.Header{"X-Mode": {"admin"}}}},
+		ReasonAmbiguous: {
+			{Query: "X-Mode=a&X-Mode=%61dmin"},
+			{Query: "a=1;X-Mode=admin"},
+			{Query: "X-Mode=admin#a"},
+			{Header: http.Header{"X-Mode": {"a", "admin"}}},
+			{Header: http.Header{"X-Mode": {"admin, a"}}},
+			{Header: http.Header{"X_mode": {"admin"}}},
+		},
+	} {
+		for _, r := range requests {
+			r.Path = "/"
+			if d := table.Decide(&r, 0); d.RuleName()+d.Reason != want {
+				t.Errorf("%q, %v: got %s%s, want %s", r.Query, r.Header, d.RuleName(), d.Reason, want)
+			}
+		}
+	}
+}
+
+func TestEditRequest_RemovesOtherSpellings(t *testing.T) {
+	rule := Rule{Matches: []Match{{}}, Backends: []Backend{{Service: "web", Weight: 1}}}
+	rule.Request = HeaderEdit{Remove: []string{"x-debug"}, Set: []Header{{Name: "X-Tenant", Value: "a"}}}
+	d := NewTable([]*Set{compiled(t, &Set{Rules: []Rule{rule}})}).Decide(&Request{Path: "/"}, 0)
+	h := http.Header{"X_debug": {"1"}, "X.tenant": {"b"}, "X_other": {"c"}}
+	if d.EditRequest(h); len(h["X_debug"])+len(h["X.tenant"]) > 0 || h.Get("X_other") != "c" || h.Get("X-Tenant") != "a" {
+		t.Errorf("header = %v", h)
+	}
+}
+
 func TestDecode_RefusesWhatItCannotEnforce(t *testing.T) {
 	for _, text := range []string{
 		`[null]`, `[{"rules": [{"protection": {"future": true}}]}]`, `[{"rules": [{"matches": [{"pathType": 7}]}]}]`,

@@ -203,7 +203,8 @@ func (m *Match) accepts(r *Request) bool {
 	}
 	for i := range m.Headers {
 		values := r.Header[http.CanonicalHeaderKey(m.Headers[i].Name)]
-		if len(values) == 0 || !m.Headers[i].accepts(r, strings.Join(values, ",")) {
+		matches := len(values) > 0 && m.Headers[i].accepts(r, strings.Join(values, ","))
+		if !matches && !(r.lenient && m.Headers[i].acceptsAnyHeader(r)) {
 			return false
 		}
 	}
@@ -211,7 +212,9 @@ func (m *Match) accepts(r *Request) bool {
 		r.query, _ = url.ParseQuery(r.Query) // the valid parameters are returned regardless
 	}
 	for i := range m.Query {
-		if values := r.query[m.Query[i].Name]; len(values) == 0 || !m.Query[i].accepts(r, values[0]) {
+		values := r.query[m.Query[i].Name]
+		matches := len(values) > 0 && m.Query[i].accepts(r, values[0])
+		if !matches && !(r.lenient && m.Query[i].acceptsAnyParameter(r)) {
 			return false
 		}
 	}
@@ -223,6 +226,32 @@ func (f *Field) accepts(r *Request, value string) bool {
 		return r.matches(f.pattern, value)
 	}
 	return value == f.Value
+}
+
+// acceptsAnyHeader reports whether f accepts one of the lines of its header field, or one of their elements, under any spelling.
+func (f *Field) acceptsAnyHeader(r *Request) bool {
+	accepts := func(value string) bool { return f.accepts(r, strings.TrimSpace(value)) }
+	for name, lines := range r.Header {
+		if strings.EqualFold(Hyphenate(name), Hyphenate(f.Name)) &&
+			(slices.ContainsFunc(lines, accepts) || slices.ContainsFunc(strings.Split(strings.Join(lines, ","), ","), accepts)) {
+			return true
+		}
+	}
+	return false
+}
+
+// acceptsAnyParameter reports whether f accepts one of the values of its query parameter, if ";" and "#" may end them too.
+func (f *Field) acceptsAnyParameter(r *Request) bool {
+	for _, separators := range []string{"&", "&#", "&#;"} {
+		for pair := range strings.FieldsFuncSeq(r.Query, func(c rune) bool { return strings.ContainsRune(separators, c) }) {
+			name, value, _ := strings.Cut(strings.ReplaceAll(pair, "+", " "), "=")
+			decode := func(s string) string { return strings.ReplaceAll(decodePath(s), "%2F", "/") } // it tolerates invalid escapes
+			if decode(name) == f.Name && f.accepts(r, decode(value)) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // maxSteps limits the work that regular expressions do for one request to tens of milliseconds at worst.
@@ -286,12 +315,13 @@ func (t *Table) appendProtected(list []*Entry, r *Request, path string) []*Entry
 	if trimmed := trimSpace(path); trimmed != path {
 		paths = append(paths, trimmed)
 	}
+	r.lenient = true
 	for _, r.Method = range slices.Compact([]string{method, strings.Replace(strings.ToUpper(method), "HEAD", "GET", 1)}) {
 		for _, path := range paths {
 			t.protected.search(r, path, func(e *Entry) bool { list = append(list, e); return false })
 		}
 	}
-	r.Method = method
+	r.Method, r.lenient = method, false
 	return list
 }
 
