@@ -160,7 +160,7 @@ func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 	b := rt.backends[o.GetInstance()]
 	if b == nil {
 		gq := rt.ensureQueueLocked(key)
-		if gq.q.Instance(o.GetInstance()) != nil { // instances are added and removed only under rt.mu
+		if rt.useHostsLocked(gq, o.GetInstance()); gq.q.Instance(o.GetInstance()) != nil { // instances are added and removed only under rt.mu
 			return fmt.Errorf("cannot add instance %q from host %s: the ID belongs to an instance that is not deployed", o.GetInstance(), h.name)
 		}
 		b = &backend{queue: gq, host: h, address: o.GetAddress(), origin: o.GetAddress(), protocol: view.Protocol(intern(o.GetProtocol()))}

@@ -46,6 +46,9 @@ func (rt *requestRouter) followViewLocked(gq *groupQueue) {
 		part := groupView(v, gq.key.Group)
 		gq.endpoints = part.Endpoints
 		gq.executeLocked(gq.q.SetView(part, gq.key.Group, rt.zone), nil)
+		if gq.hostless {
+			rt.syncViewBackendsLocked(gq)
+		}
 	}
 }
 
@@ -171,14 +174,36 @@ func (rt *requestRouter) addInstances(report *federation.GatewayReport, v *view.
 	}
 }
 
+// hostlessConcurrency is the limit for each instance of a hostless group. It equals the default that hosts apply.
+const hostlessConcurrency = 100
+
+// useHostsLocked ends the use of the view's instances in place of offered ones, such as the one with the given ID. The
+// caller holds rt.mu but not gq.mu.
+func (rt *requestRouter) useHostsLocked(gq *groupQueue, id string) {
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
+	if gq.offered = true; gq.hostless {
+		gq.hostless = false
+		rt.syncViewBackendsLocked(gq)
+	}
+	if inst := gq.q.Instance(id); inst != nil && inst.State() == dispatch.Terminating && gq.viewConcurrency == 0 {
+		gq.executeLocked(gq.q.Remove(id), nil) // its requests finish, as it is unsettled
+	}
+}
+
 // syncViewBackendsLocked makes the queue's instances match its part of the service's view, if it is
 // dispatched from the view. Instances that are no longer listed finish their requests and are then
 // removed. So do those whose group, revision or address has changed, which get a new backend. The caller
 // holds rt.mu and gq.mu.
 func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
 	var v view.Service
-	if gq.viewConcurrency > 0 {
+	limit := gq.viewConcurrency
+	if limit > 0 {
 		v.Endpoints = gq.endpoints
+	} else if gq.hostless && gq.attributes().Concurrency == 0 { // only a host can enforce a limit that the user chose
+		limit, v.Endpoints = hostlessConcurrency, slices.DeleteFunc(slices.Clone(gq.endpoints), func(e view.Endpoint) bool {
+			return !e.InRotation() || e.Verdict == view.Unknown || e.Stopped || e.IsActivator()
+		})
 	}
 	for _, e := range v.Endpoints {
 		var b *backend
@@ -199,7 +224,7 @@ func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
 		}
 		b.setMTLSLocked(e.MTLS, e.IsActivator())
 	}
-	gq.executeLocked(gq.q.SetLimit(gq.viewConcurrency, func(id string) bool {
+	gq.executeLocked(gq.q.SetLimit(limit, func(id string) bool {
 		_, listed := v.Endpoint(id)
 		if !listed {
 			gq.unsettled[gq.q.Instance(id).UserData.(*backend)] = struct{}{}
@@ -222,11 +247,16 @@ func (rt *requestRouter) maintainViewBackends() {
 	}
 }
 
-// settleLocked resumes gq's suspended instances, and returns those that have drained. The caller holds
-// rt.mu but not gq.mu.
+// settleLocked makes gq hostless if necessary, resumes its suspended instances, and returns those that have
+// drained. The caller holds rt.mu but not gq.mu.
 func (rt *requestRouter) settleLocked(gq *groupQueue) (drained []*backend) {
 	gq.mu.Lock()
 	defer gq.mu.Unlock()
+	// A cached view could list addresses that other programs have taken since.
+	if !gq.offered && !gq.hostless && !rt.disconnected && gq.viewConcurrency == 0 && gq.q.LacksHosts(time.Since(rt.start)) {
+		gq.hostless = true
+		rt.syncViewBackendsLocked(gq)
+	}
 	for b := range gq.unsettled {
 		if b.inst.State() == dispatch.Refused {
 			rt.syncViewBackendsLocked(gq)

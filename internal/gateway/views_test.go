@@ -99,6 +99,39 @@ func (r *fixture) countResponses(n int) map[string]int {
 	return got
 }
 
+// The gateway has restarted while the host's process is down.
+func TestViews_StandInForHostsUntilOneConnects(t *testing.T) {
+	source := &fakeViews{}
+	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
+	r.tables.publish(1, route("hello", 1))
+	v := weightedView(1, map[string]int{"a": 1000, "b": 1000, "ejected": 0, "other-revision": 1000, "unknown": 1000})
+	for i := range v.Endpoints {
+		v.Endpoints[i].Address, v.Endpoints[i].Verdict = r.backend(named(v.Endpoints[i].ID)), view.Eligible
+	}
+	v.Endpoints[3].Revision, v.Endpoints[4].Verdict = "hello-00002", view.Unknown
+	source.publish(v)
+	if got := r.countResponses(40); len(got) != 2 || got["a"]+got["b"] != 40 {
+		t.Errorf("without hosts, responses = %v", got)
+	}
+	next := *v
+	next.Endpoints = v.Endpoints[1:]
+	source.publish(&next)
+	if got := r.countResponses(20); got["b"] != 20 {
+		t.Errorf("once the view lacks a, responses = %v", got)
+	}
+	strict := next
+	strict.Concurrency = 1
+	source.publish(&strict)
+	waiting := r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/", nil))
+	r.awaitQueued(1)
+	r.host("h1").offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: v.Endpoints[1].Address}, 1)
+	<-waiting
+	source.publish(v)
+	if got := r.countResponses(20); got["b"] != 20 {
+		t.Errorf("once a host has offered b, responses = %v", got)
+	}
+}
+
 func TestViews_ControlEligibilityAndWeight(t *testing.T) {
 	source := &fakeViews{cached: []*view.Service{weightedView(1, map[string]int{"a": 0, "b": 1000})}} // cached before startup
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })

@@ -235,6 +235,14 @@ func (q *Queue) expectsHealthyInstance() bool {
 	return false
 }
 
+// hostDelay is how long a request waits for a host to offer an instance that the view lists. Hosts reconnect sooner.
+const hostDelay = 3 * time.Second
+
+// LacksHosts reports whether a request has waited too long for any of the view's healthy instances to be offered.
+func (q *Queue) LacksHosts(uptime time.Duration) bool {
+	return len(q.ordered) == 0 && q.waiting.n > 0 && uptime-q.waiting.head.Arrived >= hostDelay && q.expectsHealthyInstance()
+}
+
 // onlyFailedInstances reports whether the policy has ejected every instance, and no successor is known. Waiting
 // would then only turn a clear error into a timeout.
 func (q *Queue) onlyFailedInstances() (anyFailed bool) {

@@ -40,8 +40,12 @@ func (r *Rules) AllowsRevision(revision, revisionUID string) bool {
 	return !r.Hold && !slices.ContainsFunc(r.Splits, func(s routing.Split) bool { return !s.Allows(revision, revisionUID) })
 }
 
-// allows reports whether inst comes from the route's source and is of an allowed revision.
+// allows reports whether inst comes from the route's source and is of an allowed revision. The view's
+// instances also stand in for those that no host has offered; see [Queue.LacksHosts].
 func (r *Rules) allows(inst *Instance) bool {
+	if inst.FromView && !r.FromView {
+		return r.allowsRevisionName(inst.Revision)
+	}
 	return inst.FromView == r.FromView && (r.FromView && !r.Hold || r.AllowsRevision(inst.Revision, inst.RevisionUID))
 }
 
