@@ -215,7 +215,7 @@ func TestAbort_FinishesAfterCompensation(t *testing.T) {
 		p := w.watchKind(r.Generation, "abort")
 		p.readUntil("ready running")
 		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Compensating, step("ready", "failed", "aborted")))
-		p.readUntil("ready failed")
+		p.readUntil("ready interrupted")
 		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Failed, step("ready", "failed", "aborted")))
 		p.readUntil("")
 		if p.result.Outcome != "done" || p.result.Serving != "hello-00002 has 100% of the traffic but no live instance" {

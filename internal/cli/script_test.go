@@ -622,8 +622,8 @@ func (p *fakeServer) do(args []string) error {
 	case "fail-deploy": // SERVICE: generation 2 fails at the ready step and will be retried
 		return p.put(service.KindSaga.Name, args[1]+".failed", saga.Record{
 			ID: args[1] + ".failed", Kind: "deploy", Owner: args[1], Subject: args[1] + "-00002", Generation: 2, Attempt: 1, State: saga.Waiting,
-			Steps:      []saga.Step{{Name: "queue", State: "done"}, {Name: "ready", State: "failed", Text: "exit status 3"}},
-			FailedStep: "ready", Error: "exit status 3", LastLines: []string{"no database", "\x1b]0;pwned\x07\u202etxt"}, RetryAt: time.Now().Add(time.Minute), Started: time.Now(),
+			Steps: []saga.Step{{Name: "queue", State: "done"}, {Name: "ready", State: "failed", Text: "exit status 3"}},
+			Code:  saga.CodePlatformError, FailedStep: "ready", Error: "exit status 3", LastLines: []string{"no database", "\x1b]0;pwned\x07\u202etxt"}, RetryAt: time.Now().Add(time.Minute), Started: time.Now(),
 		})
 	case "crash-deploy": // SERVICE: generation 2 fails permanently
 		return p.put(service.KindSaga.Name, args[1]+".crashed", saga.Record{

@@ -122,6 +122,9 @@ func (wt *watcher) sagaResult(r saga.Record) *Result {
 		if service.IsReleaseFailure(r.Code) {
 			return wt.failedResult(r, service.FailedReleaseHint(wt.service, r.Code))
 		}
+		if r.Code == "" && r.Kind != service.WorkDeploy { // aborted
+			return wt.failedResult(r, "the change will not be retried")
+		}
 		return wt.failedResult(r, "the change will not be retried; fix the cause and deploy again")
 	case saga.Waiting:
 		if r.Kind == service.WorkDelete {
