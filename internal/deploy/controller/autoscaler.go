@@ -147,14 +147,15 @@ func (a *autoscaler) act(ctx context.Context, s *service.Snapshot, doc service.D
 }
 
 // awaitsReplacement reports whether rev is leaving a lost host, and has no live instance elsewhere yet.
-// That host may still be running the revision's last instances, so they must not be stopped.
+// That host may still be running the revision's last instances, so they must not be stopped. See also
+// [service.Revision.AwaitsReplacements].
 func awaitsReplacement(rev service.Revision, cs *service.ClusterState) bool {
 	isLive := func(s service.Slot) bool {
 		_, live := findLive(rev.Processes(s.ID, cs), s.Host, 0)
 		return live
 	}
 	onLostHost := func(s service.Slot) bool { return cs.Expired[s.Host] && !cs.Revoked[s.Host] }
-	return len(rev.Slots) > 0 && slices.ContainsFunc(rev.Leaving, onLostHost) && !slices.ContainsFunc(rev.Slots, isLive)
+	return len(rev.Slots) > 0 && slices.ContainsFunc(rev.Leaving, onLostHost) && !slices.ContainsFunc(rev.Slots, isLive) || rev.AwaitsReplacements(cs)
 }
 
 // needsResize reports whether rev can be brought closer to n instances on usable hosts.

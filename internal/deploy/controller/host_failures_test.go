@@ -370,6 +370,42 @@ func TestBadHost_UnreadyInstanceMoves(t *testing.T) {
 	}
 }
 
+// The instance may be answering requests, which would fail if it were stopped for one that cannot start.
+func TestBadProgram_UnreadyInstanceOutlastsItsReplacement(t *testing.T) {
+	for name, setup := range map[string]func(*service.Desired){
+		"fixed":      func(*service.Desired) {},
+		"autoscaled": func(d *service.Desired) { d.Autoscaling = service.Autoscaling{Min: 1, Max: 3} },
+		"exclusive":  func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				r.start(options{})
+				r.write("hello", setup)
+				time.Sleep(time.Minute)
+				old := r.hosts.Running()[0]
+				runs := func() bool {
+					return slices.ContainsFunc(r.hosts.Running(), func(i fleet.Instance) bool { return i.ID == old.ID })
+				}
+				r.breakHosts(hostFaults["hangs"], "a", "b")
+				r.hosts.FailReadiness(old)
+				time.Sleep(5 * time.Minute)
+				if !runs() || !slices.ContainsFunc(r.revision(rev1).ActiveSlots(), func(s service.Slot) bool { return s.ID == old.Slot }) {
+					t.Fatalf("the instance was stopped\n%s", r.dump())
+				}
+				r.breakHosts(hosttest.Behaviour{})
+				for _, i := range r.hosts.Running() {
+					if i.ID != old.ID {
+						r.hosts.Kill(i.ID)
+					}
+				}
+				if time.Sleep(2 * time.Minute); runs() != (name == "exclusive") || len(r.hosts.Running()) != 1 {
+					t.Errorf("once instances can start again:\n%s", r.dump())
+				}
+			})
+		})
+	}
+}
+
 // An exclusive deploy has no time to try a second host.
 func TestBadHost_NewLeaderAvoidsIt(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {

@@ -209,7 +209,11 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 		h.Stopped = len(r.Slots) == 0 && c.Instances == 0 &&
 			!slices.ContainsFunc(revisions, func(r Revision) bool { return r.State == RevisionPending && len(r.Slots) > 0 })
 		h.Idle = len(r.Slots) == 0 && r.Template.Kind == PoolWorkload && c.Autoscaling.ScalesToZero()
-		for _, slot := range r.Slots {
+		slots := r.Slots
+		if r.AwaitsReplacements(cs) {
+			slots = r.ActiveSlots()
+		}
+		for _, slot := range slots {
 			if revoked && r.Template.MTLS {
 				h.Unhealthy++
 				h.IdentityRevoked = true

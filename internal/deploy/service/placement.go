@@ -228,7 +228,7 @@ func (r Revision) improvesSpread(slot Slot, newHost fleet.Host) bool {
 // SpreadWarnings returns a warning if the revision's instances could be spread more evenly.
 func (r Revision) SpreadWarnings(cs *ClusterState) alert.List {
 	from, to, ok := r.NextMove(cs)
-	if !ok {
+	if !ok || slices.ContainsFunc(cs.InstancesOf(r.Service), fleet.Instance.CrashLooping) { // a restart would fail
 		return nil
 	}
 	_, hosts := countSlots(r.Slots)

@@ -162,18 +162,36 @@ func (r Revision) MoveFailed(slots []Slot, cs *ClusterState) (_ Revision, moved 
 	return r.Evict(moved), moved
 }
 
-// MoveFailing applies [Revision.MoveFailed] to the slots that should have a live instance, and have none.
+// MoveFailing applies [Revision.MoveFailed] to the slots that should have a live instance, and have none. A process that
+// has stopped being ready may still be serving, and no new one may be able to start. It therefore runs until its replacement is
+// live or, if it is exclusive, is not moved.
 func (r Revision) MoveFailing(cs *ClusterState) (_ Revision, moved []Slot) {
 	if len(cs.Failures.Avoided(r)) == 0 {
 		return r, nil // the common case, which must be cheap
 	}
-	return r.MoveFailed(filter(r.Slots, func(s Slot) bool {
+	mayServe := func(s Slot) bool {
+		return slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceUnhealthy })
+	}
+	next, moved := r.MoveFailed(filter(r.Slots, func(s Slot) bool {
 		processes := r.Processes(s.ID, cs)
 		if len(processes) == 0 { // its host may have refused the assignment
 			return r.In(cs).slotDown(s) && cs.Hosts[s.Host].Reported
 		}
-		return r.In(cs).slotDown(s) && slices.ContainsFunc(processes, func(i fleet.Instance) bool { return !i.Sleep.Asleep() })
+		awake := slices.ContainsFunc(processes, func(i fleet.Instance) bool { return !i.Sleep.Asleep() })
+		return r.In(cs).slotDown(s) && awake && !(r.Exclusive() && mayServe(s))
 	}), cs)
+	return next.ServeUntilStopped(filter(moved, mayServe)), moved
+}
+
+// AwaitsReplacements reports whether r's leaving instances must keep running, because a slot that replaces one is not live.
+func (r Revision) AwaitsReplacements(cs *ClusterState) bool {
+	running := filter(r.slotsAwaitingReplacement(), func(s Slot) bool {
+		return slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool {
+			return i.State == fleet.InstanceLive || i.State == fleet.InstanceUnhealthy
+		})
+	})
+	replacements := r.Slots[max(len(r.Slots)-len(running), 0):] // added slots come last
+	return !r.Exclusive() && slices.ContainsFunc(replacements, func(s Slot) bool { return r.In(cs).SlotHealth(s, nil) != InstanceHealthy })
 }
 
 // planMoveFailing plans to move instances off a host on which they cannot run.

@@ -304,7 +304,7 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 		}
 		r := doc.Value
 		if p.snapshot.Catalog.Value.KeepsRunning(r.Name) {
-			if !p.hasUnfinishedSaga() && r.HasStoppableSlots(p.cluster) && !p.snapshot.Scaling().AutoscalerStops(r) {
+			if !p.hasUnfinishedSaga() && r.HasStoppableSlots(p.cluster) && !p.snapshot.Scaling().AutoscalerStops(r) && !r.AwaitsReplacements(p.cluster) {
 				cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "surplus instances are still running"})
 			}
 			continue
