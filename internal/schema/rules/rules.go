@@ -347,6 +347,8 @@ func Decode(text string) (sets []*Set, err error) {
 	d.DisallowUnknownFields()
 	if err = d.Decode(&sets); slices.Contains(sets, nil) {
 		err = errors.New("a set is null")
+	} else if cause, ok := strings.CutPrefix(fmt.Sprint(err), "json: unknown field "); ok && strings.Contains(cause, " ") {
+		err = errors.New(strings.Trim(cause, `"`)) // the leader adds such a field to make gateways reject the rules
 	}
 	for i := 0; i < len(sets) && err == nil; i++ {
 		err = sets[i].Compile()
