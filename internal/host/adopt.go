@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -28,8 +29,8 @@ func (sv *supervisor) adoptInstances(ctx context.Context, corruptSlots map[strin
 	if err != nil {
 		return nil, err
 	}
-	// Otherwise they would run beside their replacements, even those of an exclusive service.
-	if ids, err := process.KillAbandoned(sv.launcher.dir.Path(dirShims)); len(ids) > 0 || err != nil {
+	// Otherwise they would run beside their replacements, even those of an exclusive service. The host may have had another name.
+	if ids, err := process.KillAbandoned(filepath.Dir(sv.cfg.Dir)); len(ids) > 0 || err != nil {
 		sv.log.Warn("killing the instances that were left running when the data directory was deleted", "instances", ids, "error", err)
 	}
 	sv.files.addMissingSlots(inferSlots(found, corruptSlots, sv.cfg.Name))

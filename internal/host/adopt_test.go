@@ -81,7 +81,7 @@ func TestAdopt_KillsInstancesOfADeletedDirectory(t *testing.T) {
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
-	startHostIn(t, dir, nil)
+	startHostIn(t, dir+"-renamed", nil)
 	if pids := host.InstancePIDs(old.GetId()); len(pids) > 0 {
 		t.Errorf("processes %v still run, and nothing can stop them", pids)
 	}

@@ -33,8 +33,8 @@ func (inst *Instance) killOrphans() error {
 // envStateDir is the environment variable that tells [KillAbandoned] where a shim's state directory was.
 const envStateDir = "FAIRLEAD_SHIM_DIR"
 
-// KillAbandoned kills the shims whose state directories were in parent and have been deleted, and their
-// instances, which no host can adopt or stop. It returns the names of those directories.
+// KillAbandoned kills the shims whose state directories were below parent and have been deleted, and their
+// instances, which no host can adopt or stop. It returns those directories, relative to parent.
 func KillAbandoned(parent string) (names []string, _ error) {
 	all, err := List()
 	deadline := time.Now().Add(shim.KillTimeout)
