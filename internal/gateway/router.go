@@ -85,9 +85,9 @@ type groupQueue struct {
 	// viewConcurrency is the route's ViewConcurrency, or zero if hosts serve the group. It is guarded by
 	// requestRouter.mu.
 	viewConcurrency int
-	// offered is set once a host has offered an instance. Until then, the group may be hostless: it uses the view's
-	// instances, because their hosts' processes seem to be down. Both are guarded by requestRouter.mu.
-	offered, hostless bool
+	// hostless is set while the group uses the view's instances, because their hosts' processes seem to be down. The
+	// next offer of an instance ends that. It is guarded by requestRouter.mu.
+	hostless bool
 	// endpoints is the part of view that concerns the group. It is guarded by requestRouter.mu.
 	endpoints []view.Endpoint
 }

@@ -182,7 +182,7 @@ const hostlessConcurrency = 100
 func (rt *requestRouter) useHostsLocked(gq *groupQueue, id string) {
 	gq.mu.Lock()
 	defer gq.mu.Unlock()
-	if gq.offered = true; gq.hostless {
+	if gq.hostless {
 		gq.hostless = false
 		rt.syncViewBackendsLocked(gq)
 	}
@@ -202,7 +202,7 @@ func (rt *requestRouter) syncViewBackendsLocked(gq *groupQueue) {
 		v.Endpoints = gq.endpoints
 	} else if gq.hostless && gq.attributes().Concurrency == 0 { // only a host can enforce a limit that the user chose
 		limit, v.Endpoints = hostlessConcurrency, slices.DeleteFunc(slices.Clone(gq.endpoints), func(e view.Endpoint) bool {
-			return !e.InRotation() || e.Verdict == view.Unknown || e.Stopped || e.IsActivator()
+			return !e.InRotation() || e.Verdict == view.Unknown || e.Stopped || e.IsActivator() || slices.Contains(rt.exited[gq.key.Service], e.ID)
 		})
 	}
 	for _, e := range v.Endpoints {
@@ -253,7 +253,7 @@ func (rt *requestRouter) settleLocked(gq *groupQueue) (drained []*backend) {
 	gq.mu.Lock()
 	defer gq.mu.Unlock()
 	// A cached view could list addresses that other programs have taken since.
-	if !gq.offered && !gq.hostless && !rt.disconnected && gq.viewConcurrency == 0 && gq.q.LacksHosts(time.Since(rt.start)) {
+	if !gq.hostless && !rt.disconnected && gq.viewConcurrency == 0 && gq.q.LacksHosts(time.Since(rt.start)) {
 		gq.hostless = true
 		rt.syncViewBackendsLocked(gq)
 	}

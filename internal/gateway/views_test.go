@@ -124,11 +124,17 @@ func TestViews_StandInForHostsUntilOneConnects(t *testing.T) {
 	source.publish(&strict)
 	waiting := r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/", nil))
 	r.awaitQueued(1)
-	r.host("h1").offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: v.Endpoints[1].Address}, 1)
+	h := r.host("h1")
+	h.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: v.Endpoints[1].Address}, 1)
 	<-waiting
 	source.publish(v)
 	if got := r.countResponses(20); got["b"] != 20 {
 		t.Errorf("once a host has offered b, responses = %v", got)
+	}
+	h.exited("b")
+	h.synced()
+	if got := r.countResponses(20); got["a"] != 20 {
+		t.Errorf("once b has exited, responses = %v", got)
 	}
 }
 

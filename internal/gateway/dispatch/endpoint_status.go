@@ -240,7 +240,7 @@ const hostDelay = 3 * time.Second
 
 // LacksHosts reports whether a request has waited too long for any of the view's healthy instances to be offered.
 func (q *Queue) LacksHosts(uptime time.Duration) bool {
-	return len(q.ordered) == 0 && q.waiting.n > 0 && uptime-q.waiting.head.Arrived >= hostDelay && q.expectsHealthyInstance()
+	return len(q.picker.members) == 0 && q.waiting.n > 0 && uptime-q.waiting.head.Arrived >= hostDelay && q.expectsHealthyInstance()
 }
 
 // onlyFailedInstances reports whether the policy has ejected every instance, and no successor is known. Waiting
