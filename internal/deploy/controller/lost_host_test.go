@@ -191,3 +191,23 @@ func TestExclusive_NewVolumeReplacesOneThatWasLostInAHandover(t *testing.T) {
 		})
 	}
 }
+
+// Only the host's process may be down, and its instance the only one that serves.
+func TestLostHost_NewLeaderKeepsAnInstanceWhoseReplacementCannotStart(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.start(options{})
+		r.deploy("hello", "one")
+		r.awaitServing(10*time.Second, "hello", rev1)
+		r.breakHosts(hostFaults["exits"], "a", "b")
+		r.hosts.PowerOff(r.live(rev1)[0].Host)
+		r.within(2*time.Minute, "a replacement is placed", func() bool { return len(r.revision(rev1).Leaving) > 0 })
+		c.stop()
+		c = r.start(options{})
+		time.Sleep(2 * time.Minute)
+		all, _ := c.AllServiceAlerts("")
+		stopping, alerts := c.State().StoppingSlots("hello"), all["hello"]
+		if len(stopping) > 0 || len(alerts) != 1 || alerts[0].Reason != service.ReasonInstancesUnsupervised {
+			t.Errorf("stopping slots = %v, alerts = %v\n%s", stopping, alerts, r.dump())
+		}
+	})
+}

@@ -449,11 +449,14 @@ func (s State) IsActive(service string) bool {
 	return d.Exists() && !d.Value.Deleted
 }
 
-// StoppingSlots returns the slot IDs of the service's instances that are marked to be stopped.
+// StoppingSlots returns the slot IDs of the service's instances that are marked to be stopped, except those that serve
+// until their replacements are ready.
 func (s State) StoppingSlots(service string) (slots []string) {
 	for _, r := range s.cache.snapshot(service).Revisions {
 		for _, slot := range r.Value.Leaving {
-			slots = append(slots, slot.ID)
+			if r.Value.Exclusive() || !slices.Contains(r.Value.AwaitingReplacement, slot.ID) {
+				slots = append(slots, slot.ID)
+			}
 		}
 	}
 	return slots

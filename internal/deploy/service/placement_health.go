@@ -186,9 +186,10 @@ func (r Revision) MoveFailing(cs *ClusterState) (_ Revision, moved []Slot) {
 // AwaitsReplacements reports whether r's leaving instances must keep running, because a slot that replaces one is not live.
 func (r Revision) AwaitsReplacements(cs *ClusterState) bool {
 	running := filter(r.slotsAwaitingReplacement(), func(s Slot) bool {
-		return slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool {
+		serves := func(i fleet.Instance) bool {
 			return i.State == fleet.InstanceLive || i.State == fleet.InstanceUnhealthy
-		})
+		}
+		return slices.ContainsFunc(r.Processes(s.ID, cs), serves) || !cs.Hosts[s.Host].Reported && cs.HostUnreachable(s.Host)
 	})
 	replacements := r.Slots[max(len(r.Slots)-len(running), 0):] // added slots come last
 	return !r.Exclusive() && slices.ContainsFunc(replacements, func(s Slot) bool { return r.In(cs).SlotHealth(s, nil) != InstanceHealthy })
