@@ -165,6 +165,7 @@ func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 		}
 		b = &backend{queue: gq, host: h, address: o.GetAddress(), origin: o.GetAddress(), protocol: view.Protocol(intern(o.GetProtocol()))}
 		rt.backends[o.GetInstance()] = b
+		rt.takeAddressLocked(b)
 	} else if b.host != h || b.queue.key != key || b.inst.Revision != o.GetRevision() ||
 		b.inst.RevisionUID != o.GetRevisionUid() || b.address != o.GetAddress() {
 		return fmt.Errorf("cannot add instance %q from host %s: the ID is already registered with a different host, "+
@@ -199,6 +200,21 @@ func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 	_, cs := b.queue.q.AddCredits(o.GetInstance(), o.GetRevision(), o.GetRevisionUid(), int(o.GetGrant()))
 	b.queue.executeLocked(cs, nil)
 	return nil
+}
+
+// takeAddressLocked suspends the instance of a disconnected host that had b's address, as when a machine has rejoined
+// under a new name. Its requests would go to b, unless mutual TLS prevents that.
+func (rt *requestRouter) takeAddressLocked(b *backend) {
+	old := rt.byAddress[b.address]
+	rt.byAddress[b.address] = b
+	if old == nil || old.host.outbox.Load() != nil {
+		return
+	}
+	old.queue.mu.Lock()
+	defer old.queue.mu.Unlock()
+	if old.mtls == nil {
+		old.queue.executeLocked(old.queue.q.Suspend(old.inst), nil)
+	}
 }
 
 // isUnattendedLocked reports whether the gateway or an instance's host is disconnected from the control plane.
@@ -289,6 +305,9 @@ func (rt *requestRouter) forgetBackendLocked(b *backend) {
 	if delete(rt.viewBackends, b); b.host != nil {
 		delete(rt.backends, id)
 		delete(rt.unready, b)
+	}
+	if rt.byAddress[b.address] == b {
+		delete(rt.byAddress, b.address)
 	}
 	b.queue.mu.Lock()
 	defer b.queue.mu.Unlock()

@@ -25,6 +25,7 @@ type requestRouter struct {
 	queues         map[string][]*groupQueue   // keyed by service name
 	queueList      []*groupQueue              // immutable result of allQueues; nil after a change
 	backends       map[string]*backend        // those that hosts offer, keyed by instance ID
+	byAddress      map[string]*backend        // the latest of those at each address
 	viewBackends   map[*backend]struct{}      // those from views; an ID occurs twice while its group changes
 	unready        map[*backend]struct{}      // those that their hosts report as unready
 	exited         map[string][]string        // by service, the IDs in its view whose hosts have reported their exit
@@ -143,8 +144,9 @@ func newRequestRouter(views Views, zone string) *requestRouter {
 	rt := &requestRouter{
 		newQueue: dispatch.NewQueue, setFailover: func(string, view.Failover) {},
 		index: newRouteIndex(), demand: demandReports{wake: make(chan struct{}, 1)},
-		queues: map[string][]*groupQueue{}, backends: map[string]*backend{}, viewBackends: map[*backend]struct{}{},
-		unready: map[*backend]struct{}{}, exited: map[string][]string{}, standbys: map[string]*standbyService{},
+		queues: map[string][]*groupQueue{}, backends: map[string]*backend{}, byAddress: map[string]*backend{},
+		viewBackends: map[*backend]struct{}{},
+		unready:      map[*backend]struct{}{}, exited: map[string][]string{}, standbys: map[string]*standbyService{},
 		hosts: map[string]*host{}, views: map[string]*view.Service{}, viewSource: views, zone: zone,
 		holds: map[string]routing.Route{}, active: activeBackends{members: map[*backend]struct{}{}},
 	}

@@ -100,8 +100,13 @@ func (q *Queue) ReturnCredits(id string, n int) []Command {
 // ReleaseRefused ends a request whose connection inst refused. It discards inst's unused credits and
 // suspends inst until the next [Queue.AddCredits]. The caller must execute the returned commands.
 func (q *Queue) ReleaseRefused(inst *Instance) []Command {
-	q.resetCommands()
 	inst.inFlight--
+	return q.Suspend(inst)
+}
+
+// Suspend is like [Queue.ReleaseRefused], but ends no request.
+func (q *Queue) Suspend(inst *Instance) []Command {
+	q.resetCommands()
 	if inst.state == Gone {
 		return nil
 	}
