@@ -91,7 +91,7 @@ var rules = [...]struct {
 	LeaseExpired:        {"lease-expired", "the instance's registration lease expired", false},
 	AddressUnconfirmed: {
 		"address-unconfirmed",
-		"the instance's port refused connections while its source could not be read, so another application may have its address",
+		"the instance's source cannot be read, and its port has refused connections or is another instance's, so another application may have its address",
 		false,
 	},
 	OperatorEjected:         {"operator-ejected", "an operator removed the instance from rotation", false},

@@ -277,6 +277,37 @@ func TestLease_EndsWhenAHostReusesItsAddress(t *testing.T) {
 	})
 }
 
+// The machine has rejoined under another name.
+func TestUnreachableHost_LosesAnAddressThatAnotherHostUses(t *testing.T) {
+	for _, newLeader := range []bool{false, true} {
+		withFixture(t, func(r *fixture) {
+			r.hosts.run(1)
+			l := r.startLeader()
+			defer func() { l.stop() }()
+			time.Sleep(10 * time.Second)
+			r.hosts.edit(func() { r.hosts.sinceLastSeen, r.hosts.neverSeen = time.Minute, newLeader })
+			if newLeader {
+				l.stop()
+				l = r.startLeader()
+			}
+			expect := func(when string, distrusted bool) {
+				time.Sleep(15 * time.Second)
+				if all := l.instances("s"); len(all) != 1 || all[0].Distrusted != distrusted {
+					t.Errorf("%s (new leader: %t), instances = %+v", when, newLeader, all)
+				}
+			}
+			expect("while the host is only unreachable", false)
+			other := &fleet.Instance{ID: "o1", Service: "other", Revision: "other-00001", Host: "b", Address: "127.0.0.1:1", State: fleet.InstanceStarting}
+			r.hosts.edit(func() {
+				r.hosts.idleHosts = []fleet.HostState{{Host: fleet.Host{Name: "b", Zone: "z"}, Connected: true, Reported: true, Instances: []*fleet.Instance{other}}}
+			})
+			expect("once the address is reused", true)
+			r.hosts.edit(func() { r.hosts.sinceLastSeen, r.hosts.neverSeen = 0, false })
+			expect("once its host confirms it", false)
+		})
+	}
+}
+
 func (r *fixture) declareStatic(name string, endpoints ...policy.Endpoint) {
 	r.t.Helper()
 	r.storeSources(name, staticSources(endpoints...))

@@ -255,6 +255,9 @@ func (b batch) addChanges(sc *Scope, l *source.Listing, changed, omitted []sourc
 		if l.Partial && !i.Gone {
 			continue
 		}
+		if sc.traits.Deployed && l.Watching {
+			b.feed.cfg.Index.Occupy(&i.Instance, !i.Gone)
+		}
 		if !i.Gone {
 			if i.NumericID = b.feed.cfg.Index.Claim(&i.Instance); i.NumericID == 0 {
 				sc.conflict.Store(true)
@@ -265,6 +268,7 @@ func (b batch) addChanges(sc *Scope, l *source.Listing, changed, omitted []sourc
 		u.changed = append(u.changed, i)
 	}
 	for i := 0; i < len(omitted) && !l.Partial; i++ {
+		b.feed.cfg.Index.Occupy(&omitted[i].Instance, false)
 		u := b.to(b.feed.shardOf(omitted[i].Service), sc, l)
 		u.omitted = append(u.omitted, omitted[i])
 	}

@@ -56,6 +56,7 @@ type Config struct {
 	Eval        *evaluate.Evaluator // holds the instances
 	Ingest      *evidence.Collector
 	Deployments Deployments
+	Index       *registry.Index
 	Log         *slog.Logger
 }
 
@@ -199,6 +200,7 @@ func (inv *Inventory) modify(record *registry.Instance, change func(*registry.In
 
 // Tick ends planned stops, confirms removals and deletes exited instances. It is called before the evaluator's tick.
 func (inv *Inventory) Tick() {
+	inv.distrustDisplaced()
 	now, currentSlots := inv.cfg.Eval.Now()+1, map[string][]string{}
 	var due []uint32
 	for id, n := range inv.notes {
@@ -226,6 +228,21 @@ func (inv *Inventory) Tick() {
 	}
 	if len(inv.notes) == 0 { // a map keeps the size that it had when this leader started
 		inv.notes = map[uint32]*note{}
+	}
+}
+
+// distrustDisplaced distrusts the instances of disconnected hosts whose addresses another host now uses, as when a
+// machine has rejoined under a new name. They would pass their probes. With mutual TLS, clients can tell.
+func (inv *Inventory) distrustDisplaced() {
+	for _, sc := range inv.scopes {
+		if l := sc.listing.Load(); !sc.traits.Deployed || l != nil && l.Watching {
+			continue
+		}
+		for _, x := range sc.instances {
+			if !x.Gone && !x.Distrusted && !x.MTLS && inv.cfg.Index.IsDisplaced(x) {
+				inv.modify(x, func(x *registry.Instance) { x.Distrusted = true })
+			}
+		}
 	}
 }
 

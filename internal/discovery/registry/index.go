@@ -22,16 +22,19 @@ type Entry struct {
 
 // Index finds the instances of all shards by ID, and assigns their numeric IDs. It is safe for concurrent use.
 type Index struct {
-	mu       sync.RWMutex
-	entries  map[string]Entry
-	previous map[string]uint32 // numeric IDs that earlier leaders gave to instances that are not registered
-	next     uint32
-	moved    []string
+	mu        sync.RWMutex
+	entries   map[string]Entry
+	previous  map[string]uint32   // numeric IDs that earlier leaders gave to instances that are not registered
+	occupants map[string]occupant // by address; see [Index.Occupy]
+	next      uint32
+	moved     []string
 }
+
+type occupant struct{ id, host string }
 
 // NewIndex returns an empty Index. It assigns numeric IDs from next on, except to the instances in previous.
 func NewIndex(next uint32, previous map[string]uint32) *Index {
-	return &Index{entries: map[string]Entry{}, previous: previous, next: next}
+	return &Index{entries: map[string]Entry{}, occupants: map[string]occupant{}, previous: previous, next: next}
 }
 
 // Claim returns the numeric ID of x, and adds x if it is new. It returns 0 if another service has the ID.
@@ -50,6 +53,25 @@ func (ix *Index) Claim(x *Instance) uint32 {
 	delete(ix.previous, x.ID)
 	ix.entries[x.ID] = e
 	return e.NumericID
+}
+
+// Occupy records that a host has reported x to be running at its address or, if running is false, to have left it.
+func (ix *Index) Occupy(x *Instance, running bool) {
+	ix.mu.Lock()
+	defer ix.mu.Unlock()
+	if running {
+		ix.occupants[x.Address] = occupant{x.ID, x.Host}
+	} else if ix.occupants[x.Address].id == x.ID {
+		delete(ix.occupants, x.Address)
+	}
+}
+
+// IsDisplaced reports whether another host than x's was the last to report an instance at its address.
+func (ix *Index) IsDisplaced(x *Instance) bool {
+	ix.mu.RLock()
+	defer ix.mu.RUnlock()
+	o, occupied := ix.occupants[x.Address]
+	return occupied && o.host != x.Host
 }
 
 // Set adds or replaces an instance's entry. Only the instance's shard may call it.

@@ -57,7 +57,8 @@ type Instance struct {
 	Expired bool `json:"expired,omitempty"`
 	// Ephemeral means that Address passes to other workloads when the instance stops.
 	Ephemeral bool `json:"ephemeral,omitempty"`
-	// Distrusted means that an ephemeral address refused connections while its source could not be read.
+	// Distrusted means that, while its source could not be read, its address refused connections and is
+	// ephemeral, or another host reported an instance there.
 	// Only the source can tell whether it still belongs to the instance.
 	Distrusted bool `json:"distrusted,omitempty"`
 	// Overruled is zero unless its source cannot be read, and another one has called its address unusable.

@@ -133,7 +133,7 @@ func (h *Harness) Restart() {
 	h.stop()
 	s, counters := h.shard, new(evidence.Counters)
 	s.inventory = inventory.New(inventory.Config{
-		Owner: s, Eval: s.eval, Ingest: evidence.New(1, counters, nil), Deployments: noDeployments{}, Log: slog.New(slog.DiscardHandler),
+		Owner: s, Eval: s.eval, Ingest: evidence.New(1, counters, nil), Deployments: noDeployments{}, Index: h.index, Log: slog.New(slog.DiscardHandler),
 	})
 	h.feed = inventory.NewFeed(inventory.FeedConfig{
 		Sources: []source.Source{h.source}, Shards: []inventory.Shard{s}, Index: h.index, Deployments: noDeployments{},
