@@ -165,7 +165,10 @@ func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 		}
 		b = &backend{queue: gq, host: h, address: o.GetAddress(), origin: o.GetAddress(), protocol: view.Protocol(intern(o.GetProtocol()))}
 		rt.backends[o.GetInstance()] = b
-		rt.takeAddressLocked(b)
+		if old := rt.byAddress[b.address]; old != nil {
+			old.suspendIfUnattended()
+		}
+		rt.byAddress[b.address] = b
 	} else if b.host != h || b.queue.key != key || b.inst.Revision != o.GetRevision() ||
 		b.inst.RevisionUID != o.GetRevisionUid() || b.address != o.GetAddress() {
 		return fmt.Errorf("cannot add instance %q from host %s: the ID is already registered with a different host, "+
@@ -202,18 +205,14 @@ func (rt *requestRouter) applyOffer(h *host, o *pb.InstanceOffer) error {
 	return nil
 }
 
-// takeAddressLocked suspends the instance of a disconnected host that had b's address, as when a machine has rejoined
-// under a new name. Its requests would go to b, unless mutual TLS prevents that.
-func (rt *requestRouter) takeAddressLocked(b *backend) {
-	old := rt.byAddress[b.address]
-	rt.byAddress[b.address] = b
-	if old == nil || old.host.outbox.Load() != nil {
-		return
-	}
-	old.queue.mu.Lock()
-	defer old.queue.mu.Unlock()
-	if old.mtls == nil {
-		old.queue.executeLocked(old.queue.q.Suspend(old.inst), nil)
+// suspendIfUnattended stops requests to an offered instance until its host reconnects, unless the host is connected and
+// so can withdraw it. The instance seems to be gone, and another program may have its address, as when a machine has
+// rejoined under a new name. Mutual TLS makes that harmless.
+func (b *backend) suspendIfUnattended() {
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
+	if b.host.outbox.Load() == nil && b.mtls == nil {
+		b.queue.executeLocked(b.queue.q.Suspend(b.inst), nil)
 	}
 }
 

@@ -21,6 +21,12 @@ func (rt *requestRouter) applyView(v *view.Service) {
 	if rt.table.Load() != nil && rt.index.liveService(v.Name) == nil {
 		return // it was on its way when the subscription ended
 	}
+	for _, r := range v.Removed {
+		gone := r.Reason == view.RemovedBySource || v.ScaledToZero // every removal that leaves only activators counts as planned
+		if b := rt.backends[r.ID]; b != nil && gone && b.queue.key.Service == v.Name {
+			b.suspendIfUnattended()
+		}
+	}
 	rt.setViewLocked(rt.trackStandbysLocked(v))
 }
 

@@ -139,19 +139,28 @@ func TestViews_StandInForHostsUntilOneConnects(t *testing.T) {
 }
 
 // The machine has rejoined under another name, while the service got no request that could have been refused.
-func TestOffer_SuspendsADisconnectedHostsInstanceAtTheSameAddress(t *testing.T) {
-	r := newFixture(t)
-	reused, old, next := r.backend(named("other")), r.host("old"), r.host("new")
-	r.tables.publish(1, route("hello", 1), route("other", 1))
-	old.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: reused}, 4)
-	old.synced()
-	old.hangUp()
-	until(t, "the host is disconnected", func() bool { return !slices.Contains(r.g.ConnectedHosts(), "old") })
-	next.offer(instance{ID: "o", Service: "other", Revision: "other-00001", Address: reused}, 4)
-	next.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(named("b"))}, 4)
-	next.synced()
-	if got := r.countResponses(40); got["b"] != 40 {
-		t.Errorf("responses = %v", got)
+func TestViews_ReusedAddressSuspendsADisconnectedHostsInstance(t *testing.T) {
+	for _, informant := range []string{"host", "view"} {
+		source := &fakeViews{}
+		r := newFixture(t, func(c *gateway.Config) { c.Views = source })
+		reused, old, next := r.backend(named("other")), r.host("old"), r.host("new")
+		r.tables.publish(1, route("hello", 1), route("other", 1))
+		old.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: reused}, 4)
+		old.synced()
+		old.hangUp()
+		until(t, "the host is disconnected", func() bool { return !slices.Contains(r.g.ConnectedHosts(), "old") })
+		if informant == "host" {
+			next.offer(instance{ID: "o", Service: "other", Revision: "other-00001", Address: reused}, 4)
+		} else {
+			v := weightedView(1, map[string]int{"b": 1000})
+			v.Removed = []view.Removal{{ID: "a", Reason: view.RemovedBySource}}
+			source.publish(v)
+		}
+		next.offer(instance{ID: "b", Service: "hello", Revision: "hello-00001", Address: r.backend(named("b"))}, 4)
+		next.synced()
+		if got := r.countResponses(40); got["b"] != 40 {
+			t.Errorf("told by a %s, responses = %v", informant, got)
+		}
 	}
 }
 
