@@ -16,13 +16,17 @@ import (
 
 const (
 	// minFreeInodes is the number of files that must fit on a disk for it to have any free space.
-	minFreeInodes = 64
+	minFreeInodes = 2 * spareFiles
 
 	ballastSize = 1 << 20  // bytes of disk space to reserve for when the disk fills up
 	ballastStep = 64 << 10 // bytes freed per failed write; small, as other programs may take them
+
+	// spareFiles empty files reserve inodes. Each failed write frees an equal part of them.
+	spareFiles   = 128
+	filesPerStep = spareFiles / (ballastSize / ballastStep)
 )
 
-// Ballast is a file that reserves disk space. It shrinks when the disk is full, so that the host can
+// Ballast is a file that reserves disk space, beside a directory that reserves inodes. It shrinks when the disk is full, so that the host can
 // still record stops and restarts.
 type Ballast struct {
 	path      string
@@ -64,6 +68,9 @@ func (b *Ballast) Shrink(cause error) bool {
 	if err != nil || st.Size() == 0 {
 		return false
 	}
+	for i := range int64(filesPerStep) {
+		_ = os.Remove(b.spareFile((st.Size()-1)/ballastStep*filesPerStep + i)) // it may not have been created
+	}
 	if err := os.Truncate(b.path, max(st.Size()-ballastStep, 0)); err != nil {
 		b.log.Error("cannot release reserved disk space", "ballast", b.path, "error", err)
 		return false
@@ -104,11 +111,21 @@ func (b *Ballast) reserve() error {
 	switch {
 	case err != nil || st.Size == ballastSize && st.Blocks*512 >= ballastSize:
 	case free < 2*ballastSize:
-		err = fmt.Errorf("only %d bytes free: %w", free, unix.ENOSPC)
+		err = fmt.Errorf("too few bytes or inodes are free: %w", unix.ENOSPC)
 	default:
-		err = preallocate(f)
+		err = errors.Join(preallocate(f), b.reserveInodes())
 	}
 	return errors.Join(err, f.Close())
+}
+
+func (b *Ballast) spareFile(i int64) string { return fmt.Sprintf("%s.d/%d", b.path, i) }
+
+func (b *Ballast) reserveInodes() error {
+	err := os.MkdirAll(b.path+".d", 0o700)
+	for i := int64(0); i < spareFiles && err == nil; i++ {
+		err = os.WriteFile(b.spareFile(i), nil, 0o600)
+	}
+	return err
 }
 
 func freeDiskBytes(f *os.File) (int64, error) {

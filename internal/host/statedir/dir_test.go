@@ -50,3 +50,31 @@ func TestCheckDisk_RepeatsFailedRemovals(t *testing.T) {
 		}
 	}
 }
+
+func TestWrite_FreesReservedInodes(t *testing.T) {
+	d, err := statedir.Open(t.TempDir(), slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	spare := func() int { entries, _ := os.ReadDir(d.Path("ballast.d")); return len(entries) }
+	used, spareFiles := 0, spare()
+	if spareFiles == 0 {
+		t.Fatal("no files are reserved")
+	}
+	d.WriteFile = func(string, []byte) error { // only the files that the ballast gives up are free
+		if used >= spareFiles-spare() {
+			return unix.ENOSPC
+		}
+		used++
+		return nil
+	}
+	for i := range spareFiles {
+		if err := d.Write("record", struct{ N int }{i}); err != nil {
+			t.Fatalf("write %d: %v", i, err)
+		}
+	}
+	if d.CheckDisk(); spare() != spareFiles {
+		t.Errorf("%d files are reserved after the recovery", spare())
+	}
+}
