@@ -229,7 +229,7 @@ func TestStore_RestoreFromBackupKeepsServing(t *testing.T) {
 
 func TestStore_UpServesWhileItIsCorrupt(t *testing.T) {
 	t.Parallel()
-	for name, intact := range map[string]int{"header": 0, "tables": 4096, "deleted": -1} {
+	for name, intact := range map[string]int{"header": 0, "tables": 4096, "deleted": -1, "half restored": -1} {
 		t.Run(name, func(t *testing.T) {
 			w, b := newFixture(t), newBackupFiles(t)
 			up := w.up("--min-ready", "200ms")
@@ -242,7 +242,9 @@ func TestStore_UpServesWhileItIsCorrupt(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if intact < 0 {
+			if name == "half restored" {
+				err = os.WriteFile(filepath.Join(w.data, "control", "restoring"), nil, 0o600)
+			} else if intact < 0 {
 				err = os.Remove(path)
 			} else {
 				_, _ = rand.Read(content[intact:])

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/api"
 	"github.com/fairlead-platform/fairlead/internal/backup"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
@@ -21,7 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
 )
 
-// This file keeps `up` serving requests while its store is corrupt or missing, or too full to be opened.
+// This file keeps `up` serving requests while its store is corrupt, missing or half restored, or too full to be opened.
 
 // errStoreReplaced makes `up` start again with its control plane.
 var errStoreReplaced = errors.New("the store has been restored")
@@ -35,7 +36,7 @@ const (
 
 // storeIsUnusable reports whether err means that `up` must run without its embedded store.
 func storeIsUnusable(err error, o options.Up) bool {
-	return sqlite.IsCorrupt(err) || o.Store == "" && errors.Is(err, store.ErrFull)
+	return sqlite.IsCorrupt(err) || o.Store == "" && errors.Is(err, store.ErrFull) || errcode.ReasonOf(err) == backup.ReasonUnfinished
 }
 
 func hasRoomForStore(path string) bool {
@@ -53,6 +54,10 @@ func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err
 		condition = "missing"
 	} else if err != nil {
 		return cause
+	}
+	unfinished := errcode.ReasonOf(cause) == backup.ReasonUnfinished
+	if _, err := os.Stat(p.roleDir(identity.Gateway, "")); unfinished && err != nil {
+		return cause // a new machine has no caches
 	}
 	if lc.revoked, err = loadRevocations(p.Data); err != nil {
 		return errors.Join(cause, err)
@@ -72,7 +77,12 @@ func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err
 		return err == nil && !os.SameFile(corrupt, current) && backup.CheckFinished(restoreMarker(p.Data)) == nil && checkControlData(p.Data, "") == nil
 	}
 	recovered, recovery := replaced, "the store has been restored"
-	if !sqlite.IsCorrupt(cause) {
+	if unfinished {
+		outage = errcode.New(errcode.NeedsOperator, "run the same `fairlead cluster restore` command again; `fairlead up` then resumes by itself",
+			"the control plane is down, because a restore did not finish. Requests are served from cached routes, but nothing can be changed",
+		).WithReason(backup.ReasonUnfinished)
+		recovered = func() bool { return backup.CheckFinished(restoreMarker(p.Data)) == nil }
+	} else if !sqlite.IsCorrupt(cause) {
 		outage = errcode.New(errcode.NeedsOperator, "free disk space in "+filepath.Dir(path)+"; `fairlead up` then resumes by itself",
 			"the control plane is down, because its disk is full. Running instances get requests, but others may be unable to start").WithReason("StoreFull")
 		recovered, recovery = func() bool { return hasRoomForStore(path) }, "there is disk space again"
