@@ -175,12 +175,20 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 	}
 	in.p.metrics.inbound.WithLabelValues(in.service, "ok").Inc()
 	in.open[socket] = c
-	splice.Start(conn, c.backend, func() {
+	closed := func() {
 		in.mu.Lock()
 		defer in.mu.Unlock()
 		delete(in.open, socket)
 		finish()
-	})
+	}
+	if identity.Role(c.client.Role) != identity.Prober {
+		splice.Start(conn, c.backend, closed)
+		return
+	}
+	go func() {
+		defer closed()
+		serveProbes(conn, c.backend)
+	}()
 }
 
 // lingerAndClose gives a client a moment to read the alert that ended its handshake. Closing a socket with

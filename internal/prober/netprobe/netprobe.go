@@ -35,9 +35,10 @@ const (
 	connectTimeout = time.Second
 	maxBodyBytes   = 4 << 10
 	maxRedirects   = 10 // as in Kubernetes
-	// instanceHeader optionally identifies the responding instance, which reveals a reused address.
-	instanceHeader = "Fairlead-Instance"
 )
+
+// InstanceHeader optionally identifies the responding instance, which reveals a reused address.
+const InstanceHeader = "Fairlead-Instance"
 
 // ErrConnect is wrapped by the error of a probe that could not open a connection.
 var ErrConnect = errors.New("cannot connect")
@@ -249,7 +250,7 @@ func (t *Target) get(ctx context.Context, dial Dial, c fleet.NetworkCheck, u *ur
 		return 0, "", err
 	}
 	defer resp.Body.Close()
-	if responder := resp.Header.Get(instanceHeader); responder != "" && t.ID != "" && responder != t.ID {
+	if responder := resp.Header.Get(InstanceHeader); responder != "" && t.ID != "" && responder != t.ID {
 		return 0, "", fmt.Errorf("a different instance, %q, responded at this address", responder)
 	}
 	_, err = io.Copy(io.Discard, io.LimitReader(resp.Body, maxBodyBytes))
