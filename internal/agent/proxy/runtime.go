@@ -54,22 +54,24 @@ type nodePort struct {
 	close func()
 
 	mu        sync.Mutex
-	workloads map[string]*inbound
+	workloads []*inbound // in the order in which they asked for the port
 }
 
-// choose returns the recipient of a connection that requests a TLS server name, or nil. One that has the port to itself
-// gets all connections.
+// choose returns the recipient of a connection that requests a TLS server name, or nil if there is none. The first
+// workload gets the connections that name no other, so that a later one cannot cut off its clients.
 func (n *nodePort) choose(serverName string) *inbound {
 	label, _, _ := strings.Cut(strings.ToLower(serverName), ".")
 	_, service, _ := naming.CutTag(label)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for workload, in := range n.workloads {
-		if workload == service || len(n.workloads) == 1 {
-			return in
-		}
+	if len(n.workloads) == 0 {
+		return nil
 	}
-	return nil
+	return n.workloads[max(n.indexLocked(service), 0)]
+}
+
+func (n *nodePort) indexLocked(workload string) int {
+	return slices.IndexFunc(n.workloads, func(in *inbound) bool { return in.service == workload })
 }
 
 // podGroup is the pods of one revision, or a single pod that has no valid certificate.
@@ -169,20 +171,21 @@ func (r *runtimePods) listen(pod *runtimePod, address string, in *inbound) error
 		if err != nil {
 			return err
 		}
-		port = &nodePort{workloads: map[string]*inbound{}}
+		port = &nodePort{}
 		front := &inbound{p: in.p, service: in.service, isPod: true, choose: port.choose}
 		port.close, r.ports[address] = r.m.listeners.accept(l, front.serve), port
 	}
 	port.mu.Lock()
 	defer port.mu.Unlock()
-	if port.workloads[in.service] != nil {
+	if port.indexLocked(in.service) >= 0 {
 		return fmt.Errorf("another of the workload's pods has the address %s", address)
 	}
-	port.workloads[in.service], pod.inbound = in, in
+	port.workloads, pod.inbound = append(port.workloads, in), in
 	pod.close = func() {
 		port.mu.Lock()
 		defer port.mu.Unlock()
-		if delete(port.workloads, in.service); len(port.workloads) == 0 {
+		port.workloads = slices.DeleteFunc(port.workloads, func(other *inbound) bool { return other == in })
+		if len(port.workloads) == 0 {
 			port.close()
 			delete(r.ports, address)
 		}

@@ -162,9 +162,11 @@ func TestRuntimePods_ShareAPortByServerName(t *testing.T) {
 	want("web", "web")
 	want("next---web.fairlead.internal", "web")
 	want("squatter", "squatter")
-	want("other", "")
 	squatter.close()
 	want("", "web")
+	orPanic(start("squatter", address.Port))
+	want("", "web")
+	want("api.example.com", "web")
 }
 
 func TestPruneViews_KeepsUsedAndRecentOnes(t *testing.T) {
