@@ -134,6 +134,11 @@ func redirect(e *rules.Entry) *routev3.Route {
 func editHeaders(r *routev3.Route, edits rules.Edits) {
 	addEdit(&r.RequestHeadersToRemove, &r.RequestHeadersToAdd, edits.Request)
 	addEdit(&r.ResponseHeadersToRemove, &r.ResponseHeadersToAdd, edits.Response)
+	for _, name := range r.RequestHeadersToRemove { // see [rules.Hyphenate]; Envoy removes only exact names
+		if twin := strings.ReplaceAll(name, "-", "_"); name != loopHeader && !slices.Contains(r.RequestHeadersToRemove, twin) {
+			r.RequestHeadersToRemove = append(r.RequestHeadersToRemove, twin)
+		}
+	}
 }
 
 // addEdit extends the lists of a route. Envoy removes, then overwrites and then appends, whatever their order, so a

@@ -240,18 +240,25 @@ func (f *Field) acceptsAnyHeader(r *Request) bool {
 	return false
 }
 
-// acceptsAnyParameter reports whether f accepts one of the values of its query parameter, if ";" and "#" may end them too.
+// acceptsAnyParameter reports whether f accepts one of the values of its query parameter, if ";" and "#" may end them
+// too. ASP.NET ignores the case of a name, and PHP and Express its brackets.
 func (f *Field) acceptsAnyParameter(r *Request) bool {
 	for _, separators := range []string{"&", "&#", "&#;"} {
 		for pair := range strings.FieldsFuncSeq(r.Query, func(c rune) bool { return strings.ContainsRune(separators, c) }) {
 			name, value, _ := strings.Cut(strings.ReplaceAll(pair, "+", " "), "=")
 			decode := func(s string) string { return strings.ReplaceAll(decodePath(s), "%2F", "/") } // it tolerates invalid escapes
-			if decode(name) == f.Name && f.accepts(r, decode(value)) {
+			if foldParameter(decode(name)) == foldParameter(f.Name) && f.accepts(r, decode(value)) {
 				return true
 			}
 		}
 	}
 	return false
+}
+
+// foldParameter returns a parameter's name without the differences that some server ignores.
+func foldParameter(name string) string {
+	name, _, _ = strings.Cut(strings.TrimLeft(name, " ["), "[")
+	return strings.ToLower(Hyphenate(strings.ReplaceAll(strings.TrimRight(name, "]"), " ", "_")))
 }
 
 // maxSteps limits the work that regular expressions do for one request to tens of milliseconds at worst.

@@ -131,9 +131,9 @@ var Cases = []Case{
 	{Request: "/nowhere", Status: 500},
 	{Request: "/split", Backends: "shop next"},
 	{
-		Request: "/edit", Header: fields{"X-Remove": "old", "X-Set": "old", "X-Add": "old"}, Backends: "api",
+		Request: "/edit", Header: fields{"X-Remove": "old", "X_remove": "old", "X-Set": "old", "X-Add": "old"}, Backends: "api",
 		Response: fields{
-			"Echo-X-Remove": "", "Echo-X-Set": "100%", "Echo-X-Add": "old,new", "Echo-X-Backend": "api",
+			"Echo-X-Remove": "", "Echo-X_remove": "", "Echo-X-Set": "100%", "Echo-X-Add": "old,new", "Echo-X-Backend": "api",
 			"Echo-Method": "", "Cache-Control": "no-store",
 		},
 	},
