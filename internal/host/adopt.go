@@ -29,8 +29,10 @@ func (sv *supervisor) adoptInstances(ctx context.Context, corruptSlots map[strin
 	if err != nil {
 		return nil, err
 	}
-	// Otherwise they would run beside their replacements, even those of an exclusive service. The host may have had another name.
-	if ids, err := process.KillAbandoned(filepath.Dir(sv.cfg.Dir)); len(ids) > 0 || err != nil {
+	// The instances of a deleted data directory would run beside their replacements, even those of an exclusive service.
+	// Their host may have had another name, and so another subdirectory.
+	hasHost := func(shimDir string) bool { return statedir.InUse(filepath.Dir(filepath.Dir(shimDir))) }
+	if ids, err := process.KillAbandoned(filepath.Dir(sv.cfg.Dir), hasHost); len(ids) > 0 || err != nil {
 		sv.log.Warn("killing the instances that were left running when the data directory was deleted", "instances", ids, "error", err)
 	}
 	sv.files.addMissingSlots(inferSlots(found, corruptSlots, sv.cfg.Name))
@@ -113,7 +115,17 @@ func (sv *supervisor) adoptRunning(f foundInstance) {
 	sv.log.Info("resumed supervising a running instance", "instance", r.ID, "slot", s.name, "pid", r.Pid)
 	inst := sv.addAdoptedLocked(s, f)
 	inst.unreachable = exposeErr
+	// Its shim reaches the node proxy by the former path. A task is left to finish.
+	if r.HostDir != "" && r.Assignment.Template.Kind != service.JobWorkload && !sameDirectory(r.HostDir, sv.cfg.Dir) {
+		inst.disruption = "the host's data directory was moved"
+	}
 	sv.startMonitoring(inst)
+}
+
+func sameDirectory(a, b string) bool {
+	first, _ := os.Stat(a)
+	second, _ := os.Stat(b)
+	return a == b || os.SameFile(first, second)
 }
 
 // exposeAtNewAddress makes an instance that was started at another of the machine's addresses accept connections at the

@@ -2,6 +2,7 @@ package host_test
 
 import (
 	"encoding/json"
+	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -88,6 +89,41 @@ func TestAdopt_KillsInstancesOfADeletedDirectory(t *testing.T) {
 	if got := startHostIn(t, otherDir, nil).awaitLive(t); got.GetPid() != other.GetPid() {
 		t.Errorf("another host's instance = %v, want it to keep PID %d", got, other.GetPid())
 	}
+}
+
+func TestAdopt_KillsInstancesOfAMovedDirectoryUnlessItIsInUse(t *testing.T) {
+	for name, inUse := range map[string]bool{"in use": true, "abandoned": false} {
+		t.Run(name, func(t *testing.T) {
+			dir, old := killedHost(t)
+			moved := filepath.Join(t.TempDir(), "host")
+			if err := os.Rename(dir, moved); err != nil {
+				t.Fatal(err)
+			}
+			if inUse {
+				lock, err := statedir.Open(moved, slog.New(slog.DiscardHandler))
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer lock.Close()
+			}
+			startHostIn(t, dir, nil)
+			if pids := host.InstancePIDs(old.GetId()); (len(pids) > 0) != inUse {
+				t.Errorf("the instance has the processes %v", pids)
+			}
+		})
+	}
+}
+
+func TestAdopt_ReplacesInstancesOfAMovedDirectory(t *testing.T) {
+	dir, old := killedHost(t)
+	moved := filepath.Join(t.TempDir(), "host")
+	if err := os.Rename(dir, moved); err != nil {
+		t.Fatal(err)
+	}
+	r := startHostIn(t, moved, nil)
+	r.await(t, "the replacement to be the only instance", func(inst *pb.InstanceReport) bool {
+		return inst.GetState() == "live" && inst.GetId() != old.GetId() && len(host.InstancePIDs(old.GetId())) == 0
+	})
 }
 
 func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {

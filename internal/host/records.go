@@ -157,6 +157,8 @@ type instanceRecord struct {
 	OneOff bool `json:"oneOff,omitempty"`
 	// IP is the host's address when Port was allocated.
 	IP netip.Addr `json:"ip,omitzero"`
+	// HostDir is the path that the host's directory had at launch. It is empty for pods.
+	HostDir string `json:"hostDir,omitempty"`
 	// BackendPort is the port on which the instance accepts plaintext from the agent, if Port has mutual TLS.
 	BackendPort int `json:"backendPort,omitempty"`
 	// Pod is set once a pod has been ready.

@@ -124,7 +124,7 @@ func (sv *supervisor) allocate(s *slot, r *instanceRecord) (err error) {
 	if err := sv.launcher.sandbox.confine(r); err != nil {
 		return err
 	}
-	if t.HasPort() {
+	if r.HostDir = sv.cfg.Dir; t.HasPort() {
 		r.IP = sv.cfg.Advertise
 		if r.Port, err = sv.claimPort(s, *r); err != nil {
 			return err

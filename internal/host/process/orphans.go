@@ -33,17 +33,21 @@ func (inst *Instance) killOrphans() error {
 // envStateDir is the environment variable that tells [KillAbandoned] where a shim's state directory was.
 const envStateDir = "FAIRLEAD_SHIM_DIR"
 
-// KillAbandoned kills the shims whose state directories were below parent and have been deleted, and their
-// instances, which no host can adopt or stop. It returns those directories, relative to parent.
-func KillAbandoned(parent string) (names []string, _ error) {
+// KillAbandoned kills the shims whose state directories were below parent and have been deleted or moved, and their
+// instances, which no host can adopt or stop. It spares those for whose present directory hasHost is true. It returns
+// the former directories, relative to parent.
+func KillAbandoned(parent string, hasHost func(stateDir string) bool) (names []string, _ error) {
 	all, err := List()
 	deadline := time.Now().Add(shim.KillTimeout)
 	for _, p := range all {
 		env, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", p.PID))
 		_, name, found := strings.Cut(string(env), "\x00"+envStateDir+"="+parent+"/")
 		name, _, _ = strings.Cut(name, "\x00")
-		// The same path is another directory for the shims of a host in a container.
+		// A path that is missing here may exist in the shim's mount namespace, if its host runs in a container.
 		if !found || !isMissing(filepath.Join(parent, name)) || !isMissing(fmt.Sprintf("/proc/%d/root%s/%s", p.PID, parent, name)) {
+			continue
+		}
+		if dir := presentStateDir(p.PID); dir != "" && hasHost(dir) {
 			continue
 		}
 		for _, pid := range slices.Backward(withDescendants(p.PID)) { // the shim last, because it adopts orphans
@@ -54,6 +58,18 @@ func KillAbandoned(parent string) (names []string, _ error) {
 		names = append(names, name)
 	}
 	return names, err
+}
+
+// presentStateDir returns where a shim's state directory is now, or "" if it has been deleted. The shim keeps a
+// file in it open.
+func presentStateDir(pid int) string {
+	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
+	for _, fd := range descriptors {
+		if target, _ := os.Readlink(fd); filepath.Base(target) == fileExit {
+			return filepath.Dir(target)
+		}
+	}
+	return ""
 }
 
 func isMissing(path string) bool {

@@ -68,6 +68,16 @@ func Open(root string, log *slog.Logger, subdirs ...string) (*Dir, error) {
 	return f, nil
 }
 
+// InUse reports whether a host has opened root.
+func InUse(root string) bool {
+	f, err := os.Open(filepath.Join(root, "lock"))
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	return errors.Is(fsutil.TryLockShared(f), fsutil.ErrLocked)
+}
+
 // Close releases the lock.
 func (d *Dir) Close() { _ = d.lock.Close() }
 
