@@ -122,6 +122,7 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 		"Instances that receive only a trickle of requests from this gateway, on any route. The reason is slow or failing.", "service", "group", "reason")
 	penalties := c.Desc("penalties_total", "Times that this gateway started to avoid a slow or failing instance.", "service", "group")
 	spilled := c.Desc("spilled_total", "Request attempts that went to another source because the group had no healthy instance.", "service", "group")
+	hostless := c.Desc("hostless", "1 while the group uses the view's instances, because no host has offered any.", "service", "group")
 	views := c.Desc("view", "Version of the service's endpoint list that this gateway uses.", "service", "incarnation", "epoch")
 	served := c.Desc("table", "Version counter of the route table in use.", "incarnation", "epoch")
 	routes := c.Desc("route_info", "Always 1. The visibility label is public, internal or hidden.", "service", "visibility")
@@ -130,7 +131,7 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 			var inFlight, upgraded, allowed int
 			var byPenalty [outlier.Slow + 1]int
 			gq.mu.Lock()
-			queued := gq.q.Waiting()
+			queued, usesView := gq.q.Waiting(), gq.hostless
 			for _, in := range gq.q.Instances() {
 				inFlight += in.InFlight()
 				upgraded += in.Upgrades()
@@ -147,6 +148,9 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 			out.Gauge(credits, float64(allowed), service, group)
 			for _, reason := range []outlier.Penalty{outlier.Failing, outlier.Slow} {
 				out.Gauge(penalized, float64(byPenalty[reason]), service, group, reason.String())
+			}
+			if usesView {
+				out.Gauge(hostless, 1, service, group)
 			}
 			out.Counter(penalties, gq.detector.Penalties(), service, group)
 			out.Counter(spilled, gq.spilled.Load(), service, group)

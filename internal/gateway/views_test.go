@@ -113,6 +113,7 @@ func TestViews_StandInForHostsUntilOneConnects(t *testing.T) {
 	if got := r.countResponses(40); len(got) != 2 || got["a"]+got["b"] != 40 {
 		t.Errorf("without hosts, responses = %v", got)
 	}
+	r.awaitMetric(1, "fairlead_gateway_hostless")
 	next := *v
 	next.Endpoints = v.Endpoints[1:]
 	source.publish(&next)
