@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"sync"
 	"syscall"
 	"time"
 
@@ -66,7 +67,8 @@ func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err
 	if err := lc.open(); err != nil {
 		return errors.Join(cause, err, lc.close())
 	}
-	defer func() { err = errors.Join(err, lc.close()) }()
+	closeCluster := sync.OnceValue(lc.close)
+	defer func() { err = errors.Join(err, closeCluster()) }()
 	outage := errcode.New(errcode.NeedsOperator,
 		"run `fairlead cluster restore FILE --replace --data "+p.Data+"` without stopping `fairlead up`, which then resumes by itself. "+
 			"To start with an empty store instead, stop it and move "+path+"* away",
@@ -98,9 +100,14 @@ func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err
 	}
 	defer socket.Close()
 	refusals := &http.Server{ReadHeaderTimeout: 10 * time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_ = connect.NewErrorWriter().Write(w, r, errcode.ToConnect(outage)) // the client may have left
+		refusal := outage
+		if recovered() {
+			refusal = errcode.New(errcode.Unavailable, "try again shortly", "%s; the control plane starts once the gateway's open requests have ended", recovery)
+		}
+		_ = connect.NewErrorWriter().Write(w, r, errcode.ToConnect(refusal)) // the client may have left
 	})}
 	defer refusals.Close()
+	defer func() { _ = closeCluster() }()      // first, so that commands get an answer while the gateway drains
 	go func() { _ = refusals.Serve(socket) }() // commands can do without the explanation
 	if err := lc.join(ctx); err != nil {
 		return errors.Join(cause, err)
