@@ -17,7 +17,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
-	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -255,7 +254,7 @@ func (a *serviceAPI) DeleteRevision(ctx context.Context, req *fairleadv1.DeleteR
 	return &fairleadv1.DeleteRevisionResponse{}, err
 }
 
-// observedTraffic describes a traffic split, and which of its revisions have no live instance.
+// observedTraffic describes a traffic split, and which of its revisions have no ready instance.
 func (a *serviceAPI) observedTraffic(ctx context.Context, name string, traffic []service.TrafficShare) string {
 	s, cluster, err := a.state.Snapshot(ctx, name)
 	if err != nil {
@@ -264,13 +263,11 @@ func (a *serviceAPI) observedTraffic(ctx context.Context, name string, traffic [
 	if !a.Leader.Leading() { // hosts report only to the leader
 		return service.Catalog{Service: name, Traffic: traffic}.TrafficSummary()
 	}
-	available, slots := map[string]bool{}, s.SlotFinder()
-	for _, i := range cluster.InstancesOf(name) {
-		if (i.State == fleet.InstanceLive || i.Sleep.Asleep()) && !cluster.Lost(i.Host) && slots.IsCurrent(i) {
-			available[i.Revision] = true
-		}
+	obstacles := map[string]string{}
+	for _, share := range traffic {
+		obstacles[share.Revision] = s.Revision(share.Revision).Value.In(cluster).ServingObstacle()
 	}
-	return service.Catalog{Service: name, Traffic: traffic}.ObservedTrafficSummary(available)
+	return service.Catalog{Service: name, Traffic: traffic}.ObservedTrafficSummary(obstacles)
 }
 
 // withinSource qualifies the summary of a deployment's traffic if the service has other sources.

@@ -218,7 +218,7 @@ func TestAbort_FinishesAfterCompensation(t *testing.T) {
 		p.readUntil("ready interrupted")
 		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Failed, step("ready", "failed", "aborted")))
 		p.readUntil("")
-		if p.result.Outcome != "done" || p.result.Serving != "hello-00002 has 100% of the traffic but no live instance" {
+		if p.result.Outcome != "done" || p.result.Serving != "hello-00002 has 100% of the traffic but host h1 is unreachable" {
 			t.Errorf("result = %v", p.result)
 		}
 		late := w.watchKind(r.Generation, "abort")

@@ -59,7 +59,7 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 		p.line("deleted   the service was deleted; clients no longer route to it")
 	}
 	if m.GetEmpty() {
-		p.line("empty     the service intentionally has no instances")
+		p.line("empty     the service has no instances, so clients drop those that they knew")
 	}
 	if !authz.IsOpen(m.GetAllowedCallers()) {
 		p.line("allowed   %s", strings.Join(m.GetAllowedCallers(), ", "))

@@ -229,17 +229,17 @@ func (f *rolloutFollower) readTraffic(result *fairleadv1.DeploymentResult) {
 	if err != nil {
 		return
 	}
-	c := service.Catalog{Service: f.op.service}
+	c, obstacles := service.Catalog{Service: f.op.service}, map[string]string{}
 	for _, t := range resp.GetTraffic() {
+		obstacles[t.GetRevision()] = service.NoReadyInstance
 		c.Traffic = append(c.Traffic, service.TrafficShare{Revision: t.GetRevision(), Percent: int(t.GetPercent())})
 	}
-	available := map[string]bool{}
 	for _, i := range resp.GetInstances() {
 		if state := fleet.InstanceState(i.GetState()); state == fleet.InstanceLive || state == fleet.InstanceDormant || state == "host-unreachable" {
-			available[i.GetRevision()] = true
+			delete(obstacles, i.GetRevision())
 		}
 	}
-	result.Serving, result.Traffic = c.ObservedTrafficSummary(available), resp.GetTraffic()
+	result.Serving, result.Traffic = c.ObservedTrafficSummary(obstacles), resp.GetTraffic()
 	if kind := service.WorkloadKind(resp.GetKind()); kind == service.PoolWorkload {
 		result.Serving = c.Summary(kind)
 	}

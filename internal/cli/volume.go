@@ -261,8 +261,9 @@ func warnOfLostVolumes(c *invocation, cl *client, host string) {
 		switch other := hostOfUnusedCopy(resp, v.GetName()); {
 		case !v.GetManaged() || v.GetHost() != host || v.GetProblem() == service.VolumeUnusedCopy:
 		case other != "":
-			fmt.Fprintf(c.env.Stderr, "warning: Volume %s was on this host, but host %s has a copy, which may be newer. "+
-				"To use that copy, run `fairlead volume delete %[1]s --force`.\n", sanitize(v.GetName()), sanitize(other))
+			fmt.Fprintf(c.env.Stderr, "warning: Volume %s was on this host, but host %s has a copy, which is outdated unless "+
+				"you restored a backup from before a move. To use that copy, run `fairlead volume delete %[1]s --force`. "+
+				"To use this host's data or a backup, run `fairlead volume import %[1]s FILE|DIR --force`.\n", sanitize(v.GetName()), sanitize(other))
 		default:
 			fmt.Fprintf(c.env.Stderr, "warning: The data of volume %s is on this host, in DATA/host/%s/volumes/%[1]s/data. "+
 				"To use it again, run `fairlead volume import %[1]s FILE|DIR --force`.\n", sanitize(v.GetName()), host)

@@ -457,7 +457,7 @@ type verdictAdapter struct{ *engine.Engine }
 func (v verdictAdapter) Lookup(service, instance string) controller.Verdict {
 	r := v.Readiness(service, instance)
 	return controller.Verdict{
-		Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown,
+		Ready: r.Ready, WasReady: r.EverReady, NoEvidence: r.HealthUnknown, HalfOpen: r.HalfOpen,
 		Overridden: r.Overridden, Standby: r.Standby, Reason: r.Reason,
 	}
 }

@@ -59,6 +59,7 @@ func (c *cluster) newObserver() *observer {
 	o.assignedSlots, o.reservations = sync.OnceValue(c.cache.usage.assignedSlots), sync.OnceValue(c.cache.usage.copyReservations)
 	o.reconciled = sync.OnceValue(func() error { return c.checkReconciled(&o.state) })
 	o.doubtfulVolumes = sync.OnceValue(func() map[string]string { return c.volumesOfRetiredHosts(table.retired) })
+	o.startingElsewhere = sync.OnceValue(o.servicesByFallbackHost)
 	if slices.ContainsFunc(o.state.Gateways, func(g service.KnownGateway) bool { return !g.Stale() }) {
 		c.gatewaySeen.Store(int64(o.state.Now.Sub(c.termStart)))
 	}
@@ -76,6 +77,8 @@ type observer struct {
 	reservations    func() *service.Reservations
 	reconciled      func() error
 	doubtfulVolumes func() map[string]string
+
+	startingElsewhere func() map[string][]string
 
 	reportsMu sync.Mutex
 	reports   map[string]*service.Reports // by service
@@ -101,6 +104,11 @@ func (o *observer) Ejected(name, instance string) bool {
 	return v.WasReady && !v.Ready && !v.Standby || v.Overridden
 }
 
+func (o *observer) Failing(name, instance string) bool {
+	v := o.verdicts.Lookup(name, instance)
+	return v.WasReady && !v.Ready && !v.Standby && !v.Overridden || v.HalfOpen
+}
+
 func (o *observer) Overridden(name, instance string) bool {
 	return o.verdicts.Lookup(name, instance).Overridden
 }
@@ -116,6 +124,20 @@ func (o *observer) UnhealthyReason(host string) string {
 
 func (o *observer) Shortage(name string) error {
 	return o.cache.snapshot(name).Scaling().DrainObstacle(&o.state)
+}
+
+func (o *observer) StartingElsewhere(host string) []string {
+	return slices.Sorted(slices.Values(o.startingElsewhere()[host]))
+}
+
+func (o *observer) servicesByFallbackHost() map[string][]string {
+	services := map[string][]string{}
+	for _, s := range o.cache.serviceSnapshots() {
+		for _, host := range s.FallbackHosts(&o.state) {
+			services[host] = append(services[host], s.Service)
+		}
+	}
+	return services
 }
 
 func (o *observer) StaleCallers(name string, instances []string) routing.StaleCallers {

@@ -472,3 +472,81 @@ func TestScale_LeavesAHostThatIsSlowToDownload(t *testing.T) {
 		})
 	}
 }
+
+func TestBadHost_ExclusiveServiceReturnsToItsDrainingHost(t *testing.T) {
+	for name, fault := range hostFaults {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				c := r.startExclusive(1)
+				r.breakHosts(fault, "b")
+				if err := c.DrainHost(r.t.Context(), "a", true); err != nil {
+					r.t.Fatal(err)
+				}
+				for range 240 {
+					if time.Sleep(time.Second); c.ClusterState().DrainStatus("a").Reason == "HostDrained" {
+						t.Fatalf("the drain is shown as complete\n%s", r.dump())
+					}
+				}
+				returned := r.live("solo-00001")
+				routes, _ := get[service.Routes](r, service.KindRoutes.Name, "solo")
+				if len(returned) != 1 || returned[0].Host != "a" || routes.Queueing() {
+					t.Fatalf("the service does not serve from host a\n%s", r.dump())
+				}
+				time.Sleep(10 * time.Minute)
+				if status := c.ClusterState().DrainStatus("a"); r.hosts.Running()[0].ID != returned[0].ID || status.Reason != "DrainBlocked" {
+					t.Fatalf("the drain must wait, and say so: %v\n%s", status, r.dump())
+				}
+				r.hosts.Add(fleet.Host{Name: "c", Zone: "z3"})
+				r.within(time.Minute, "the drain ends", func() bool {
+					return r.liveOn("c", "solo-00001") == 1 && c.ClusterState().DrainStatus("a").Reason == "HostDrained"
+				})
+			})
+		})
+	}
+}
+
+func TestBadProgram_ExclusiveServiceStaysOffADrainedHost(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.startExclusive(1)
+		if err := c.DrainHost(r.t.Context(), "a", true); err != nil {
+			r.t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		r.breakHosts(hostFaults["exits"], "b")
+		r.hosts.Kill(r.hosts.Running()[0].ID)
+		if time.Sleep(5 * time.Minute); r.revision("solo-00001").AssignedTo("a") {
+			t.Errorf("an instance was placed on the drained host\n%s", r.dump())
+		}
+	})
+}
+
+func TestBadHost_FailingRequestsKeepNewInstancesAway(t *testing.T) {
+	for name, verdict := range map[string]controller.Verdict{
+		"ejected":   {WasReady: true},
+		"half-open": {Ready: true, WasReady: true, HalfOpen: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				verdicts := newFakeVerdicts()
+				c := r.start(options{edit: func(c *controller.Config) { c.Verdicts = verdicts }})
+				r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+				r.write("other", func(d *service.Desired) { d.Instances = 2 })
+				time.Sleep(time.Minute)
+				fail := func(name string) {
+					for _, i := range r.hosts.Running() {
+						if i.Host == "a" && i.Service == name {
+							verdicts.set(i.ID, verdict)
+						}
+					}
+				}
+				fail("hello")
+				r.scaleTo("hello", 4)
+				if time.Sleep(time.Minute); r.liveOn("b", rev1) != 3 || c.hasAlert(controller.ReasonHostUnhealthy) {
+					t.Errorf("want both new instances on host b, and no alert: %v\n%s", c.Alerts(), r.dump())
+				}
+				fail("other")
+				r.within(time.Minute, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
+			})
+		})
+	}
+}

@@ -198,6 +198,8 @@ type fakeInstances struct {
 
 func (o fakeInstances) Reports(string) *service.Reports { return service.NewReports(o.all) }
 
+func (fakeInstances) Failing(_, _ string) bool { return false }
+
 func (o fakeInstances) Ejected(_, id string) bool {
 	time.Sleep(time.Millisecond)
 	return id == o.ejected

@@ -60,6 +60,8 @@ type Verdict struct {
 	WasReady bool
 	// NoEvidence is true if there is no health data for the instance. This does not clear Ready.
 	NoEvidence bool
+	// HalfOpen is true if the instance was ejected, and is Ready only for limited traffic that tests its recovery.
+	HalfOpen bool
 	// Overridden is true if an operator keeps the instance out of rotation. Ready is then false, but
 	// that says nothing about its health, so no operation waits for it or fails because of it.
 	Overridden bool

@@ -134,7 +134,7 @@ func TestRestore_AlertResolvesWhenGatewaysSync(t *testing.T) {
 		r.within(10*time.Second, "the alert resolves", func() bool { return !older() })
 		events := 0
 		for _, e := range list[alert.Event](r, alert.KindEvent.Name, "hello") {
-			if e.Kind == "store" && strings.Contains(e.Text, "host c has seen epoch 7") {
+			if e.Kind == "store" && strings.Contains(e.Text, "host c has followed a leader (epoch 7)") {
 				events++
 			}
 		}

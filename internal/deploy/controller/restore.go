@@ -309,8 +309,8 @@ func (r *recovery) detectRestoreByEpoch(ctx context.Context, peer string, peerEp
 		return err
 	}
 	r.restoreAlert.replace(alert.New(ReasonStoreRestored,
-		"The store appears to be restored from a backup: {peer} has seen epoch {peer_epoch}, but the store "+
-			"was at epoch {epoch}. Recent changes may be lost. Run `fairlead get`.",
+		"The store appears to be restored from a backup: {peer} has followed a leader (epoch {peer_epoch}) "+
+			"that this store (epoch {epoch}) has no record of. Recent changes may be lost. Run `fairlead get`.",
 		peer, fmt.Sprint(peerEpoch.Number), fmt.Sprint(r.leadership.Epoch().Number)))
 	r.cluster.restoreDetected.Store(true)
 	if err := r.withholdRestoredRoutes(ctx, r.cache.serviceSnapshots()...); err != nil {

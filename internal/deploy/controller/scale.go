@@ -57,6 +57,7 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 		switch {
 		case rev.Value.Exclusive() && len(rev.Value.SlotsOnDrainingHosts(w)) > 0:
 			next.Value = placed.EvictDraining(count, w).ServeUntilStopped(rev.Value.SlotsOnDrainingHosts(w))
+			next.Value.DrainedFrom = distinctHosts(rev.Value.SlotsOnDrainingHosts(w))
 			if err := sc.beginExclusiveDrain(ctx, r, next, w); err != nil {
 				return err
 			}
@@ -154,8 +155,8 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	n := s.EffectiveDesired().Instances
 	for _, rev := range s.ActiveRevisions() {
 		shed := rev.Value.EvictDraining(s.Scaling().InstanceCount(rev.Value), w)
-		if len(shed.Leaving) != len(rev.Value.Leaving) || len(shed.AwaitingReplacement) > 0 {
-			shed.AwaitingReplacement = nil
+		if len(shed.Leaving) != len(rev.Value.Leaving) || len(shed.AwaitingReplacement)+len(shed.DrainedFrom) > 0 {
+			shed.AwaitingReplacement, shed.DrainedFrom = nil, nil
 			r.Stage(putRevision(service.Doc[service.Revision]{Value: shed, Version: rev.Version}))
 		}
 	}

@@ -29,6 +29,12 @@ func TestAllServiceAlerts_ReportsCrashLoopButNotDeploy(t *testing.T) {
 			all, _ := c.AllServiceAlerts("")
 			return len(all["hello"]) == 1 && all["hello"][0].Reason == "NoHealthyInstances"
 		})
+		r.breakRelease("one", hosttest.Behaviour{EarlyExits: 5})
+		r.within(2*time.Minute, "the alert ends before the instance is stable", func() bool {
+			all, _ := c.AllServiceAlerts("")
+			live := r.live("hello-00002")
+			return len(all["hello"]) == 0 && len(live) == 1 && live[0].CrashLooping()
+		})
 	})
 }
 

@@ -129,7 +129,11 @@ func (e *explainer) describeProcesses() (out alert.List) {
 
 // liveCountLine returns a report line such as "web-00001: 2/3 instances live."
 func (e *explainer) liveCountLine(reason alert.Reason, r service.Revision) alert.Alert {
-	return alert.New(reason, "{revision}: {live}/{desired} instances live.", r.Name, e.countLiveSlots(r), len(r.Slots))
+	outgoing := r
+	outgoing.Slots = r.ActiveSlots()[len(r.Slots):]
+	n := e.countLiveSlots(outgoing)
+	return alert.New(reason, "{revision}: {live}/{desired} instances live.", r.Name, e.countLiveSlots(r), len(r.Slots)).
+		AppendIf(n > 0, " Others that serve until they are replaced: {outgoing}.", n)
 }
 
 // describeSlot returns a report line for each process in the slot, or one line if there is no process.

@@ -6,7 +6,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -41,10 +40,8 @@ func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 			"but might not restart if they exit. Run `fairlead get hosts`.", h.Unreachable, h.Desired())
 	}
 	// Discovery raises this alert only for instances that have a process and have been ready.
-	if !s.IsPool() && h.Healthy+h.Unreachable+h.Unknown == 0 && h.Unhealthy > 0 {
-		a := alert.New("NoHealthyInstances", "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)
-		out = append(out, a.AppendIf(h.Recovering > 0, " Serving again after a crash loop: {recovering}. The alert ends once one has run for {stable_after}.",
-			h.Recovering, fleet.StableAfter.String()))
+	if !s.IsPool() && h.Healthy+h.Unreachable+h.Unknown+h.Recovering == 0 && h.Unhealthy > 0 {
+		out.Add("NoHealthyInstances", "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)
 	}
 	return out
 }

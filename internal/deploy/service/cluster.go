@@ -69,6 +69,8 @@ type InstanceObserver interface {
 	LatestReport(host string) fleet.HostState
 	// Ejected reports whether a once-ready instance now fails its health checks, or is overridden.
 	Ejected(service, instance string) bool
+	// Failing reports whether an instance was ejected for its health, and has yet to prove its recovery.
+	Failing(service, instance string) bool
 	// Overridden reports whether an operator keeps an instance out of rotation.
 	Overridden(service, instance string) bool
 	// Unverified reports whether an instance is not ready, or nothing is reporting on its health.
@@ -85,6 +87,8 @@ type PlacementObserver interface {
 	UnhealthyReason(host string) string
 	// Shortage returns the [Scaling.Shortage] of the named service.
 	Shortage(service string) error
+	// StartingElsewhere returns the sorted services whose [Snapshot.FallbackHosts] include host.
+	StartingElsewhere(host string) []string
 	// Volume returns the record of the named volume, completed by what hosts declare and report.
 	Volume(name string) Volume
 	// CheckReconciled returns an error while a host's use of volumes is unknown, because it has not
@@ -168,6 +172,7 @@ func (o ReportsOnly) Reports(service string) *Reports {
 	return cmp.Or(o.byService[service], &Reports{})
 }
 func (o ReportsOnly) LatestReport(host string) fleet.HostState  { return o.hosts[host] }
+func (ReportsOnly) Failing(_, _ string) bool                    { return false }
 func (ReportsOnly) Ejected(_, _ string) bool                    { return false }
 func (ReportsOnly) Overridden(_, _ string) bool                 { return false }
 func (ReportsOnly) Unverified(_, _ string) bool                 { return false }
@@ -175,6 +180,7 @@ func (ReportsOnly) AssignedSlots() map[string]int               { return nil }
 func (ReportsOnly) Reservations() *Reservations                 { return NewReservations() }
 func (ReportsOnly) UnhealthyReason(string) string               { return "" }
 func (ReportsOnly) Shortage(string) error                       { return nil }
+func (ReportsOnly) StartingElsewhere(string) []string           { return nil }
 func (ReportsOnly) Volume(string) Volume                        { return Volume{} }
 func (ReportsOnly) CheckReconciled() error                      { return nil }
 func (ReportsOnly) DoubtfulVolumes() map[string]string          { return nil }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // UpToDate reports whether a deploy would change nothing, because the requested state equals the
@@ -56,21 +57,17 @@ func sameIntent(a, b Desired) bool {
 }
 
 // TrafficSummary describes which revisions receive traffic, as in "web-00002 serves all traffic".
-func (c Catalog) TrafficSummary() string { return c.summarizeTraffic(c.Serves) }
+func (c Catalog) TrafficSummary() string { return c.ObservedTrafficSummary(nil) }
 
-// ObservedTrafficSummary is like [Catalog.TrafficSummary], but says which revisions cannot serve their share.
-// available has the revisions with an instance that is live or can be woken.
-func (c Catalog) ObservedTrafficSummary(available map[string]bool) string {
-	return c.summarizeTraffic(func(revision string) bool { return available[revision] })
-}
-
-func (c Catalog) summarizeTraffic(canServe func(revision string) bool) string {
+// ObservedTrafficSummary is like [Catalog.TrafficSummary], but says which revisions may not serve their share.
+// obstacles has the result of [RunningRevision.ServingObstacle], by revision.
+func (c Catalog) ObservedTrafficSummary(obstacles map[string]string) string {
 	var shares []string
 	parts := filter(c.Traffic, func(p TrafficShare) bool { return p.Percent > 0 })
 	for _, p := range parts {
 		switch {
-		case !canServe(p.Revision):
-			shares = append(shares, p.Revision+" has "+percentText(p.Percent)+" of the traffic but no live instance")
+		case obstacles[p.Revision] != "":
+			shares = append(shares, p.Revision+" has "+percentText(p.Percent)+" of the traffic but "+obstacles[p.Revision])
 		case len(parts) == 1:
 			return p.Revision + " serves all traffic"
 		default:
@@ -78,6 +75,24 @@ func (c Catalog) summarizeTraffic(canServe func(revision string) bool) string {
 		}
 	}
 	return cmp.Or(strings.Join(shares, ", "), "no revision is serving "+c.Service)
+}
+
+// NoReadyInstance is the usual result of [RunningRevision.ServingObstacle] for a revision that cannot serve.
+const NoReadyInstance = "no ready instance"
+
+// ServingObstacle says why the revision may be unable to serve, or returns "" if it has an instance that is live or can
+// be woken. One that awaits its replacement counts.
+func (r RunningRevision) ServingObstacle() string {
+	obstacle := NoReadyInstance
+	serves := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive || i.Sleep.Asleep() }
+	for _, s := range r.ActiveSlots() {
+		if r.cluster.HostUnreachable(s.Host) {
+			obstacle = "host " + s.Host + " is unreachable"
+		} else if !r.cluster.Lost(s.Host) && slices.ContainsFunc(r.Processes(s.ID, r.cluster), serves) {
+			return ""
+		}
+	}
+	return obstacle
 }
 
 func percentText(n int) string { return strconv.Itoa(n) + "%" }

@@ -40,12 +40,49 @@ func (cs *ClusterState) volumeHolding(t Template, host string) string {
 	return v.Name
 }
 
-// DrainObstacle returns an error if the service has a [Scaling.Shortage], or a volume keeps it on a draining host.
+// findRefuges returns the hosts that r may stay on or return to despite a requested drain, because it is exclusive and
+// has failed on every other host that would take it. Its instances stop before their successors start, so it would be down.
+func (f hostFilter) findRefuges(r Revision) []string {
+	if !r.Exclusive() || len(f.failing) == 0 {
+		return nil
+	}
+	cs, hosts := f.cluster, slices.Clone(r.DrainedFrom)
+	for name, h := range cs.Hosts {
+		if h.Reachable() && !f.failing[name] && f.rejection(name, 0) == "" {
+			return nil
+		}
+	}
+	for _, s := range r.Slots {
+		hosts = append(hosts, s.Host)
+	}
+	return filter(hosts, func(host string) bool { return cs.Draining[host] && !cs.Hosts[host].Leaving && !f.failing[host] })
+}
+
+// takesRefugeOn reports whether a draining host is one of [hostFilter.findRefuges].
+func (r Revision) takesRefugeOn(host string, cs *ClusterState) bool {
+	return r.Exclusive() && cs.Draining[host] && slices.Contains(newHostFilter(r, cs).refuges, host)
+}
+
+// FallbackHosts returns the hosts that the service has left, but returns to unless it becomes ready elsewhere.
+func (s *Snapshot) FallbackHosts(cs *ClusterState) (hosts []string) {
+	for _, doc := range s.ActiveRevisions() {
+		r := doc.Value
+		if len(r.DrainedFrom) > 0 && len(r.Slots) > 0 && (planner{snapshot: s}.hasUnfinishedSaga() || r.In(cs).ServingObstacle() != "") {
+			hosts = append(hosts, r.DrainedFrom...)
+		}
+	}
+	return hosts
+}
+
+// DrainObstacle returns an error if the service has a [Scaling.Shortage], or must stay on a draining host.
 func (s Scaling) DrainObstacle(cs *ClusterState) error {
 	for _, doc := range s.ActiveRevisions() {
 		for _, slot := range doc.Value.Slots {
 			if name := cs.volumeHolding(doc.Value.Template, slot.Host); name != "" {
 				return fmt.Errorf("%w (the data of volume %s is on host %s, which is draining)", ErrNoCapacity, name, slot.Host)
+			}
+			if doc.Value.takesRefugeOn(slot.Host, cs) {
+				return fmt.Errorf("%w (%s has failed on every other host, so it stays on host %s; repair or add a host)", ErrNoCapacity, s.Service, slot.Host)
 			}
 		}
 	}
@@ -92,11 +129,11 @@ func (cs *ClusterState) CheckCapacity() error {
 
 // SlotsOnDrainingHosts returns the slots to move off draining hosts, or nil if no host accepts new
 // instances. If r forbids old and new instances to overlap, slots on unreachable hosts are omitted,
-// because their stop cannot be confirmed. So are those that a volume keeps on their host.
+// because their stop cannot be confirmed. So are those that can run on no other host.
 func (r Revision) SlotsOnDrainingHosts(cs *ClusterState) []Slot {
 	out := filter(r.Slots, func(s Slot) bool {
 		return cs.DrainReason(s.Host) != "" && !cs.Lost(s.Host) && (!r.Exclusive() || cs.Hosts[s.Host].Reachable()) &&
-			cs.volumeHolding(r.Template, s.Host) == ""
+			cs.volumeHolding(r.Template, s.Host) == "" && !r.takesRefugeOn(s.Host, cs)
 	})
 	if len(out) == 0 || r.Template.KubernetesRuntime() != "" || cs.CheckCapacity() != nil {
 		return nil
@@ -174,6 +211,10 @@ func (cs *ClusterState) DrainStatus(host string) alert.Alert {
 		}
 	}
 	if len(running) == 0 {
+		if services := cs.StartingElsewhere(host); len(services) > 0 {
+			return alert.New("HostDraining", "Waiting for {services} to be ready on another host ({cause}). If that fails, this host is needed again.",
+				services, reason)
+		}
 		return alert.New("HostDrained", "Drain complete: the host runs no instances and accepts no new ones (reason: {cause}).", reason).
 			AppendIf(len(h.ManagedVolumes) > 0, " It still has the data of these volumes, so move them before you retire it: {volumes}.", h.ManagedVolumes)
 	}

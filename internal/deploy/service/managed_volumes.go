@@ -3,6 +3,7 @@ package service
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -100,6 +101,11 @@ func (cs *ClusterState) LostDataHint(name string) string {
 		return fmt.Sprintf("host %s has a copy, which is current if the volume was moved there after a restored backup. To use that copy, run "+
 			"`fairlead volume delete %s --force`, which forgets only the missing data. To overwrite it, run "+
 			"`fairlead volume import %[2]s FILE --force --host %[1]s`", copies[len(copies)-1], name)
+	}
+	for _, host := range slices.Sorted(maps.Keys(cs.Hosts)) {
+		if v.Managed && host != v.Host && !cs.Hosts[host].Reachable() && !cs.Retired[host] {
+			return fmt.Sprintf("if you restored a backup from before a move, first reconnect host %s, which may have it. Otherwise %s", host, v.LostDataHint(name))
+		}
 	}
 	return v.LostDataHint(name)
 }

@@ -84,11 +84,13 @@ func (r RunningRevision) healthRank(s Slot) int {
 const minEjectedPerHost = 2
 
 // UnhealthyHosts returns an alert message for each suspect host, keyed by name. A host is suspect if
-// all of its live instances are ejected, although one of their services is healthy elsewhere.
+// all of its live instances are failing, although one of their services is healthy elsewhere.
 func (cs *ClusterState) UnhealthyHosts() map[string]string {
 	unhealthy := map[string]string{}
 	hasVerdict := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive && i.Address != "" }
-	healthy := func(i fleet.Instance) bool { return hasVerdict(i) && !cs.Ejected(i.Service, i.ID) }
+	healthy := func(i fleet.Instance) bool {
+		return hasVerdict(i) && !cs.Ejected(i.Service, i.ID) && !cs.Failing(i.Service, i.ID)
+	}
 	healthyServices := map[string]bool{}
 	isServiceHealthy := func(name string) bool {
 		if _, known := healthyServices[name]; !known {
@@ -114,6 +116,24 @@ func (cs *ClusterState) UnhealthyHosts() map[string]string {
 		}
 	}
 	return unhealthy
+}
+
+// failingHosts returns the set of hosts on which all live instances of r are failing, unless most hosts are such.
+func (r RunningRevision) failingHosts() map[string]bool {
+	failing, working := map[string]bool{}, map[string]bool{}
+	for _, i := range r.cluster.InstancesOf(r.Service) {
+		if working[i.Host] || i.State != fleet.InstanceLive || i.Address == "" || !r.Owns(i) {
+			continue
+		}
+		if failing[i.Host] = true; !r.cluster.Failing(i.Service, i.ID) {
+			working[i.Host] = true
+			delete(failing, i.Host)
+		}
+	}
+	if len(failing) > len(working) {
+		return nil
+	}
+	return failing
 }
 
 // Avoiding returns cs with placement using the given hosts only as a last resort.

@@ -162,6 +162,8 @@ type Revision struct {
 	// FailedHosts holds when instances were moved off each host because they failed there, so that a new
 	// leader also avoids it.
 	FailedHosts map[string]time.Time `json:"failedHosts,omitempty"`
+	// DrainedFrom lists the hosts that an unfinished drain has moved exclusive instances off, and that they may return to.
+	DrainedFrom []string `json:"drainedFrom,omitempty"`
 	// NextIndex is the index of the next slot. Indexes are never reused.
 	NextIndex int `json:"nextIndex,omitempty"`
 	// RestartGeneration is the last Desired.RestartGeneration applied to the instances.

@@ -174,29 +174,38 @@ type hostFilter struct {
 	reserved map[string]Capacity // what other revisions need, by host
 	failing  map[string]bool     // see [FailureLog.Avoided]
 	tooSmall map[string]bool     // see [FailureLog.DoesNotFit]
+	ejecting map[string]bool     // see [RunningRevision.failingHosts]
+	refuges  []string            // see [hostFilter.findRefuges]
 
 	commandHost string // see [Revision.commandHost]
 }
 
 func (f hostFilter) avoids(host string) bool {
-	return f.failing[host] || f.tooSmall[host] || f.cluster.avoided[host]
+	return f.failing[host] || f.tooSmall[host] || f.ejecting[host] || f.cluster.avoided[host]
 }
 
 func newHostFilter(r Revision, cs *ClusterState) hostFilter {
 	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing, failing: cs.Failures.Avoided(r)}
 	f.commandHost, f.tooSmall = r.commandHost(cs), cs.Failures.tooSmall(r, cs.Hosts)
+	f.ejecting, f.reserved = r.In(cs).failingHosts(), r.reservedByOthers(cs)
+	f.refuges = f.findRefuges(r)
+	return f
+}
+
+// reservedByOthers returns what other revisions need on each host, or nil if r needs nothing.
+func (r Revision) reservedByOthers(cs *ClusterState) map[string]Capacity {
 	if r.Template.Reserved().IsZero() {
-		return f
+		return nil
 	}
 	all, exclusive := cs.Reservations(), r.Exclusive()
-	f.reserved = maps.Clone(all.firm)
+	reserved := maps.Clone(all.firm)
 	for name, res := range all.byRevision {
 		stopsFirst := exclusive && res.service == r.Service
 		if !res.preemptible && (name == r.Name || stopsFirst) {
-			res.addTo(f.reserved, -1)
+			res.addTo(reserved, -1)
 		}
 	}
-	return f
+	return reserved
 }
 
 // rejection returns why a host that has n of the revision's instances cannot take another, or "".
@@ -211,7 +220,7 @@ func (f hostFilter) rejection(host string, n int) string {
 		return "no container runtime"
 	}
 	unschedulable := f.cluster.UnschedulableReason(host)
-	if unschedulable != "" && f.cluster.volumeHolding(f.template, host) != "" {
+	if unschedulable != "" && (f.cluster.volumeHolding(f.template, host) != "" || slices.Contains(f.refuges, host)) {
 		unschedulable = f.cluster.Hosts[host].UnschedulableReason // it can run nowhere else, so a drain must not keep it down
 	}
 	return cmp.Or(unschedulable, f.missingLabel(host), f.missingVolume(host), f.shortage(host, n))

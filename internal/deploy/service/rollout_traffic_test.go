@@ -67,9 +67,13 @@ func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
 
 func TestObservedTrafficSummary_DoesNotSayThatADeadRevisionServes(t *testing.T) {
 	c := Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}
-	for _, live := range []bool{true, false} {
-		if got := c.ObservedTrafficSummary(map[string]bool{"web-00001": live}); (got == c.TrafficSummary()) != live {
-			t.Errorf("live = %v: %q", live, got)
+	s := steadySnapshot()
+	cs, r := healthyCluster(s), s.Revisions[0].Value
+	r, c.Traffic[0].Revision = r.Evict(r.Slots), r.Name
+	for _, awaited := range [][]Slot{nil, r.Leaving} {
+		got := c.ObservedTrafficSummary(map[string]string{r.Name: r.ServeUntilStopped(awaited).In(cs).ServingObstacle()})
+		if (got == c.TrafficSummary()) != (awaited != nil) {
+			t.Errorf("with %v awaiting replacement: %q", awaited, got)
 		}
 	}
 }

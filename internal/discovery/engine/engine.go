@@ -416,6 +416,8 @@ type Readiness struct {
 	EverReady bool
 	// HealthUnknown is true if there is no recent evidence.
 	HealthUnknown bool
+	// HalfOpen is true if the instance was ejected, and is ready only for limited traffic that tests its recovery.
+	HalfOpen bool
 	// Overridden is true if an operator keeps the instance out of rotation, so that it has no verdict
 	// on its health.
 	Overridden bool
@@ -433,7 +435,7 @@ func (e *Engine) Readiness(service, instance string) Readiness {
 		return r
 	}
 	if x, _ := t.index.Get(instance); x.InRotation && x.Service == service {
-		return Readiness{Ready: true, EverReady: true, HealthUnknown: x.HealthUnknown}
+		return Readiness{Ready: true, EverReady: true, HealthUnknown: x.HealthUnknown, HalfOpen: x.HalfOpen}
 	}
 	t.shardOf(service).query(func(sh *shard) { r = sh.readiness(sh.eval.Health(service).Find(instance)) })
 	return r
@@ -448,7 +450,7 @@ func (sh *shard) readiness(x *registry.Instance) Readiness {
 	case overridden || s.Rule == eligibility.OperatorEjected: // the verdict lags by one tick
 		return Readiness{EverReady: x.EverReady, Overridden: true, Reason: "an operator took it out of rotation"}
 	case s.InRotation():
-		return Readiness{Ready: true, EverReady: true, HealthUnknown: s.Verdict == eligibility.Unknown}
+		return Readiness{Ready: true, EverReady: true, HealthUnknown: s.Verdict == eligibility.Unknown, HalfOpen: s.Rule == eligibility.HalfOpen}
 	}
 	status, _ := sh.eval.Status(x.NumericID) // last, because the explanation is expensive
 	return Readiness{

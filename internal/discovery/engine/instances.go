@@ -74,6 +74,7 @@ func (sh *shard) publishCondition(x *registry.Instance, c evaluate.Condition) {
 func indexEntry(x *registry.Instance, c evaluate.Condition) registry.Entry {
 	return registry.Entry{
 		Service: x.Service, Revision: x.Revision, NumericID: x.NumericID, InRotation: c.InRotation, HealthUnknown: c.HealthUnknown,
+		HalfOpen: c.HalfOpen,
 	}
 }
 

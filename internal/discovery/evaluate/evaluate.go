@@ -233,6 +233,7 @@ type Condition struct {
 	InRotation    bool // by its verdict, and no operator overrides that
 	HealthUnknown bool // its verdict is unknown
 	Starting      bool
+	HalfOpen      bool // it was ejected, and gets limited traffic to test its recovery
 	// EnoughTraffic means that it could be evaluated without probes. A static instance never can, because no
 	// source reports the loss of its machine.
 	EnoughTraffic bool
@@ -250,7 +251,7 @@ func (inst *instance) currentCondition(now int64) Condition {
 		EnoughTraffic: !p.Static && s.HasEnoughTraffic(p, now),
 		KnownDown:     r.Gone || r.Terminating || r.Expired || p.Static && !s.Ready || s.FailsWithoutProbers(p),
 
-		ServesDespiteProbes: s.ServesDespiteProbes(p, now),
+		ServesDespiteProbes: s.ServesDespiteProbes(p, now), HalfOpen: s.Rule == eligibility.HalfOpen,
 	}
 }
 

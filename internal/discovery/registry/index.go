@@ -18,6 +18,7 @@ type Entry struct {
 	NumericID         uint32
 	InRotation        bool // by its verdict, and no operator overrides that
 	HealthUnknown     bool // its verdict is unknown
+	HalfOpen          bool // it was ejected, and gets limited traffic to test its recovery
 }
 
 // Index finds the instances of all shards by ID, and assigns their numeric IDs. It is safe for concurrent use.
