@@ -164,14 +164,15 @@ func (sv *supervisor) adoptExited(f foundInstance) (finished *instance, err erro
 	}
 	r := f.rec
 	sv.log.Info("instance exited while the host was down", "instance", r.ID, "slot", r.Assignment.Slot)
-	ranSinceBoot := f.proc != nil && (!exit.Unknown || r.Announced)
+	// If its shim died too, the program is no more to blame than for a reboot. The host's container may have been restarted.
+	exitedByItself := f.proc != nil && !exit.Unknown
 	taskRan := r.Assignment.RunsTasks() && (r.Announced || r.Task.Result != nil || r.Assignment.RunsRelease())
 	if f.proc == nil {
 		exit = driver.Exit{Unknown: true, Detail: "the machine restarted"}
 	}
 	sv.table.mu.Lock()
 	s := sv.table.slots[r.Assignment.Slot]
-	if !ranSinceBoot && !taskRan || s == nil {
+	if !exitedByItself && !taskRan || s == nil {
 		sv.credits.RecordExit(r.ID, r.Port, r.Announced)
 		sv.table.mu.Unlock()
 		inst := sv.launcher.newInstance(r)

@@ -2,6 +2,7 @@ package host_test
 
 import (
 	"encoding/json"
+	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -17,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -124,6 +126,22 @@ func TestAdopt_ReplacesInstancesOfAMovedDirectory(t *testing.T) {
 	r.await(t, "the replacement to be the only instance", func(inst *pb.InstanceReport) bool {
 		return inst.GetState() == "live" && inst.GetId() != old.GetId() && len(host.InstancePIDs(old.GetId())) == 0
 	})
+}
+
+func TestAdopt_DoesNotBlameAProgramThatDiedWithItsHostAndShim(t *testing.T) {
+	dir, old := killedHost(t)
+	program, err := process.Stat(int(old.GetPid()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(syscall.Kill(program.Parent, syscall.SIGKILL), syscall.Kill(program.PID, syscall.SIGKILL)); err != nil {
+		t.Fatal(err)
+	}
+	waitFor(t, "the program exits", func() bool { return len(host.InstancePIDs(old.GetId())) == 0 })
+	r := startHostIn(t, dir, nil)
+	if got := r.awaitLive(t); got.GetId() == old.GetId() || got.GetRestarts() != 0 || len(r.Reports()) != 1 {
+		t.Errorf("reports = %v, want a new instance and no exit", r.Reports())
+	}
 }
 
 func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {
