@@ -32,7 +32,9 @@ type healthReader struct {
 }
 
 // deployedHealth returns the health of a service that Fairlead runs on its hosts.
-func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes, revisions []service.Revision, cluster *service.ClusterState) service.Health {
+func (hr *healthReader) deployedHealth(
+	d *service.Desired, c service.Catalog, routes service.Routes, revisions []service.Revision, cluster *service.ClusterState,
+) service.Health {
 	if !hr.leader.Leading() {
 		return service.Health{}
 	}
@@ -49,6 +51,7 @@ func (hr *healthReader) deployedHealth(c service.Catalog, routes service.Routes,
 	})
 	h := service.DeployedHealth(c, revisions, cluster, verdicts, revoked)
 	h.Restoring = routes.Withheld
+	h.AddUnplaced(d)
 	addDoubt(&h, doubt)
 	return h
 }
@@ -126,7 +129,7 @@ func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.Clu
 		return hr.registeredHealth(s.Service)
 	}
 	revisions := wire.MapSlice(s.Revisions, func(r service.Doc[service.Revision]) service.Revision { return r.Value })
-	return hr.withOtherSources(s.Service, hr.deployedHealth(s.Catalog.Value, s.Routes.Value, revisions, cluster))
+	return hr.withOtherSources(s.Service, hr.deployedHealth(&s.Desired.Value, s.Catalog.Value, s.Routes.Value, revisions, cluster))
 }
 
 func instanceHealth(s *engine.InstanceStatus) service.InstanceHealth {

@@ -135,6 +135,11 @@ func (a *serviceAPI) WatchDeployment(
 			if (e.Outcome != "done" || req.GetKind() == "abort") && len(e.Traffic) > 0 && !e.Pool {
 				out.Result.Serving = a.observedTraffic(ctx, req.GetService(), e.Traffic)
 			}
+			if e.Stopped && e.Hint == "" && a.Leader.Leading() {
+				if s, cluster, err := a.state.Snapshot(ctx, req.GetService()); err == nil {
+					out.Result.Hint = s.UnconfirmedStopWarning(cluster)
+				}
+			}
 			if !e.Deleted {
 				out.Result.Serving = a.withinSource(ctx, req.GetService(), out.Result.Serving)
 				out.Result.Url, out.Result.Access = a.access.lookup(ctx, req.GetService())

@@ -61,7 +61,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	if !d.IsPool() {
 		out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
 	}
-	out.Health = healthProto(a.health.withOtherSources(name, a.health.deployedHealth(catalog, routes, revisions, cluster)))
+	out.Health = healthProto(a.health.withOtherSources(name, a.health.deployedHealth(&d, catalog, routes, revisions, cluster)))
 	alerts, _ := a.alertsOf(name)
 	out.Alerts, out.Certificates = conditionsProto(alerts), conditionsProto(a.access.https(ctx, name).States)
 	out.Revisions = revisionsProto(revisions, catalog)

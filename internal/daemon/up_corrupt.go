@@ -102,7 +102,8 @@ func (lc *localCluster) runWithoutControl(ctx context.Context, cause error) (err
 	refusals := &http.Server{ReadHeaderTimeout: 10 * time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		refusal := outage
 		if recovered() {
-			refusal = errcode.New(errcode.Unavailable, "try again shortly", "%s; the control plane starts once the gateway's open requests have ended", recovery)
+			refusal = errcode.New(errcode.Unavailable, "try again shortly",
+				"%s; the control plane starts once the gateway's open requests have ended", recovery)
 		}
 		_ = connect.NewErrorWriter().Write(w, r, errcode.ToConnect(refusal)) // the client may have left
 	})}

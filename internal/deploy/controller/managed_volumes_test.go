@@ -432,3 +432,38 @@ func TestManagedVolume_WorkloadStartsAgainOnItsHost(t *testing.T) {
 		})
 	}
 }
+
+func TestManagedVolume_WorkloadStartsAsSoonAsItsHostReturns(t *testing.T) {
+	withVolumes(t, func(r *volumeFixture) {
+		r.mount("db", "x")
+		r.hosts.Disconnect("a")
+		time.Sleep(time.Minute)
+		r.scaleTo("db", 0)
+		time.Sleep(2 * time.Minute)
+		desired := func() *service.Desired {
+			d, _ := get[service.Desired](r.fixture, service.KindDesired.Name, "db")
+			return &d
+		}
+		s := service.Snapshot{
+			Desired:   service.Doc[service.Desired]{Value: *desired(), Version: 1},
+			Revisions: []service.Doc[service.Revision]{{Value: r.revision("db-00001")}},
+		}
+		if !strings.HasSuffix(s.UnconfirmedStopWarning(r.leader.ClusterState()), " a.") {
+			t.Errorf("no warning that db still runs\n%s", r.dump())
+		}
+		r.hosts.Connect("a")
+		time.Sleep(time.Minute)
+		r.expect("")
+		r.hosts.PowerOff("a")
+		time.Sleep(time.Minute)
+		r.scaleTo("db", 1)
+		time.Sleep(17 * time.Minute)
+		health := service.Health{Observed: true, Stopped: true}
+		if health.AddUnplaced(desired()); health.Stopped || health.Pending != 1 {
+			t.Errorf("health = %+v", health)
+		}
+		r.hosts.Connect("a")
+		time.Sleep(10 * time.Second)
+		r.expect("db@a")
+	})
+}

@@ -36,7 +36,7 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	gone, drains := map[string]bool{}, map[string]bool{} // sets of hosts
 	resized, err := s.Scaling().ResizeActive(w)
 	if errors.Is(err, service.ErrNoCapacity) && s.Catalog.Value.ObservedGeneration < r.Record.Generation {
-		return reportFailure(ctx, r, err) // to the operator who asked to scale
+		return reportFailure(ctx, r, newFailure(service.FailureNoCapacity, "%v", err)) // to the operator who asked to scale
 	} else if err != nil {
 		return err // a saga that was never saved is simply retried at each reconciliation
 	}

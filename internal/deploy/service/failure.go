@@ -39,6 +39,7 @@ const (
 const (
 	FailureHostUnreachable saga.Code = "HostUnreachable"
 	FailureHostError       saga.Code = "HostError"          // for example, a full disk or no free port
+	FailureNoCapacity      saga.Code = "NoCapacity"         // no host can take the instances that an operator asked for
 	FailureOverridden      saga.Code = "InstanceOverridden" // an exclusive drain or restart waits for an override to end
 	FailureVolumeInUse     saga.Code = "VolumeInUse"        // a host reports another writer of a volume
 	FailureTrafficConflict saga.Code = "TrafficConflict"    // traffic targets another revision, which cannot run

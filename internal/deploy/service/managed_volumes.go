@@ -104,7 +104,8 @@ func (cs *ClusterState) LostDataHint(name string) string {
 	}
 	for _, host := range slices.Sorted(maps.Keys(cs.Hosts)) {
 		if v.Managed && host != v.Host && !cs.Hosts[host].Reachable() && !cs.Retired[host] {
-			return fmt.Sprintf("if you restored a backup from before a move, first reconnect host %s, which may have it. Otherwise %s", host, v.LostDataHint(name))
+			return fmt.Sprintf("if you restored a backup from before a move, first reconnect host %s, which may have it. Otherwise %s",
+				host, v.LostDataHint(name))
 		}
 	}
 	return v.LostDataHint(name)

@@ -214,6 +214,8 @@ func (p planner) planResumeSaga() (work Work, blocking bool) {
 			return work, true
 		case p.snapshot.Desired.Value.Generation > r.Generation:
 			return newResumeSagaWork(doc, fmt.Sprintf("generation %d requests a retry", p.snapshot.Desired.Value.Generation)), true
+		case r.Code == FailureNoCapacity && p.canPlace():
+			return newResumeSagaWork(doc, "a host can now take the instances"), true
 		case p.cluster.RetryDue(r):
 			return newResumeSagaWork(doc, fmt.Sprintf("the retry delay after attempt %d has elapsed", r.Attempt)), true
 		}

@@ -87,6 +87,11 @@ func (cs *ClusterState) ShortageAlerts(service string) (out alert.List) {
 	return out
 }
 
+func (p planner) canPlace() bool {
+	_, err := p.snapshot.Scaling().ResizeActive(p.cluster)
+	return err == nil
+}
+
 // planScaleIfPossible omits automatic scaling that cannot be placed, because it would fail again and
 // again, and keep repairs and cleanup from running. A request still gets a saga to report its failure.
 func (p planner) planScaleIfPossible() Work {

@@ -3,6 +3,7 @@ package service
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -15,8 +16,35 @@ import (
 // Stopped reports whether the workload has a fixed count of zero.
 func (s *Snapshot) Stopped() bool {
 	d := &s.Desired.Value
-	possible := d.Instances == 0 || d.PreviousSettings != nil && d.PreviousSettings.Instances == 0
-	return possible && s.Desired.Exists() && !d.Deleted && s.EffectiveDesired().Instances == 0
+	return d.mayBeStopped() && s.Desired.Exists() && !d.Deleted && s.EffectiveDesired().Instances == 0
+}
+
+// mayBeStopped reports whether the count is zero, or would be if the latest deploy failed.
+func (d *Desired) mayBeStopped() bool {
+	return d.Instances == 0 || d.PreviousSettings != nil && d.PreviousSettings.Instances == 0
+}
+
+// AddUnplaced counts the instances of a stopped workload that d starts, but that have no host yet.
+func (h *Health) AddUnplaced(d *Desired) {
+	if h.Stopped && !d.mayBeStopped() {
+		h.Stopped, h.Pending = false, d.Instances
+	}
+}
+
+// UnconfirmedStopWarning names the unreachable hosts on which a stopped workload may still run. It is "" if there are none.
+func (s *Snapshot) UnconfirmedStopWarning(cs *ClusterState) string {
+	var hosts []string
+	for _, doc := range s.Revisions {
+		for _, slot := range doc.Value.Leaving {
+			if !cs.Hosts[slot.Host].Reachable() && !cs.IsRetired(slot.Host) && !slices.Contains(hosts, slot.Host) {
+				hosts = append(hosts, slot.Host)
+			}
+		}
+	}
+	if len(hosts) == 0 || !s.Stopped() {
+		return ""
+	}
+	return "Warning: it may still run, and write, on these unreachable hosts until they reconnect: " + strings.Join(hosts, ", ") + "."
 }
 
 // wasStopped reports whether the count that was last applied is zero.

@@ -18,6 +18,7 @@ type Result struct {
 	Serving  string // describes the current traffic split
 	Pool     bool   // the workload is a pool, which has no traffic
 	Deleted  bool   // the service is deleted or being deleted
+	Stopped  bool   // the change is done, and the count is zero
 
 	// The remaining fields describe a failure.
 	ReasonCode string
@@ -192,7 +193,7 @@ func (wt *watcher) newResult(outcome string, r saga.Record, reason string) *Resu
 	if outcome == "done" {
 		e.Hint = wt.pinnedTrafficHint(r)
 		if notice := wt.desired.Value.StoppedNotice(); len(notice) > 0 {
-			e.Serving = notice[0].Message
+			e.Serving, e.Stopped = notice[0].Message, true
 		}
 	}
 	return e
