@@ -505,6 +505,30 @@ func TestBadHost_ExclusiveServiceReturnsToItsDrainingHost(t *testing.T) {
 	}
 }
 
+func TestBadHost_DeployDoesNotCompleteADrain(t *testing.T) {
+	for name, fault := range hostFaults {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				c := r.startExclusive(1)
+				r.breakHosts(fault, "b")
+				if err := c.DrainHost(r.t.Context(), "a", true); err != nil {
+					r.t.Fatal(err)
+				}
+				time.Sleep(4 * time.Second)
+				r.write("solo", func(d *service.Desired) { d.Template.Command = []string{"next"} })
+				for range 300 {
+					if time.Sleep(time.Second); c.ClusterState().DrainStatus("a").Reason == "HostDrained" {
+						t.Fatalf("the drain is shown as complete\n%s", r.dump())
+					}
+				}
+				if running := r.hosts.Running(); len(running) != 1 || running[0].Host != "a" {
+					t.Errorf("the service does not run on host a\n%s", r.dump())
+				}
+			})
+		})
+	}
+}
+
 func TestBadProgram_ExclusiveServiceStaysOffADrainedHost(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		c := r.startExclusive(1)

@@ -67,7 +67,7 @@ func (r Revision) takesRefugeOn(host string, cs *ClusterState) bool {
 func (s *Snapshot) FallbackHosts(cs *ClusterState) (hosts []string) {
 	for _, doc := range s.ActiveRevisions() {
 		r := doc.Value
-		if len(r.DrainedFrom) > 0 && len(r.Slots) > 0 && (planner{snapshot: s}.hasUnfinishedSaga() || r.In(cs).ServingObstacle() != "") {
+		if len(r.DrainedFrom) > 0 && !s.Stopped() && (planner{snapshot: s}.hasUnfinishedSaga() || r.In(cs).ServingObstacle() != "") {
 			hosts = append(hosts, r.DrainedFrom...)
 		}
 	}
