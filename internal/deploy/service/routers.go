@@ -95,8 +95,8 @@ func (g KnownGateway) syncState(s *Snapshot, cs *ClusterState) (routing.SyncStat
 	return routing.SyncCurrent, "current"
 }
 
-// StrandedCredits counts the credits held by a gateway that hosts can no longer reach. Other gateways
-// cannot use them until that gateway reconnects, restarts, is known to have exited, or is retired.
+// StrandedCredits counts the credits held by a gateway that hosts cannot reach, or that returns none. Other gateways
+// cannot use them until that gateway returns them, restarts, is known to have exited, or is retired.
 type StrandedCredits struct {
 	Gateway string
 	// Credits is the number stranded, out of the Total of all live instances.

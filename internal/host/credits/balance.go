@@ -13,7 +13,7 @@ func (l *ledger) eligibleGateways(p *instanceCredits) []string {
 	}
 	var out []string
 	for name, g := range l.gateways {
-		if g.connected && !g.barred && !p.suspended[name] {
+		if g.connected && !g.barred && !p.suspended[name] && (p.strict || !l.withholds(p, name)) {
 			out = append(out, name)
 		}
 	}
@@ -36,7 +36,9 @@ func (l *ledger) redistribute() []creditMessage {
 // recallExcess recalls all credits of barred gateways. If the other connected gateways exceed the instance's
 // capacity, it recalls the difference from those that own the most.
 func (l *ledger) recallExcess(instance string, p *instanceCredits) []creditMessage {
-	owners := slices.DeleteFunc(slices.Sorted(maps.Keys(p.owned)), func(name string) bool { return !l.gateways[name].connected })
+	owners := slices.DeleteFunc(slices.Sorted(maps.Keys(p.owned)), func(name string) bool {
+		return !l.gateways[name].connected || !p.strict && l.withholds(p, name)
+	})
 	kept, total := map[string]int{}, 0
 	for _, name := range owners {
 		if !l.gateways[name].barred {

@@ -39,7 +39,7 @@ type Config struct {
 	Dir            *statedir.Dir
 	// ReleasePort is called once no gateway can have a connection to an exited instance.
 	ReleasePort func(port int, instance string, exited time.Time) error
-	// OnChange signals that the credits of disconnected gateways may have changed. No lock is held.
+	// OnChange signals that the result of StrandedCredits may have changed. No lock is held.
 	OnChange func()
 	// OnDemand signals that a gateway has queued requests for a request group. No lock is held.
 	OnDemand func(group string)
@@ -133,6 +133,7 @@ func (b *Broker) start() {
 	b.SetHasLeader(false)
 	b.workers.Go(func() {
 		var due <-chan time.Time // nil while there is nothing to rebalance
+		withheld := 0
 		for expiry := time.Tick(unlistedRetention / 4); ; {
 			select {
 			case <-expiry:
@@ -145,7 +146,10 @@ func (b *Broker) start() {
 				}
 			case <-due:
 				due = nil
-				b.rebalance()
+				if n := b.rebalance(); n != withheld {
+					withheld = n
+					b.notify()
+				}
 			case <-b.ctx.Done():
 				return
 			}
@@ -154,15 +158,18 @@ func (b *Broker) start() {
 }
 
 // rebalance moves credits to the gateways that have queued requests, and repeats while any has.
-func (b *Broker) rebalance() {
+// It also repeats while a gateway withholds credits, and returns [ledger.withheldCount].
+func (b *Broker) rebalance() (withheld int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.sendLocked(b.ledger.rebalance())
+	withheld = b.ledger.withheldCount()
 	for _, g := range b.ledger.gateways {
-		if len(g.queueLengths) > 0 {
+		if len(g.queueLengths) > 0 || withheld > 0 {
 			notify.Signal(b.unbalanced)
 		}
 	}
+	return withheld
 }
 
 // Wait blocks until the broker's goroutines have returned.
@@ -263,7 +270,7 @@ func (b *Broker) Withdraw(id string, drainTimeout time.Duration) {
 	}
 }
 
-// StrandedCredits returns how many of an instance's credits each disconnected gateway may hold.
+// StrandedCredits returns how many of an instance's credits each gateway may hold that is disconnected or returns none.
 func (b *Broker) StrandedCredits(id string) map[string]int {
 	b.mu.Lock()
 	defer b.mu.Unlock()

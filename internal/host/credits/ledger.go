@@ -19,13 +19,15 @@ type instanceCredits struct {
 	group    string         // the instance's request group
 	capacity int            // total credits: the instance's concurrency
 	owned    map[string]int // positive credit counts, keyed by gateway
-	// strict is set if the user chose the limit. The credits of a disconnected gateway then count against it.
+	// strict is set if the user chose the limit. Credits that a gateway withholds then count against it.
 	strict bool
 	// suspended is the set of gateways whose connections the instance refused. They get no credits
 	// until it passes a readiness check.
 	suspended map[string]bool
 	// recalled counts the credits that each gateway has been asked to return.
 	recalled map[string]int
+	// unanswered counts, by gateway, the rebalances that found a recall outstanding since it last returned a credit.
+	unanswered map[string]int
 	// lastReturn orders the gateways by when they last returned credits. Values come from returnCount.
 	lastReturn  map[string]uint64
 	returnCount uint64 // how many times gateways have returned credits
@@ -58,11 +60,20 @@ func (c *instanceCredits) totalOwned() int {
 	return sum
 }
 
+// maxUnanswered is the number of rebalances, 10 s, for which a gateway may return none of the credits that others need.
+const maxUnanswered = 40
+
+// withholds reports whether credits cannot be recalled from a gateway, because it is disconnected or returns none.
+// Its requests may just be long, so it keeps the credits.
+func (l *ledger) withholds(p *instanceCredits, gateway string) bool {
+	return !l.gateways[gateway].connected || p.unanswered[gateway] >= maxUnanswered
+}
+
 // free returns the number of credits that can be granted. It is negative while gateways may hold too many.
 func (l *ledger) free(p *instanceCredits) int {
 	n := p.capacity
 	for name, owned := range p.owned {
-		if p.strict || l.gateways[name].connected {
+		if p.strict || !l.withholds(p, name) {
 			n -= owned
 		}
 	}
@@ -108,6 +119,7 @@ func (c *instanceCredits) removeGateway(gateway string) {
 	delete(c.owned, gateway)
 	delete(c.suspended, gateway)
 	delete(c.recalled, gateway)
+	delete(c.unanswered, gateway)
 	delete(c.lastReturn, gateway)
 }
 
@@ -116,7 +128,8 @@ func (c *instanceCredits) removeGateway(gateway string) {
 func (l *ledger) addInstance(instance, requestGroup string, concurrency int, owned map[string]int) []creditMessage {
 	p := &instanceCredits{
 		group: requestGroup, capacity: service.Template{Concurrency: concurrency}.MaxConcurrency(), strict: concurrency > 0,
-		owned: map[string]int{}, suspended: map[string]bool{}, recalled: map[string]int{}, lastReturn: map[string]uint64{},
+		owned: map[string]int{}, suspended: map[string]bool{}, lastReturn: map[string]uint64{},
+		recalled: map[string]int{}, unanswered: map[string]int{},
 	}
 	l.instances[instance] = p
 	for name := range l.gateways {
@@ -160,15 +173,27 @@ func (l *ledger) mayOwnCredits(gateway, instance string) bool {
 	return p != nil && p.owned[gateway] > 0
 }
 
-// strandedCredits returns how many of an instance's credits are reserved for each disconnected gateway.
+// strandedCredits returns how many of an instance's credits are reserved for each gateway that withholds them.
 func (l *ledger) strandedCredits(instance string) map[string]int {
 	p := l.instances[instance]
 	if p == nil || !p.strict {
 		return nil
 	}
 	out := maps.Clone(p.owned)
-	maps.DeleteFunc(out, func(name string, _ int) bool { return l.gateways[name].connected })
+	maps.DeleteFunc(out, func(name string, _ int) bool { return !l.withholds(p, name) })
 	return out
+}
+
+// withheldCount returns for how many pairs of instance and gateway the recalls have gone unanswered for too long.
+func (l *ledger) withheldCount() (n int) {
+	for _, p := range l.instances {
+		for _, unanswered := range p.unanswered {
+			if unanswered >= maxUnanswered {
+				n++
+			}
+		}
+	}
+	return n
 }
 
 // reclaim gives an exited gateway's credits for an instance to the other gateways.
@@ -190,8 +215,11 @@ func (l *ledger) connect(gateway string, heldCredits map[string]int) []creditMes
 	}
 	g.connected, g.queueLengths = true, map[string]int{}
 	for instance, p := range l.instances {
+		owned, unanswered := p.owned[gateway], p.unanswered[gateway]
 		p.removeGateway(gateway)
-		p.setOwned(gateway, min(heldCredits[instance], p.capacity))
+		if p.setOwned(gateway, min(heldCredits[instance], p.capacity)); owned > 0 && p.owned[gateway] >= owned {
+			p.unanswered[gateway] = unanswered // reconnecting is not an answer
+		}
 	}
 	return l.redistribute()
 }
@@ -220,6 +248,10 @@ func (l *ledger) returnCredits(gateway, instance string, n int) []creditMessage 
 	p.recalled[gateway] = max(p.recalled[gateway]-n, 0)
 	p.returnCount++
 	p.lastReturn[gateway] = p.returnCount
+	withheld := p.unanswered[gateway] >= maxUnanswered
+	if delete(p.unanswered, gateway); withheld && l.free(p) < 0 {
+		return l.recallExcess(instance, p)
+	}
 	return l.grantFreeCredits(instance, p)
 }
 
@@ -231,6 +263,7 @@ func (l *ledger) suspendGrants(gateway, instance string, n int) []creditMessage 
 		return nil
 	}
 	p.suspended[gateway] = true
+	delete(p.unanswered, gateway)
 	p.setOwned(gateway, p.owned[gateway]-max(n, 0))
 	return l.grantFreeCredits(instance, p)
 }
@@ -271,11 +304,25 @@ func (l *ledger) setQueueLength(gateway, group string, length int) []creditMessa
 }
 
 // rebalance takes credits back from other gateways on behalf of each gateway with queued requests.
-// Even a busy gateway must give up an unfair share. Unanswered recalls are forgotten.
+// Even a busy gateway must give up an unfair share. Unanswered recalls are counted, and then forgotten.
 func (l *ledger) rebalance() []creditMessage {
 	var out []creditMessage
-	for _, p := range l.instances {
-		clear(p.recalled)
+	for _, instance := range slices.Sorted(maps.Keys(l.instances)) {
+		p := l.instances[instance]
+		for name, n := range p.recalled {
+			if n > 0 {
+				p.unanswered[name]++
+			}
+		}
+		if clear(p.recalled); l.free(p) < 0 {
+			out = append(out, l.recallExcess(instance, p)...)
+		}
+		out = append(out, l.grantFreeCredits(instance, p)...)
+		for _, name := range slices.Sorted(maps.Keys(p.unanswered)) {
+			if l.gateways[name].connected && l.withholds(p, name) { // keep asking, because only an answer ends that state
+				out = append(out, creditMessage{gateway: name, instance: instance, recall: 1})
+			}
+		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.gateways)) {
 		waiting := l.gateways[name].queueLengths

@@ -382,3 +382,48 @@ func TestLedger_OnlyAWithdrawnInstanceLendsACredit(t *testing.T) {
 		t.Error("the drain does not end")
 	}
 }
+
+// starve returns a ledger in which g1 has all credits of instance x and answers no recall, while g2 has a queue. It also returns
+// what g2 has been granted by then. g1 claims a queue too, and calls between after each rebalance.
+func starve(concurrency int, between func(*ledger) []creditMessage) (l *ledger, granted int) {
+	l = newLedger()
+	l.setGateways([]string{"g1", "g2"})
+	l.connect("g1", nil)
+	l.addInstance("x", "g", concurrency, nil)
+	l.connect("g2", nil)
+	l.setQueueLength("g2", "g", 5)
+	for range 2 * maxUnanswered {
+		for _, m := range slices.Concat(l.setQueueLength("g1", "g", 1000), l.rebalance(), between(l)) {
+			if m.gateway == "g2" {
+				granted += m.grant
+			}
+		}
+	}
+	return l, granted
+}
+
+func TestLedger_GatewayCannotWithholdADefaultLimit(t *testing.T) {
+	for name, between := range map[string]func(*ledger) []creditMessage{
+		"silent":       func(*ledger) []creditMessage { return nil },
+		"reconnecting": func(l *ledger) []creditMessage { return l.connect("g1", map[string]int{"x": 100}) },
+	} {
+		l, granted := starve(0, between)
+		if granted != 100 || l.instances["x"].owned["g1"] != 100 {
+			t.Fatalf("%s: g2 got %d credits, and the balances are %v; want 100 each", name, granted, l.instances["x"].owned)
+		}
+		runSteps(t, []ledgerStep{
+			{"g1's requests were only long", func() []creditMessage { return l.returnCredits("g1", "x", 10) }, "g1 ?40 x, g2 ?50 x"},
+			{"the excess is not granted again", func() []creditMessage { return l.returnCredits("g1", "x", 40) }, ""},
+		})
+	}
+}
+
+func TestLedger_ReportsTheGatewayThatWithholdsAStrictLimit(t *testing.T) {
+	l, granted := starve(4, func(*ledger) []creditMessage { return nil })
+	if got := l.strandedCredits("x"); granted != 0 || !maps.Equal(got, map[string]int{"g1": 4}) || l.withheldCount() != 1 {
+		t.Fatalf("g2 got %d credits, and %v are stranded; want none, and g1's 4", granted, got)
+	}
+	if got := formatTransfers(l.returnCredits("g1", "x", 1)); got != "g2 +1 x" || len(l.strandedCredits("x"))+l.withheldCount() > 0 {
+		t.Errorf("after a return: transfers %q, and %v are stranded", got, l.strandedCredits("x"))
+	}
+}

@@ -155,7 +155,7 @@ type Instance struct {
 	// process failed.
 	PreviousExit string     `json:"previousExit,omitempty"`
 	SelfReport   SelfReport `json:"selfReport,omitzero"`
-	// UnavailableCredits counts the credits held by disconnected gateways, by gateway name.
+	// UnavailableCredits counts the credits held by gateways that are disconnected or return none, by gateway name.
 	UnavailableCredits map[string]int `json:"unavailableCredits,omitempty"`
 }
 
