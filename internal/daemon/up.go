@@ -412,6 +412,9 @@ func (lc *localCluster) close() error {
 		lc.p.restarting.Store(true)
 	}
 	if lc.gateway != nil && lc.p.restarting.Load() {
+		if lc.restartsInPlace && lc.control == nil {
+			lc.gateway.gateway.RejectStalled()
+		}
 		lc.gateway.gateway.AwaitLull()
 		if err := handOver(); err != nil {
 			lc.p.log.Warn("cannot keep the gateway's sockets open; it refuses connections until it has restarted", "error", err)

@@ -258,7 +258,7 @@ func (x *exchange) waitInQueue(gq *groupQueue, retry bool) bool {
 }
 
 // awaitDecision blocks until the queue assigns, rejects or reroutes the request. It returns false if
-// the request is canceled first.
+// the request is canceled or fails first.
 func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 	t := &x.entry
 	timer := time.NewTimer(time.Until(x.deadline))
@@ -271,8 +271,13 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 	if t.Session != (dispatch.Session{}) {
 		impatient = time.After(min(maxSessionWait, time.Until(x.deadline)/2))
 	}
-	for {
+	for rejectStalled := x.g.rejectStalled; ; {
 		select {
+		case <-rejectStalled:
+			if rejectStalled = nil; gq.stalled() && gq.cancel(t) {
+				x.failRejected(dispatch.NoInstances)
+				return false
+			}
 		case <-impatient:
 			if gq.cancel(t) {
 				t.Session, t.decision = dispatch.Session{}, dispatch.Reroute

@@ -206,6 +206,13 @@ func (gq *groupQueue) asleep() bool {
 	return v != nil && v.ScaledToZero
 }
 
+// stalled reports whether the queue has no instance to wait for, and cannot wake one.
+func (gq *groupQueue) stalled() bool {
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
+	return !gq.asleep() && gq.q.SelectableExcept(nil) == 0
+}
+
 // hasHostsOrInstances reports whether the queue gets its instances from hosts, or has any to try.
 func (gq *groupQueue) hasHostsOrInstances() bool {
 	gq.mu.Lock()

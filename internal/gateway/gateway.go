@@ -60,11 +60,12 @@ type Gateway struct {
 	cohort   atomic.Uint32
 	hurried  atomic.Bool // AwaitLull has already waited
 
-	inflight sync.RWMutex   // read-locked by each request, and locked for good by drain
-	closing  sync.WaitGroup // goroutines waiting for upstream connections to close
-	stopping chan struct{}
-	aborted  context.Context // done once the drain timeout has expired
-	abort    context.CancelFunc
+	inflight      sync.RWMutex   // read-locked by each request, and locked for good by drain
+	closing       sync.WaitGroup // goroutines waiting for upstream connections to close
+	stopping      chan struct{}
+	rejectStalled chan struct{}   // closed by RejectStalled
+	aborted       context.Context // done once the drain timeout has expired
+	abort         context.CancelFunc
 }
 
 // New locks the data directory and opens the listeners, but does not start serving.
@@ -77,7 +78,7 @@ func New(cfg Config) (*Gateway, error) {
 		metrics: newMetrics(cfg.Metrics), router: newRequestRouter(cfg.Views, cfg.Zone), stopping: make(chan struct{}),
 		traceLimit: rate.NewLimiter(rate.Limit(cfg.TraceLimit), cfg.TraceLimit), tcpPorts: tcpPorts{byService: map[string]*tcpPort{}},
 	}
-	g.regions, g.passwords = crossregion.New(cfg.Regions), newPasswordChecker()
+	g.regions, g.passwords, g.rejectStalled = crossregion.New(cfg.Regions), newPasswordChecker(), make(chan struct{})
 	g.router.handshaker, g.router.start, g.router.setFailover = cfg.MTLS, g.start, g.regions.SetFailover
 	if cfg.Metrics != nil {
 		cfg.Metrics.MustRegister(append(g.regions.Collectors(), newGauges(g.router), g.metrics.byRule.collector())...)
@@ -241,6 +242,10 @@ func (g *Gateway) AwaitLull() {
 		}
 	}
 }
+
+// RejectStalled makes requests fail with 503 instead of waiting for an instance to be deployed. It prepares a restart that
+// brings the control plane back, which such requests would otherwise delay. It may be called only once.
+func (g *Gateway) RejectStalled() { close(g.rejectStalled) }
 
 // joinCohort counts a request. The caller decrements the result when the request ends.
 func (g *Gateway) joinCohort() *atomic.Int32 {

@@ -74,3 +74,43 @@ func TestHold_StaysReleasedWhileTheHostIsDisconnected(t *testing.T) {
 		time.Sleep(50 * time.Millisecond)
 	}
 }
+
+func TestRejectStalled_SparesRequestsThatWaitForABusyInstance(t *testing.T) {
+	r := newFixture(t)
+	host := r.host("h1")
+	held := route("held", 1)
+	held.Splits[0].Hold = true
+	r.tables.publish(1, held, route("busy", 1))
+	entered, release := make(chan struct{}, 2), make(chan struct{})
+	address := r.backend(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		entered <- struct{}{}
+		<-release
+	}))
+	host.offer(instance{ID: "a", Service: "busy", Revision: revision("busy", 1), Address: address}, 1)
+	host.synced()
+	get := func(name string) <-chan int {
+		q, status := r.request("GET", name+".localhost", "/", nil), make(chan int, 1)
+		go func() {
+			resp, err := r.client.Do(q)
+			if err != nil {
+				status <- 0
+				return
+			}
+			resp.Body.Close()
+			status <- resp.StatusCode
+		}()
+		return status
+	}
+	first := get("busy")
+	<-entered
+	stalled, second := get("held"), get("busy")
+	r.awaitQueued(2)
+	r.g.RejectStalled()
+	if before, after := <-stalled, <-get("held"); before != http.StatusServiceUnavailable || after != before {
+		t.Errorf("held requests got %d and %d, want 503", before, after)
+	}
+	close(release)
+	if a, b := <-first, <-second; a != http.StatusOK || b != a {
+		t.Errorf("requests for the busy instance got %d and %d, want 200", a, b)
+	}
+}
