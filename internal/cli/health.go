@@ -34,6 +34,9 @@ var healthReasons = map[service.HealthReason]string{
 // healthStateText formats a service's health and its reason, such as "down (host unreachable)".
 func healthStateText(h *fairleadv1.ServiceHealth) string {
 	if h.GetReasonCode() == string(service.ReasonStopped) {
+		if len(h.GetUnreachableHosts()) > 0 {
+			return "stopping (may still run)"
+		}
 		return "stopped"
 	}
 	text := strings.ToLower(strings.TrimPrefix(h.GetState().String(), "HEALTH_STATE_"))

@@ -1160,7 +1160,8 @@ type ServiceHealth struct {
 	// On one of unreachable_hosts.
 	Unreachable int32 `protobuf:"varint,6,opt,name=unreachable,proto3" json:"unreachable,omitempty"`
 	// Not running, or not ready yet.
-	Pending          int32    `protobuf:"varint,7,opt,name=pending,proto3" json:"pending,omitempty"`
+	Pending int32 `protobuf:"varint,7,opt,name=pending,proto3" json:"pending,omitempty"`
+	// For a stopped service, the hosts on which it may still run.
 	UnreachableHosts []string `protobuf:"bytes,8,rep,name=unreachable_hosts,json=unreachableHosts,proto3" json:"unreachable_hosts,omitempty"`
 	// Taken out of rotation by an operator.
 	Overridden int32 `protobuf:"varint,110,opt,name=overridden,proto3" json:"overridden,omitempty"`
@@ -2286,8 +2287,8 @@ func (x *ViewSubscriber) GetDeniedFor() *durationpb.Duration {
 	return nil
 }
 
-// StrandedCredits counts the credits held by a gateway that hosts cannot reach. Other gateways
-// cannot use those credits.
+// StrandedCredits counts the credits held by a gateway that hosts cannot reach, or that does not return
+// them when asked. Other gateways cannot use those credits.
 type StrandedCredits struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Gateway string                 `protobuf:"bytes,1,opt,name=gateway,proto3" json:"gateway,omitempty"`

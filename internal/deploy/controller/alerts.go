@@ -224,7 +224,8 @@ func hostAlerts(cache *storeCache, w *service.ClusterState, termAge time.Duratio
 			out.Add(ReasonHostRevoked, service.RevokedHostAdvice("{host}"), name)
 		} else if absent >= reportTimeout && w.HostUnreachable(name) {
 			unreachable++
-			text := "Host {host} is unreachable. Restart it, or run `fairlead cluster hosts retire {host}`."
+			text := "Host {host} is unreachable. If it is running, its log says why, such as a wrong clock there or on the leader. " +
+				"Otherwise restart it or, if it is gone for good, run `fairlead cluster hosts retire {host}`."
 			if w.Hosts[name].Kubernetes { // retiring it would give up its pods and volumes
 				text = "Runtime {host} is not connected, so its pods are not replaced. Read its log; it may be waiting for the Kubernetes " +
 					"API server. If its node has failed, delete the Node or mark it out of service."

@@ -574,3 +574,45 @@ func TestBadHost_FailingRequestsKeepNewInstancesAway(t *testing.T) {
 		})
 	}
 }
+
+func TestBadHost_FailingRequestsKeepANewRevisionAway(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		verdicts := newFakeVerdicts()
+		r.start(options{edit: func(c *controller.Config) { c.Verdicts = verdicts }})
+		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+		time.Sleep(time.Minute)
+		for _, i := range r.hosts.Running() {
+			if i.Host == "a" {
+				verdicts.set(i.ID, controller.Verdict{WasReady: true})
+			}
+		}
+		r.deploy("hello", "two")
+		if time.Sleep(time.Minute); r.liveOn("b", "hello-00002") != 2 {
+			t.Errorf("want both new instances on host b\n%s", r.dump())
+		}
+	})
+}
+
+func TestDrain_SaysThatAPausedDeployBlocksIt(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		c := r.start(options{})
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			return hosttest.Behaviour{ReadyAfter: time.Second}
+		})
+		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
+		r.awaitServing(20*time.Second, "hello", rev1)
+		r.admit(c, "a")
+		r.deploy("hello", "two")
+		r.within(20*time.Second, "the deploy reaches the ready step", func() bool { return r.deploySaga("hello").CurrentStep() == "ready" })
+		r.update("hello", service.Pause)
+		if err := c.DrainHost(r.t.Context(), "a", true); err != nil {
+			r.t.Fatal(err)
+		}
+		time.Sleep(5 * time.Minute)
+		if status := c.ClusterState().DrainStatus("a"); status.Reason != "DrainBlocked" || len(c.ClusterState().ShortageAlerts("hello")) != 1 {
+			t.Fatalf("drain status = %v, want DrainBlocked with an alert\n%s", status, r.dump())
+		}
+		r.update("hello", service.Resume)
+		r.within(5*time.Minute, "the drain ends", func() bool { return c.ClusterState().DrainStatus("a").Reason == "HostDrained" })
+	})
+}

@@ -451,6 +451,10 @@ func TestManagedVolume_WorkloadStartsAsSoonAsItsHostReturns(t *testing.T) {
 		if !strings.HasSuffix(s.UnconfirmedStopWarning(r.leader.ClusterState()), " a.") {
 			t.Errorf("no warning that db still runs\n%s", r.dump())
 		}
+		h := service.DeployedHealth(r.catalog("db"), []service.Revision{r.revision("db-00001")}, r.leader.ClusterState(), nil, false)
+		if !h.Stopped || !slices.Equal(h.UnreachableHosts, []string{"a"}) {
+			t.Errorf("health = %+v, want it stopped except on host a", h)
+		}
 		r.hosts.Connect("a")
 		time.Sleep(time.Minute)
 		r.expect("")

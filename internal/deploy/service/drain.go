@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -63,7 +64,7 @@ func (r Revision) takesRefugeOn(host string, cs *ClusterState) bool {
 	return r.Exclusive() && cs.Draining[host] && slices.Contains(newHostFilter(r, cs).refuges, host)
 }
 
-// FallbackHosts returns the hosts that the service has left, but returns to unless it becomes ready elsewhere.
+// FallbackHosts returns the draining hosts that an exclusive service has left, and to which it returns if it fails elsewhere.
 func (s *Snapshot) FallbackHosts(cs *ClusterState) (hosts []string) {
 	for _, doc := range s.ActiveRevisions() {
 		r := doc.Value
@@ -74,7 +75,7 @@ func (s *Snapshot) FallbackHosts(cs *ClusterState) (hosts []string) {
 	return hosts
 }
 
-// DrainObstacle returns an error if the service has a [Scaling.Shortage], or must stay on a draining host.
+// DrainObstacle returns an error if the service has a [Scaling.Shortage], or must stay on a draining host for now.
 func (s Scaling) DrainObstacle(cs *ClusterState) error {
 	for _, doc := range s.ActiveRevisions() {
 		for _, slot := range doc.Value.Slots {
@@ -86,7 +87,22 @@ func (s Scaling) DrainObstacle(cs *ClusterState) error {
 			}
 		}
 	}
+	if s.Desired.Value.Paused && s.pauseHoldsDrain(cs) {
+		return fmt.Errorf("%w; run `fairlead rollout resume %s` or `fairlead abort %[2]s`", errRolloutPaused, s.Service)
+	}
 	return s.Shortage(cs)
+}
+
+var errRolloutPaused = errors.New("instances do not move while their rollout is paused")
+
+// pauseHoldsDrain reports whether a paused operation keeps instances on a draining host. Those of active revisions still
+// move, unless the operation has published its routes.
+func (s Scaling) pauseHoldsDrain(cs *ClusterState) bool {
+	paused, found := find(s.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && s.Operations().PauseReason(d.Value) != "" })
+	return found && slices.ContainsFunc(s.Revisions, func(doc Doc[Revision]) bool {
+		moves := s.Routes.Value.Saga != paused.Value.ID && s.Catalog.Value.Referenced(doc.Value.Name)
+		return !moves && slices.ContainsFunc(doc.Value.Slots, func(slot Slot) bool { return cs.DrainReason(slot.Host) != "" })
+	})
 }
 
 // maxListedHosts limits the hosts that a message names.

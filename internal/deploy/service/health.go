@@ -71,7 +71,7 @@ type Health struct {
 	Standby int
 	// Dormant counts the slots that wait for a request. They are not desired instances.
 	Dormant int
-	// UnreachableHosts are the hosts of the unreachable instances, sorted.
+	// UnreachableHosts are the hosts of the unreachable instances or, if it is stopped, of those that may still run. They are sorted.
 	UnreachableHosts []string
 	// HostRevoked is true if a desired instance is on a revoked host. It counts as pending.
 	HostRevoked bool
@@ -256,6 +256,9 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 	}
 	if h.Desired()+h.Dormant+h.Standby == 0 && !h.NoRevision && !h.Stopped && !h.Idle {
 		h.addUnattendedHandover(revisions, cs)
+	}
+	for i := 0; h.Stopped && i < len(revisions); i++ {
+		h.UnreachableHosts = append(h.UnreachableHosts, revisions[i].hostsWithUnconfirmedStops(cs)...)
 	}
 	slices.Sort(h.UnreachableHosts)
 	h.UnreachableHosts = slices.Compact(h.UnreachableHosts)

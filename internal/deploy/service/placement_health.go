@@ -2,6 +2,7 @@ package service
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -118,22 +119,30 @@ func (cs *ClusterState) UnhealthyHosts() map[string]string {
 	return unhealthy
 }
 
-// failingHosts returns the set of hosts on which all live instances of r are failing, unless most hosts are such.
-func (r RunningRevision) failingHosts() map[string]bool {
-	failing, working := map[string]bool{}, map[string]bool{}
-	for _, i := range r.cluster.InstancesOf(r.Service) {
-		if working[i.Host] || i.State != fleet.InstanceLive || i.Address == "" || !r.Owns(i) {
-			continue
+// failingHosts returns the set of hosts on which all live instances of r's service are failing, although their
+// revision works on at least as many others. r itself may be new.
+func (r RunningRevision) failingHosts() (out map[string]bool) {
+	instances := r.cluster.InstancesOf(r.Service)
+	hasVerdict := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive && i.Address != "" }
+	if !slices.ContainsFunc(instances, func(i fleet.Instance) bool { return hasVerdict(i) && r.cluster.Failing(i.Service, i.ID) }) {
+		return nil // the common case, which must be cheap
+	}
+	worksOn, works := map[string]map[string]bool{}, map[string]bool{} // by revision and host, and by host
+	for _, i := range filter(instances, hasVerdict) {
+		if worksOn[i.Revision] == nil {
+			worksOn[i.Revision] = map[string]bool{}
 		}
-		if failing[i.Host] = true; !r.cluster.Failing(i.Service, i.ID) {
-			working[i.Host] = true
-			delete(failing, i.Host)
+		ok := !r.cluster.Failing(i.Service, i.ID)
+		worksOn[i.Revision][i.Host], works[i.Host] = worksOn[i.Revision][i.Host] || ok, works[i.Host] || ok
+	}
+	out = map[string]bool{}
+	for _, hosts := range worksOn {
+		failing := filter(slices.Collect(maps.Keys(hosts)), func(host string) bool { return !hosts[host] })
+		for _, host := range failing {
+			out[host] = out[host] || !works[host] && 2*len(failing) <= len(hosts)
 		}
 	}
-	if len(failing) > len(working) {
-		return nil
-	}
-	return failing
+	return out
 }
 
 // Avoiding returns cs with placement using the given hosts only as a last resort.

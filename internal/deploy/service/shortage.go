@@ -81,7 +81,9 @@ func (s Scaling) Shortage(cs *ClusterState) error {
 
 // ShortageAlerts returns an alert if the named service has a [Scaling.Shortage].
 func (cs *ClusterState) ShortageAlerts(service string) (out alert.List) {
-	if err := cs.Shortage(service); err != nil {
+	if err := cs.Shortage(service); errors.Is(err, errRolloutPaused) {
+		out.Add("PlacementBlocked", "Instances are waiting to leave a draining host: {error}.", err)
+	} else if err != nil {
 		out.Add("PlacementBlocked", "Instances are waiting for a host: {error}. Add or reconnect a host, or scale a service down.", err)
 	}
 	return out

@@ -35,16 +35,23 @@ func (h *Health) AddUnplaced(d *Desired) {
 func (s *Snapshot) UnconfirmedStopWarning(cs *ClusterState) string {
 	var hosts []string
 	for _, doc := range s.Revisions {
-		for _, slot := range doc.Value.Leaving {
-			if !cs.Hosts[slot.Host].Reachable() && !cs.IsRetired(slot.Host) && !slices.Contains(hosts, slot.Host) {
-				hosts = append(hosts, slot.Host)
-			}
-		}
+		hosts = append(hosts, doc.Value.hostsWithUnconfirmedStops(cs)...)
 	}
+	hosts = slices.Compact(slices.Sorted(slices.Values(hosts)))
 	if len(hosts) == 0 || !s.Stopped() {
 		return ""
 	}
 	return "Warning: it may still run, and write, on these unreachable hosts until they reconnect: " + strings.Join(hosts, ", ") + "."
+}
+
+// hostsWithUnconfirmedStops returns the unreachable host of each instance that is marked to stop.
+func (r Revision) hostsWithUnconfirmedStops(cs *ClusterState) (hosts []string) {
+	for _, slot := range r.Leaving {
+		if !cs.Hosts[slot.Host].Reachable() && !cs.IsRetired(slot.Host) {
+			hosts = append(hosts, slot.Host)
+		}
+	}
+	return hosts
 }
 
 // wasStopped reports whether the count that was last applied is zero.

@@ -68,7 +68,7 @@ func Open(root string, log *slog.Logger, subdirs ...string) (*Dir, error) {
 	return f, nil
 }
 
-// InUse reports whether a host has opened root.
+// InUse reports whether a running host holds the lock of the data directory root.
 func InUse(root string) bool {
 	f, err := os.Open(filepath.Join(root, "lock"))
 	if err != nil {

@@ -20,7 +20,8 @@ const withoutInstances = { NoRevision: "No revision has traffic", Stopped: "No i
 // A revision has the same color in every chart and bar.
 const colorOf = (revision = "") => "series" + (Number(revision.match(/\d*$/)[0]) % 5);
 
-function healthText({ healthy = 0, desired = 0, unknown, standby, reasonCode }) {
+function healthText({ healthy = 0, desired = 0, unknown, standby, reasonCode, unreachableHosts }) {
+  if (reasonCode === "Stopped" && unreachableHosts?.length) return `Stopped, but may still run on unreachable hosts: ${unreachableHosts.join(", ")}`;
   if (!desired && withoutInstances[reasonCode]) return withoutInstances[reasonCode];
   const counts = [`${healthy} of ${fmt.plural(desired, "instance")} healthy`, unknown && `${unknown} unknown`, standby && `${standby} on standby`];
   return counts.filter(Boolean).join(", ") + (reasonCode ? ` (${fmt.words(reasonCode)})` : "");
