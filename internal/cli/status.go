@@ -173,7 +173,7 @@ func printStrandedCredits(p *printer, missing []*fairleadv1.StrandedCredits) {
 	for _, m := range missing {
 		text := fmt.Sprintf("capacity for %d of %d concurrent requests is reserved for gateway %s, which ", m.GetCredits(), m.GetTotal(), m.GetGateway())
 		if m.GetGatewayConnected() {
-			text += "is connected to the control plane, but is disconnected from the service's hosts or has not returned it when asked"
+			text += "is connected to the control plane, but has long requests in flight or does not answer the service's hosts"
 		} else {
 			text += "is unreachable; if it is permanently down, run: fairlead cluster gateways retire " + m.GetGateway()
 		}

@@ -39,7 +39,7 @@ traffic        -
 queuing        since 2026-03-14 15:09:26, 14 requests waiting; see ` + "`fairlead explain shop`" + `
 routes         shop-00002 100%  version 11
 gateways       1 of 3 up to date; outdated: gw-c; unreachable: gw-b for 3 m 12 s, gw-c since the leader was elected
-warning        capacity for 3 of 200 concurrent requests is reserved for gateway gw-a, which is connected to the control plane, but is disconnected from the service's hosts or has not returned it when asked
+warning        capacity for 3 of 200 concurrent requests is reserved for gateway gw-a, which is connected to the control plane, but has long requests in flight or does not answer the service's hosts
 warning        capacity for 30 of 200 concurrent requests is reserved for gateway gw-b, which is unreachable; if it is permanently down, run: fairlead cluster gateways retire gw-b
 last change    scale, attempt 1: done
 

@@ -30,8 +30,8 @@ func (e *explainer) describeGateways() (out alert.List) {
 		out.Add("NoGateways", "No gateways are registered.")
 	}
 	for _, m := range e.strandedCredits {
-		out.Add("CreditsUnavailable", "Gateway {gateway} reserves capacity for {credits} of {total} concurrent requests, but is disconnected from the hosts "+
-			"or has not returned it when asked. Other gateways cannot use that capacity.", m.Gateway, m.Credits, m.Total)
+		out.Add("CreditsUnavailable", "Gateway {gateway} reserves capacity for {credits} of {total} concurrent requests, and has long requests in flight "+
+			"or does not answer the hosts. Other gateways cannot use that capacity.", m.Gateway, m.Credits, m.Total)
 	}
 	return out
 }

@@ -116,7 +116,7 @@ func (d Desired) StartCommand() string {
 // StoppedNotice says how to start the workload. It is empty unless d stops it.
 func (d Desired) StoppedNotice() (out alert.List) {
 	if d.Instances == 0 && d.Service != "" && !d.Deleted {
-		out.Add(alert.Reason(ReasonStopped), "{service} is stopped. To start it, run `{command}`.", d.Service, d.StartCommand())
+		out.Add(alert.Reason(ReasonStopped), "{service} is set to run no instances. To start it, run `{command}`.", d.Service, d.StartCommand())
 	}
 	return out
 }
