@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
@@ -113,21 +114,26 @@ func TestInbound_ProberCanOnlyProbe(t *testing.T) {
 }
 
 func TestServeProbes_SendsNoFramesToAnotherProtocol(t *testing.T) {
-	prober, front := net.Pipe()
-	back, instance := net.Pipe()
-	go serveProbes(front, back)
-	go func() { _, _ = io.WriteString(instance, "ERR unknown command\r\n") }()
-	received := make(chan []byte)
-	go func() {
-		all, _ := io.ReadAll(instance)
-		received <- all
-	}()
-	dial := func(context.Context, string, string) (net.Conn, error) { return prober, nil }
-	check := fleet.NetworkCheck{Probe: fleet.Probe{Type: fleet.ProbeGRPC, GRPCService: "\r\nDELETE all\r\n"}}
-	if err := (&netprobe.Target{Address: "web:80"}).Check(t.Context(), dial, check); err == nil {
-		t.Error("the probe passed")
-	}
-	if got := string(<-received); !strings.HasPrefix(got, http2.ClientPreface) || strings.Contains(got, "DELETE") {
-		t.Errorf("the instance received %q", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		prober, front := net.Pipe()
+		back, instance := net.Pipe()
+		go serveProbes(front, back)
+		go func() {
+			synctest.Wait() // an earlier answer could end the connection before the proxy has sent all that it is willing to
+			_, _ = io.WriteString(instance, "ERR unknown command\r\n")
+		}()
+		received := make(chan []byte)
+		go func() {
+			all, _ := io.ReadAll(instance)
+			received <- all
+		}()
+		dial := func(context.Context, string, string) (net.Conn, error) { return prober, nil }
+		check := fleet.NetworkCheck{Probe: fleet.Probe{Type: fleet.ProbeGRPC, GRPCService: "\r\nDELETE all\r\n"}}
+		if err := (&netprobe.Target{Address: "web:80"}).Check(t.Context(), dial, check); err == nil {
+			t.Error("the probe passed")
+		}
+		if got := string(<-received); !strings.HasPrefix(got, http2.ClientPreface) || strings.Contains(got, "DELETE") {
+			t.Errorf("the instance received %q", got)
+		}
+	})
 }
