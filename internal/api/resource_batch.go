@@ -48,6 +48,7 @@ type batch struct {
 	dryRun bool
 	user   *permissions
 	names  hostNameWatch
+	locks  []func() // each releases a lock that is held for the commit
 
 	audited   []context.Context // one for each change, with its record
 	ends      []func(error)
@@ -61,6 +62,7 @@ func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*bat
 		staging, txn := a.Store.Begin(ctx)
 		b := &batch{resourceAPI: a, dryRun: dryRun, user: a.authorizer.permissions(ctx)}
 		b.ctx = context.WithValue(staging, hostNameWatchKey{}, &b.names)
+		a.Store.OnCommit(staging, b.unlock) // first, because the functions that stage adds may wait for gateways
 		_, b.names.since, _, _ = records.Get(staging, a.Store, kindHostNameChange, apikind.Singleton) // zero is safe
 		if err = stage(b); err == nil && !dryRun {
 			err = b.commit(ctx, txn)
@@ -73,8 +75,16 @@ func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*bat
 	}
 }
 
+func (b *batch) unlock() {
+	for _, release := range b.locks {
+		release()
+	}
+	b.locks = nil
+}
+
 func (b *batch) commit(ctx context.Context, txn *table.Txn) error {
-	defer b.artifacts.PauseGC()()
+	b.locks = append(b.locks, b.artifacts.PauseGC())
+	defer b.unlock()
 	for _, t := range b.templates {
 		if err := b.artifacts.CheckUploaded(ctx, t); err != nil {
 			return err
@@ -83,7 +93,7 @@ func (b *batch) commit(ctx context.Context, txn *table.Txn) error {
 	if len(b.names.hosts) > 0 && b.Store.Staged(b.ctx) > 0 {
 		select {
 		case b.hostNameCommit <- struct{}{}:
-			defer func() { <-b.hostNameCommit }()
+			b.locks = append(b.locks, func() { <-b.hostNameCommit })
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -230,6 +230,27 @@ func TestHostNames_TenantCannotProtectPathsBelowItsWildcard(t *testing.T) {
 	}
 }
 
+// After its commit, a request waits for the gateways, which can take seconds.
+func TestHostNames_WaitAfterCommitBlocksNoOtherChange(t *testing.T) {
+	w, req := newResourceFixture(t), &pb.ApplyResourcesRequest{}
+	if err := protojson.Unmarshal([]byte("{"+deploys("shop", `"hostNames": ["shop.example"]`)+"}"), req); err != nil {
+		t.Fatal(err)
+	}
+	ctx, deployed := identity.ContextWithPeer(w.ctx, identity.LocalOperator(identity.DefaultTrustDomain, "ann")), false
+	err := w.api.resources.transact(ctx, false, func(b *batch) error {
+		b.Store.OnCommit(b.ctx, func() {
+			if deployed = len(b.hostNameCommit) == 0; deployed { // otherwise the call would never return
+				w.mustDeploy(&pb.DeployRequest{Service: "bank", HostNames: []string{"bank.example"}})
+			}
+		})
+		_, err := b.apply(req)
+		return err
+	})
+	if err != nil || !deployed {
+		t.Errorf("another host name was added meanwhile: %t, error: %v", deployed, err)
+	}
+}
+
 // The second request commits between the first one's checks and its commit.
 func TestHostNames_ConcurrentClaims(t *testing.T) {
 	grant := rbac.Grant{Role: rbac.Deployer, Services: []string{"bob-*"}}

@@ -46,6 +46,7 @@ func (db *DB) Begin(ctx context.Context) (context.Context, *Txn) {
 func (db *DB) InTxn(ctx context.Context) bool { return db.scope(ctx).txn != nil }
 
 // OnCommit calls f once the writes that were made with ctx are stored: at once, unless ctx has a [Txn].
+// [Txn.Commit] calls the functions in the order in which they were added.
 func (db *DB) OnCommit(ctx context.Context, f func()) {
 	t := db.scope(ctx).txn
 	if t == nil {
