@@ -62,7 +62,8 @@ func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*bat
 		staging, txn := a.Store.Begin(ctx)
 		b := &batch{resourceAPI: a, dryRun: dryRun, user: a.authorizer.permissions(ctx)}
 		b.ctx = context.WithValue(staging, hostNameWatchKey{}, &b.names)
-		a.Store.OnCommit(staging, b.unlock)                                                           // first, because the functions that stage adds may wait for gateways
+		// This is added first, because the functions that stage adds may wait for gateways.
+		a.Store.OnCommit(staging, b.unlock)
 		_, b.names.since, _, _ = records.Get(staging, a.Store, kindHostNameChange, apikind.Singleton) // zero is safe
 		if err = stage(b); err == nil && !dryRun {
 			err = b.commit(ctx, txn)
