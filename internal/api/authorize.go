@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
@@ -33,7 +34,7 @@ const streamRecheckInterval = time.Second
 // authorizer is an interceptor that enforces the rules of package rbac on users. Any other peer
 // must have a role to which package rpcauth gives the procedure.
 type authorizer struct {
-	store     store.Store
+	store     *table.DB
 	registry  image.Client
 	artifacts *artifact.Store
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
@@ -50,7 +51,9 @@ func (u hostUse) matches(host string) bool {
 // intercepts reports whether u can get requests that would otherwise go to later.
 func (u hostUse) intercepts(later hostUse) bool {
 	switch {
-	case u.alias || u.String() == later.String():
+	case u.alias || u.host != later.host && !u.isAbove(later.host) && !later.isAbove(u.host):
+		return false
+	case u.String() == later.String():
 		return false
 	case u.route == nil && later.route != nil && slices.Contains(later.route.References(), u.name):
 		return false
@@ -69,26 +72,24 @@ func (u hostUse) String() string {
 }
 
 // hostUses returns the host names and aliases of all services, and the host names of gateway routes.
-func hostUses(ctx context.Context, db store.Store) (uses []hostUse, _ error) {
-	claims, _, err := db.List(ctx, store.Query{Kind: service.KindHostName.Name})
-	for _, d := range claims {
-		claim, _ := service.KindHostName.Decode(d.Body) // a corrupt one names no service, and so needs an unscoped grant
-		host, path := naming.CutPath(d.Name)
-		uses = append(uses, hostUse{host: host, path: path, name: claim.Service, tenant: claim.Tenant, version: d.Version})
+func hostUses(ctx context.Context, db *table.DB) ([]hostUse, error) {
+	claims, err := table.Latest(ctx, db, service.KindHostName)
+	policies, policiesErr := table.Latest(ctx, db, policy.Kind)
+	sets, setsErr := table.Latest(ctx, db, rules.Kind)
+	uses := make([]hostUse, 0, len(claims)+len(sets))
+	for _, r := range claims { // a corrupt one names no service, and so needs an unscoped grant
+		host, path := naming.CutPath(r.Name)
+		uses = append(uses, hostUse{host: host, path: path, name: r.Value.Service, tenant: r.Value.Tenant, version: r.Version})
 	}
-	policies, _, policiesErr := db.List(ctx, store.Query{Kind: policy.Kind.Name})
-	for _, d := range policies {
-		p, _ := policy.Kind.Decode(d.Body) // a corrupt policy has no aliases
-		for _, alias := range p.Aliases {
-			uses = append(uses, hostUse{host: alias, name: d.Name, alias: true, version: d.Version})
+	for _, r := range policies {
+		for j := 0; r.Err == nil && j < len(r.Value.Aliases); j++ {
+			uses = append(uses, hostUse{host: r.Value.Aliases[j], name: r.Name, alias: true, version: r.Version})
 		}
 	}
-	sets, _, setsErr := db.List(ctx, store.Query{Kind: rules.Kind.Name})
-	for _, d := range sets {
-		s, corrupt := rules.Kind.Decode(d.Body)
-		for j := 0; corrupt == nil && j < len(s.Hosts) && len(s.Listeners) > 0; j++ {
-			u := routeUse(&s, s.Hosts[j])
-			u.version = d.Version
+	for _, r := range sets {
+		for j := 0; r.Err == nil && j < len(r.Value.Hosts) && len(r.Value.Listeners) > 0; j++ {
+			u := routeUse(&r.Value, r.Value.Hosts[j])
+			u.version = r.Version
 			uses = append(uses, u)
 		}
 	}
@@ -116,7 +117,7 @@ func watchHostName(ctx context.Context, host string) {
 
 // stage returns a [store.ConflictError] if an overlapping name has changed. Otherwise it makes the batch's commit depend on there
 // being no further change. batch has the batch's transaction, and ctx has none.
-func (w *hostNameWatch) stage(ctx, batch context.Context, db store.Store) error {
+func (w *hostNameWatch) stage(ctx, batch context.Context, db *table.DB) error {
 	_, version, _, err := records.Get(ctx, db, kindHostNameChange, apikind.Singleton)
 	var uses []hostUse
 	if err = records.IgnoreCorrupt(err); err == nil && version != w.since {

@@ -48,7 +48,6 @@ type batch struct {
 	dryRun bool
 	user   *permissions
 	names  hostNameWatch
-	locks  []func() // each releases a lock that is held for the commit
 
 	audited   []context.Context // one for each change, with its record
 	ends      []func(error)
@@ -62,8 +61,6 @@ func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*bat
 		staging, txn := a.Store.Begin(ctx)
 		b := &batch{resourceAPI: a, dryRun: dryRun, user: a.authorizer.permissions(ctx)}
 		b.ctx = context.WithValue(staging, hostNameWatchKey{}, &b.names)
-		// This is added first, because the functions that stage adds may wait for gateways.
-		a.Store.OnCommit(staging, b.unlock)
 		_, b.names.since, _, _ = records.Get(staging, a.Store, kindHostNameChange, apikind.Singleton) // zero is safe
 		if err = stage(b); err == nil && !dryRun {
 			err = b.commit(ctx, txn)
@@ -76,42 +73,40 @@ func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*bat
 	}
 }
 
-func (b *batch) unlock() {
-	for _, release := range b.locks {
-		release()
-	}
-	b.locks = nil
-}
-
-func (b *batch) commit(ctx context.Context, txn *table.Txn) error {
-	b.locks = append(b.locks, b.artifacts.PauseGC())
-	defer b.unlock()
+// write commits txn, and returns the commit's sequence. It holds the locks that keep the batch's checks true until then.
+func (b *batch) write(ctx context.Context, txn *table.Txn) (uint64, error) {
+	defer b.artifacts.PauseGC()()
 	for _, t := range b.templates {
 		if err := b.artifacts.CheckUploaded(ctx, t); err != nil {
-			return err
+			return 0, err
 		}
 	}
 	if len(b.names.hosts) > 0 && b.Store.Staged(b.ctx) > 0 {
 		select {
 		case b.hostNameCommit <- struct{}{}:
-			b.locks = append(b.locks, func() { <-b.hostNameCommit })
+			defer func() { <-b.hostNameCommit }()
 		case <-ctx.Done():
-			return ctx.Err()
+			return 0, ctx.Err()
 		}
 		if err := b.names.stage(b.Store.At(ctx, nil), b.ctx, b.Store); err != nil {
-			return err
+			return 0, err
 		}
 	}
 	// A caller that deletes its own user cancels ctx with this very commit.
 	committing, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
 	defer cancel()
 	if err := ctx.Err(); err != nil {
-		return err
+		return 0, err
 	}
-	sequence, err := txn.Commit(audit.Batch(committing, b.audited...))
+	return txn.Commit(audit.Batch(committing, b.audited...))
+}
+
+func (b *batch) commit(ctx context.Context, txn *table.Txn) error {
+	sequence, err := b.write(ctx, txn)
 	if err != nil {
 		return err
 	}
+	txn.Finish()
 	if len(b.ends) > 0 {
 		audit.Skip(ctx) // each change has its own record
 	}

@@ -53,21 +53,21 @@ type Row[T any] struct {
 // Exists reports whether the record is stored, even if it is corrupt.
 func (r Row[T]) Exists() bool { return r.Version != 0 }
 
-func decode[T any](k kind.Of[T], e *entry) Row[T] {
+func decode[T any](k kind.Of[T], e *entry) *Row[T] {
 	e.once.Do(func() {
 		r := Row[T]{Name: e.Name, Version: e.Version}
 		if r.Value, r.Err = k.Decode(e.Body); e.lastValid != nil {
 			r.Value, _ = k.Decode(e.lastValid)
 		}
-		e.row = r
+		e.row = &r
 	})
-	return e.row.(Row[T])
+	return e.row.(*Row[T])
 }
 
 // Get returns one record of a cached kind.
 func Get[T any](s *Snapshot, k kind.Of[T], name string) Row[T] {
 	if e, found := s.entries.Get(pivot(store.Key{Kind: k.Name, Name: name})); found {
-		return decode(k, e)
+		return *decode(k, e)
 	}
 	return Row[T]{Name: name, Value: k.Zero()}
 }
@@ -76,10 +76,14 @@ func Get[T any](s *Snapshot, k kind.Of[T], name string) Row[T] {
 // are included.
 func All[T any](s *Snapshot, k kind.Of[T], prefix string) iter.Seq[Row[T]] {
 	return func(yield func(Row[T]) bool) {
-		s.entries.Ascend(pivot(store.Key{Kind: k.Name, Name: prefix}), func(e *entry) bool {
-			return e.Kind == k.Name && strings.HasPrefix(e.Name, prefix) && yield(decode(k, e))
-		})
+		s.ascend(k.Name, prefix, func(e *entry) bool { return yield(*decode(k, e)) })
 	}
+}
+
+func (s *Snapshot) ascend(kind, prefix string, yield func(*entry) bool) {
+	s.entries.Ascend(pivot(store.Key{Kind: kind, Name: prefix}), func(e *entry) bool {
+		return e.Kind == kind && strings.HasPrefix(e.Name, prefix) && yield(e)
+	})
 }
 
 // Map returns all records of a cached kind by name.

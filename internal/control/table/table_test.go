@@ -318,8 +318,11 @@ func TestTxn_ReadsItsWritesAndCommitsThemTogether(t *testing.T) {
 			f.Error("OnCommit ran before the commit")
 		}
 
-		if sequence, err := txn.Commit(ctx); sequence != before+1 || err != nil || !committed {
+		if sequence, err := txn.Commit(ctx); sequence != before+1 || err != nil || committed {
 			f.Errorf("Commit = %d, %v, and OnCommit ran: %t; want the one commit %d", sequence, err, committed, before+1)
+		}
+		if txn.Finish(); !committed {
+			f.Error("OnCommit did not run")
 		}
 		f.expect(f.Context(), f.store, allPlain, "[b=3 c=0 d=1]")
 	})
@@ -359,5 +362,39 @@ func TestTxn_HasNoEffectOnceItConflicts(t *testing.T) {
 		if _, err := txn.Commit(f.Context()); store.AsConflict(err) == nil {
 			f.Errorf("Commit = %v, want a conflict", err)
 		}
+	})
+}
+
+func TestLatest_ShowsOtherReplicasAndStagedWrites(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		latest := func(ctx context.Context, want string) []*table.Row[int] {
+			t.Helper()
+			rows, err := table.Latest(ctx, f.DB, plain)
+			var got []string
+			for _, r := range rows {
+				got = append(got, fmt.Sprintf("%s=%d", r.Name, r.Value))
+			}
+			if fmt.Sprint(got) != want || err != nil {
+				f.Fatalf("Latest = %v, %v; want %s", got, err, want)
+			}
+			return rows
+		}
+		f.put(plain, "a", 1)
+		f.put(plain, "c", 1)
+		f.put(sticky, "other", 1)
+		if latest(f.Context(), "[a=1 c=1]")[0] != latest(f.Context(), "[a=1 c=1]")[0] {
+			f.Error("a record was decoded twice")
+		}
+		ctx, _ := f.Begin(f.Context())
+		f.write(ctx, f.DB, plain, "a", nil)
+		f.write(ctx, f.DB, plain, "b", 2)
+		f.write(ctx, f.DB, plain, "c", 2)
+		f.write(ctx, f.DB, sticky, "staged", 2)
+		latest(ctx, "[b=2 c=2]")
+
+		f.store.stall()
+		f.write(f.Context(), f.store, plain, "foreign", 3)
+		latest(ctx, "[b=2 c=2 foreign=3]")
+		latest(f.Context(), "[a=1 c=1 foreign=3]")
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -45,8 +46,7 @@ func (db *DB) Begin(ctx context.Context) (context.Context, *Txn) {
 // InTxn reports whether ctx has a [Txn].
 func (db *DB) InTxn(ctx context.Context) bool { return db.scope(ctx).txn != nil }
 
-// OnCommit calls f once the writes that were made with ctx are stored: at once, unless ctx has a [Txn].
-// [Txn.Commit] calls the functions in the order in which they were added.
+// OnCommit calls f once the writes that were made with ctx are stored: at once, or in [Txn.Finish] if ctx has a [Txn].
 func (db *DB) OnCommit(ctx context.Context, f func()) {
 	t := db.scope(ctx).txn
 	if t == nil {
@@ -67,7 +67,7 @@ func (db *DB) Staged(ctx context.Context) uint64 {
 }
 
 // Commit stores the staged writes atomically, provided that the conditions of all of them still hold.
-// It returns the commit's sequence, or zero if there are no writes. The Txn must not be used afterwards.
+// It returns the commit's sequence, or zero if there are no writes. If it succeeds, call [Txn.Finish].
 func (t *Txn) Commit(ctx context.Context) (sequence uint64, err error) {
 	ctx = t.db.At(ctx, nil)
 	if len(t.tx.Writes) > 0 {
@@ -76,10 +76,61 @@ func (t *Txn) Commit(ctx context.Context) (sequence uint64, err error) {
 		}
 	}
 	_, _ = t.db.Sync(ctx) // the commit has succeeded even if the watch is stalled
+	return t.tx.Sequence, nil
+}
+
+// Finish calls the functions of [DB.OnCommit] in the order in which they were added. They may wait for other
+// machines, so release any locks first. The Txn must not be used afterwards.
+func (t *Txn) Finish() {
 	for _, f := range t.committed {
 		f()
 	}
-	return t.tx.Sequence, nil
+}
+
+// Latest returns the records of a cached kind as the store has them now, in order of name, with the writes of
+// ctx's [Txn], if any. Corrupt ones are included. The rows are shared, and must not be modified.
+// It takes them from the tables, already decoded, unless those do not catch up with the store within two seconds.
+func Latest[T any](ctx context.Context, db *DB, k kind.Of[T]) ([]*Row[T], error) {
+	_, sequence, err := db.Store.List(ctx, store.Query{Kind: k.Name, Limit: 1})
+	if err != nil {
+		return nil, err
+	}
+	s := db.scope(db.ReadOnly(ctx, sequence)).snapshot
+	if s == nil {
+		docs, _, err := db.Store.List(ctx, store.Query{Kind: k.Name})
+		if err != nil {
+			return nil, err
+		}
+		s = db.Snapshot().reloaded(docs, sequence)
+	}
+	var rows []*Row[T]
+	s.ascend(k.Name, "", func(e *entry) bool {
+		rows = append(rows, decode(k, e))
+		return true
+	})
+	if t := db.scope(ctx).txn; t != nil {
+		rows = withStaged(t, k, rows)
+	}
+	return rows, nil
+}
+
+// withStaged applies t's writes of a kind to rows, which are in order of name.
+func withStaged[T any](t *Txn, k kind.Of[T], rows []*Row[T]) []*Row[T] {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for key, w := range t.staged {
+		if key.Kind != k.Name {
+			continue
+		}
+		i, stored := slices.BinarySearchFunc(rows, key.Name, func(r *Row[T], name string) int { return cmp.Compare(r.Name, name) })
+		if stored {
+			rows = slices.Delete(rows, i, i+1)
+		}
+		if w.Version != 0 {
+			rows = slices.Insert(rows, i, decode(k, &entry{Document: w.Document}))
+		}
+	}
+	return rows
 }
 
 // Get implements [store.Reader].

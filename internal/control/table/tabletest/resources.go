@@ -8,6 +8,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
 
@@ -39,7 +40,7 @@ func (r Resources[S]) Apply(ctx context.Context, name string, spec S, o resource
 	staging, txn := r.Registry.DB.Begin(ctx)
 	result, err := r.kind().Apply(staging, name, spec, o)
 	if err == nil && !o.DryRun {
-		_, err = txn.Commit(ctx)
+		err = commit(ctx, txn)
 	}
 	return result, err
 }
@@ -49,7 +50,15 @@ func (r Resources[S]) Delete(ctx context.Context, name string, o resource.Option
 	staging, txn := r.Registry.DB.Begin(ctx)
 	result, err := r.kind().Delete(staging, name, o)
 	if err == nil && !o.DryRun {
-		_, err = txn.Commit(ctx)
+		err = commit(ctx, txn)
 	}
 	return result, err
+}
+
+func commit(ctx context.Context, txn *table.Txn) error {
+	_, err := txn.Commit(ctx)
+	if err == nil {
+		txn.Finish()
+	}
+	return err
 }
