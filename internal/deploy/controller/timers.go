@@ -76,6 +76,9 @@ func (t *timers) retryDue(r saga.Record, generation int32, unreachable int) bool
 	if (w.undoing || r.Kind == service.WorkDelete) && (generation > w.generation || unreachable < w.unreachable) {
 		w.generation, w.backoffEnd = generation, time.Now()
 	}
+	if r.Code == service.FailureHostUnreachable && unreachable < w.unreachable { // the cause may be gone
+		w.backoffEnd = time.Now()
+	}
 	w.unreachable = unreachable
 	t.retries[r.ID] = w
 	return !time.Now().Before(w.backoffEnd)
