@@ -19,8 +19,10 @@ import (
 )
 
 const (
-	// logTimeout is how long a host may delay the merging of existing lines before it is skipped.
+	// logTimeout is how long a reachable host may delay the merging of existing lines before it is skipped.
 	logTimeout = 15 * time.Second
+	// logContactInterval is how often a reader that waits for a host checks that it is still reachable.
+	logContactInterval = 100 * time.Millisecond
 	// logBatchBytes is the approximate size of a batch of merged lines.
 	logBatchBytes = 128 << 10
 )
@@ -38,6 +40,7 @@ type logRequest struct {
 // logUpload is one host's response to a logRequest.
 type logUpload struct {
 	host     string
+	contact  *contact
 	existing chan logChunk // lines that predate the request
 	merged   chan struct{} // closed when existing is no longer read
 	ended    chan struct{} // closed when the host can send no more
@@ -105,7 +108,7 @@ func (req *logRequest) askLocked(c *conn, tailLines int) *logUpload {
 	if !q.Since.IsZero() {
 		m.Since = timestamppb.New(q.Since)
 	}
-	u := &logUpload{host: c.name, existing: make(chan logChunk), merged: make(chan struct{}), ended: make(chan struct{})}
+	u := &logUpload{host: c.name, contact: c.contact, existing: make(chan logChunk), merged: make(chan struct{}), ended: make(chan struct{})}
 	u.end = sync.OnceFunc(func() { close(u.ended) })
 	req.uploads[c.name] = u
 	go req.runUpload(c, u, m)
@@ -165,12 +168,7 @@ func (req *logRequest) sendExisting(uploads []*logUpload, send func(service.LogB
 // stops responding, and must not be called after that.
 func (u *logUpload) nextExisting(ctx context.Context) (service.LogLine, bool) {
 	if len(u.current.lines) == 0 && !u.current.last {
-		select {
-		case u.current = <-u.existing:
-		case <-u.ended:
-		case <-ctx.Done():
-		case <-time.After(logTimeout):
-		}
+		u.current = u.nextChunk(ctx)
 	}
 	if len(u.current.lines) == 0 {
 		close(u.merged)
@@ -179,6 +177,26 @@ func (u *logUpload) nextExisting(ctx context.Context) (service.LogLine, bool) {
 	l := u.current.lines[0]
 	u.current.lines = u.current.lines[1:]
 	return l, true
+}
+
+// nextChunk waits for more existing lines. It returns the zero value if the host does not send them in
+// time, or has become unreachable.
+func (u *logUpload) nextChunk(ctx context.Context) logChunk {
+	for start := time.Now(); time.Since(start) < logTimeout; {
+		select {
+		case chunk := <-u.existing:
+			return chunk
+		case <-u.ended:
+			return logChunk{}
+		case <-ctx.Done():
+			return logChunk{}
+		case <-time.After(logContactInterval):
+		}
+		if time.Since(*u.contact.lastSeen.Load()) >= fleet.UnreachableAfter && !u.contact.verifying.Load() {
+			break
+		}
+	}
+	return logChunk{}
 }
 
 func (req *logRequest) sendLive(batch service.LogBatch) {

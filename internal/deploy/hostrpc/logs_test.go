@@ -43,3 +43,30 @@ func TestLogs_MergesHostsAndNamesSkippedOnes(t *testing.T) {
 		}
 	})
 }
+
+func TestLogs_WaitsOnlyForReachableHosts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := New(Config{})
+		s.addConn(fleet.Host{Name: "silent1"}, nil, 0)
+		s.addConn(fleet.Host{Name: "silent2"}, nil, 0)
+		time.Sleep(fleet.UnreachableAfter)
+		slow, start := s.addConn(fleet.Host{Name: "slow"}, nil, 0), time.Now()
+		const delay = 2 * fleet.UnreachableAfter
+		go func() {
+			req, upload := s.findLogRequest((<-slow.sendQueue).GetLog().GetId(), "slow")
+			for time.Since(start) < delay {
+				time.Sleep(time.Second)
+				slow.contact.lastSeen.Store(new(time.Now()))
+			}
+			_ = req.deliver(upload, &pb.SendLogRequest{CaughtUp: true}) // if it is too late, the host is skipped
+		}()
+		var skipped []string
+		err := s.Logs(t.Context(), service.LogQuery{Hosts: []string{"silent1", "slow"}}, func(b service.LogBatch) error {
+			skipped = append(skipped, b.SkippedHosts...)
+			return nil
+		})
+		if took := time.Since(start); err != nil || !slices.Equal(skipped, []string{"silent1"}) || took > delay+time.Second {
+			t.Errorf("Logs = %v after %v, and skipped %v", err, took, skipped)
+		}
+	})
+}
