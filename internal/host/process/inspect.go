@@ -114,7 +114,7 @@ func (inst *Instance) findSocket(addr netip.AddrPort, diagnose bool) (socketMatc
 	accepts := func(netip.AddrPort) bool { return true } // another namespace cannot be dialed
 	if sharesNetwork(inst.PID()) {
 		accepts = canDial
-		if onPort, err := queryListeners(addr.Port()); err == nil { // the kernel may lack sock_diag
+		if onPort, err := querySockets(tcpListen, addr.Port()); err == nil { // the kernel may lack sock_diag
 			var match socketMatch
 			if len(onPort) > 0 {
 				match = matchSockets(onPort, inst.ownSockets(), addr, accepts)

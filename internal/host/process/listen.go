@@ -17,15 +17,15 @@ type tcpSocket struct {
 }
 
 // parseSockets returns the sockets in /proc/net/tcp or tcp6 that are in a state, skipping malformed lines.
-func parseSockets(r io.Reader, hexState string) ([]tcpSocket, error) {
+func parseSockets(r io.Reader, state tcpState) ([]tcpSocket, error) {
 	var out []tcpSocket
-	lines := bufio.NewScanner(r)
+	lines, hexState := bufio.NewScanner(r), fmt.Sprintf("%02X", uint8(state))
 	for first := true; lines.Scan(); first = false {
 		f := strings.Fields(lines.Text())
 		if first || len(f) < 10 {
 			continue
 		}
-		if f[3] != hexState && hexState == tcpListen {
+		if f[3] != hexState && state == tcpListen {
 			break // listening sockets precede the potentially long list of connections
 		}
 		addr, ok := parseHexAddr(f[1])

@@ -2,6 +2,7 @@ package process
 
 import (
 	"bytes"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -120,5 +121,36 @@ func TestMatchSockets_RequiresOwnSocket(t *testing.T) {
 	}
 	if s := matchSockets(all, map[uint64]string{7: "its own"}, at, canDial); s.socket == nil {
 		t.Errorf("did not match the instance's socket: %+v", s)
+	}
+}
+
+func TestHasConnection_FollowsARealConnection(t *testing.T) {
+	for _, address := range []string{"127.0.0.1:0", ":0"} { // the second gives IPv4-mapped connections
+		ln, err := net.Listen("tcp", address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer ln.Close()
+		local := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(ln.Addr().(*net.TCPAddr).Port))
+		if HasConnection(local) {
+			t.Errorf("%s has a connection before the first", address)
+		}
+		client, err := net.Dial("tcp", local.String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer client.Close()
+		server, err := ln.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer server.Close()
+		if !HasConnection(local) || HasHalfClosedConnection(local) || HasConnection(netip.AddrPortFrom(local.Addr().Next(), local.Port())) {
+			t.Errorf("%s: want an established connection, at that address only", address)
+		}
+		client.Close()
+		if _, _ = server.Read(make([]byte, 1)); HasConnection(local) || !HasHalfClosedConnection(local) {
+			t.Errorf("%s: want only a half-closed connection", address)
+		}
 	}
 }

@@ -109,8 +109,8 @@ func socketInode(fdPath string) (uint64, bool) {
 	return inode, err == nil
 }
 
-// readSockets returns the TCP sockets in a process's network namespace that are in a state such as tcpListen.
-func readSockets(pid int, hexState string) ([]tcpSocket, error) {
+// readSockets returns the TCP sockets in a process's network namespace that are in a state.
+func readSockets(pid int, state tcpState) ([]tcpSocket, error) {
 	var out []tcpSocket
 	for _, table := range []string{"tcp", "tcp6"} {
 		name := fmt.Sprintf("/proc/%d/net/%s", pid, table)
@@ -121,7 +121,7 @@ func readSockets(pid int, hexState string) ([]tcpSocket, error) {
 		if err != nil {
 			return nil, fmt.Errorf("cannot list listening sockets: %w", err)
 		}
-		l, err := parseSockets(f, hexState)
+		l, err := parseSockets(f, state)
 		f.Close()
 		if err != nil {
 			return nil, fmt.Errorf("cannot read listening sockets from %s: %w", name, err)
@@ -131,11 +131,13 @@ func readSockets(pid int, hexState string) ([]tcpSocket, error) {
 	return out, nil
 }
 
-// TCP states in /proc/net/tcp.
+// tcpState is the kernel's number for the state of a TCP socket.
+type tcpState uint8
+
 const (
-	tcpEstablished = "01"
-	tcpCloseWait   = "08" // closed by the peer but not locally
-	tcpListen      = "0A"
+	tcpEstablished tcpState = 1
+	tcpCloseWait   tcpState = 8 // closed by the peer but not locally
+	tcpListen      tcpState = 10
 )
 
 // HasConnection reports whether the local address has an established connection. It returns true on
@@ -150,10 +152,12 @@ func HasHalfClosedConnection(localAddr netip.AddrPort) bool {
 	return hasConnectionInState(localAddr, tcpCloseWait)
 }
 
-// hasConnectionInState reports whether localAddr has a TCP connection in a state such as
-// tcpEstablished. It returns true on error.
-func hasConnectionInState(localAddr netip.AddrPort, hexState string) bool {
-	sockets, err := readSockets(os.Getpid(), hexState)
+// hasConnectionInState reports whether localAddr has a TCP connection in a state. It returns true on error.
+func hasConnectionInState(localAddr netip.AddrPort, state tcpState) bool {
+	sockets, err := querySockets(state, localAddr.Port())
+	if err != nil { // the kernel may lack sock_diag
+		sockets, err = readSockets(os.Getpid(), state)
+	}
 	return err != nil || slices.ContainsFunc(sockets, func(s tcpSocket) bool { return s.addr == localAddr })
 }
 

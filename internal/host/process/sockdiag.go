@@ -31,15 +31,15 @@ type diagReply struct {
 	Inode           uint32
 }
 
-// queryListeners returns the TCP sockets that listen on a port in the host's network namespace. The
-// kernel filters them, which is far cheaper than formatting and parsing /proc/net/tcp.
-func queryListeners(port uint16) ([]tcpSocket, error) {
+// querySockets returns the TCP sockets in the host's network namespace that have a state and a local port, or any
+// port if that is zero. The kernel filters them, which is far cheaper than formatting and parsing /proc/net/tcp.
+func querySockets(state tcpState, port uint16) ([]tcpSocket, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
 		return nil, err
 	}
 	defer unix.Close(fd)
-	req := diagRequest{Protocol: unix.IPPROTO_TCP, States: 1 << unix.BPF_TCP_LISTEN}
+	req := diagRequest{Protocol: unix.IPPROTO_TCP, States: 1 << state}
 	req.Header = unix.NlMsghdr{
 		Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST | unix.NLM_F_DUMP,
 	}
@@ -79,12 +79,12 @@ func appendDiagReplies(found []tcpSocket, fd int) ([]tcpSocket, error) {
 			if _, err := binary.Decode(m.Data, binary.NativeEndian, &r); err != nil {
 				return nil, err
 			}
-			found = append(found, r.listener())
+			found = append(found, r.socket())
 		}
 	}
 }
 
-func (r diagReply) listener() tcpSocket {
+func (r diagReply) socket() tcpSocket {
 	addr := netip.AddrFrom16(r.ID.Addr).Unmap()
 	if r.Family == unix.AF_INET {
 		addr = netip.AddrFrom4([4]byte(r.ID.Addr[:]))
