@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -77,6 +78,34 @@ func TestNames_EveryResolverOnEveryKindOfHost(t *testing.T) {
 			}
 			if out := w.output("unknown", "--", "sh", "-c", musl+" missing; "+glibc+" missing"); strings.Count(out, "no such name") != 2 {
 				t.Errorf("an unknown name gives:\n%s", out)
+			}
+		})
+	}
+}
+
+// DHCP clients and resolvconf replace the file, which removes each instance's mount over it.
+func TestNames_SurviveTheReplacementOfResolvConf(t *testing.T) {
+	for name, flags := range map[string][]string{"root": nil, "isolated": {"--isolate", "--instance-dir", hosttest.InstanceDir(t)}} {
+		t.Run(name, func(t *testing.T) {
+			w, etc := newFixture(t), filepath.Join(hosttest.InstanceDir(t), "etc")
+			mustRun(t, "cp", "-a", "/etc", etc)
+			replace := func(script string) { mustRun(t, "sh", "-ec", `cd "$0"; `+script, etc) }
+			replace("rm -f resolv.conf; echo search first.test >resolv.conf")
+			w.enter = []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" /etc; exec "$@"`, etc}
+			w.up(append(flags, "--min-ready", "100ms")...)
+			w.must("deploy", "api", "--", testapp)
+			path := fmt.Sprintf("/proc/%d/root/etc/resolv.conf", w.pidsOf("api", 1)[0])
+			for _, step := range []struct{ domain, script string }{
+				{"renamed.test", "echo search renamed.test >new; mv new resolv.conf"},
+				{"removed.test", "rm resolv.conf; sleep 0.3; echo search removed.test >new; mv new resolv.conf"},
+				{"linked.test", "echo search linked.test >one; ln -sf one resolv.conf"},
+				{"relinked.test", "echo search relinked.test >two; ln -sf two resolv.conf"},
+			} {
+				replace(step.script)
+				eventually(t, "the instance has its name server and "+step.domain, func() bool {
+					text, _ := os.ReadFile(path)
+					return strings.Contains(string(text), "nameserver 127.") && strings.Contains(string(text), " "+step.domain)
+				})
 			}
 		})
 	}

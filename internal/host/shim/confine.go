@@ -82,22 +82,23 @@ func newConfinedThread(temp string, mounts []Mount, ports *Ports, n *network) (c
 
 const (
 	resolvConf = "/etc/resolv.conf"
-	// resolvConfInterval is the time between checks whether the machine's file has been replaced, which
-	// also removes the mount over it.
-	resolvConfInterval = 2 * time.Second
+	// resolvConfInterval is the time between checks of the mount over it while no mount changes. They find
+	// a symbolic link that now leads to another file.
+	resolvConfInterval = 15 * time.Second
+	resolvConfRetry    = time.Second
+	resolvConfSettle   = 100 * time.Millisecond // for a program that removes the file, and then writes a new one
+	pollPriority       = 2                      // POLLPRI
 )
 
 // serveNames gives the thread's children their name server, and intercepts their connections.
 func (t confinedThread) serveNames(n *network) (err error) {
 	if n.ResolvConf != "" {
+		var mounts int // after an error it is -1, for which poll waits out its timeout
+		t.run(func() { mounts, _ = syscall.Open("/proc/thread-self/mountinfo", syscall.O_RDONLY|syscall.O_CLOEXEC, 0) })
 		if err := t.mountResolvConf(n); err != nil {
 			return err
 		}
-		go func() {
-			for range time.Tick(resolvConfInterval) {
-				_ = t.mountResolvConf(n) // the next tick tries again
-			}
-		}()
+		go t.keepResolvConf(n, uintptr(mounts))
 	}
 	var listener int
 	t.run(func() {
@@ -111,11 +112,24 @@ func (t confinedThread) serveNames(n *network) (err error) {
 	return err
 }
 
+// keepResolvConf mounts the file again whenever the machine's is replaced, which removes the mount over it.
+// mounts is the thread's mountinfo file, which signals each change of a mount; see proc_pid_mounts(5).
+func (t confinedThread) keepResolvConf(n *network, mounts uintptr) {
+	for wait := resolvConfInterval; ; {
+		if poll(mounts, pollPriority, wait) != 0 {
+			time.Sleep(resolvConfSettle)
+		}
+		if wait = resolvConfInterval; t.mountResolvConf(n) != nil {
+			wait = resolvConfRetry
+		}
+	}
+}
+
 // mountResolvConf replaces /etc/resolv.conf for the thread, unless it has been replaced.
 func (t confinedThread) mountResolvConf(n *network) (err error) {
 	var seen os.FileInfo
 	t.run(func() { seen, _ = os.Stat(resolvConf) })
-	if own, err := os.Stat(n.ResolvConf); err == nil && seen != nil && os.SameFile(own, seen) {
+	if own, err := n.resolvConf.Stat(); err == nil && seen != nil && os.SameFile(own, seen) {
 		return nil
 	}
 	machine, _ := os.ReadFile(resolvConf) // if it is missing, the mount fails
@@ -123,7 +137,8 @@ func (t confinedThread) mountResolvConf(n *network) (err error) {
 	if n.lookupPort != dnsPort {
 		content = append(content, "options use-vc\n"...) // older versions of glibc reject replies from another port
 	}
-	if err := cmp.Or(os.WriteFile(n.ResolvConf, content, 0o644), os.Chmod(n.ResolvConf, 0o644)); err != nil {
+	_, err = n.resolvConf.WriteAt(content, 0) // its path changes if the data directory is moved
+	if err := cmp.Or(err, n.resolvConf.Truncate(int64(len(content))), n.resolvConf.Chmod(0o644)); err != nil {
 		return err
 	}
 	t.run(func() {

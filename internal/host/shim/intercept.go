@@ -120,12 +120,12 @@ func ioctl[T any](fd, request uintptr, arg *T) syscall.Errno {
 	return errno
 }
 
-// poll returns the events of a descriptor, after waiting up to timeout for input.
-func poll(fd uintptr, timeout time.Duration) int16 {
+// poll returns the events of a descriptor, after waiting up to timeout for one of the wanted events.
+func poll(fd uintptr, wanted int16, timeout time.Duration) int16 {
 	p := struct {
 		fd               int32
 		events, returned int16
-	}{fd: int32(fd), events: pollIn}
+	}{fd: int32(fd), events: wanted}
 	for t := syscall.NsecToTimespec(int64(timeout)); ; {
 		_, _, errno := syscall.Syscall6(syscall.SYS_PPOLL, uintptr(unsafe.Pointer(&p)), 1, uintptr(unsafe.Pointer(&t)), 0, 0, 0)
 		if errno != syscall.EINTR {
@@ -143,7 +143,7 @@ func (n *network) intercept(listener int) {
 	_, _, _ = syscall.RawSyscall(syscall.SYS_IOCTL, fd, ioctlSetFlags, flagSyncWakeUp)
 	<-n.ready
 	for ; ; runtime.Gosched() { // the sender must keep up with a flood
-		events, c := poll(fd, 24*time.Hour), call{listener: fd} // receiving would block even after the last process has exited
+		events, c := poll(fd, pollIn, 24*time.Hour), call{listener: fd} // receiving would block even after the last process has exited
 		if events&pollIn != 0 && ioctl(fd, ioctlReceive, &c.notification) == 0 {
 			r := response{id: c.id, flags: flagContinue}
 			if result := n.handle(&c); result != proceed {
@@ -297,7 +297,7 @@ func (n *network) acceptFrom(peer *syscall.SockaddrInet4, timeout time.Duration)
 			return fd
 		case err == nil:
 			reset(fd)
-		case !errors.Is(err, syscall.EAGAIN) || timeout == 0 || poll(uintptr(n.listener), timeout)&pollIn == 0:
+		case !errors.Is(err, syscall.EAGAIN) || timeout == 0 || poll(uintptr(n.listener), pollIn, timeout)&pollIn == 0:
 			return -1
 		}
 	}
