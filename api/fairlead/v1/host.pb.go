@@ -1083,7 +1083,7 @@ func (x *InstanceReport) GetPodAddress() string {
 	return ""
 }
 
-// InstanceStrandedCredits counts an instance's credits held by a gateway that is unreachable or returns none.
+// InstanceStrandedCredits counts an instance's credits held by a gateway that is unreachable or ignores recalls.
 type InstanceStrandedCredits struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Gateway       string                 `protobuf:"bytes,1,opt,name=gateway,proto3" json:"gateway,omitempty"`

@@ -54,7 +54,7 @@ func (e *explainer) actions() (out alert.List) {
 			effect = " until the next release. "
 		}
 		out.Add("TrafficPinned", "Traffic is pinned ({traffic})"+effect+
-			"To send all traffic to the latest revision: `fairlead traffic {service} LATEST=100`.", formatTrafficSplit(d.Traffic), name)
+			"To follow the last deploy or rollback, and later ones: `fairlead traffic {service} LATEST=100`.", formatTrafficSplit(d.Traffic), name)
 	}
 	return out
 }

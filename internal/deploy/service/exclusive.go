@@ -233,6 +233,9 @@ func (p planner) planLostExclusive() Work {
 		case p.cluster.Revoked[slot.Host]:
 			return Work{NeedsOperator: fmt.Sprintf(
 				"the exclusive instance %s may still run, so it is not replaced: %s", slot.ID, RevokedHostAdvice(slot.Host))}
+		case expired && p.snapshot.Stopped():
+			return Work{NeedsOperator: fmt.Sprintf(
+				"host %s is unreachable, so instance %s cannot be stopped, and may still run. Restore the host", slot.Host, slot.ID)}
 		case expired && len(local) > 0:
 			return Work{NeedsOperator: fmt.Sprintf(
 				"host %s is unreachable and has the data of volume %s, so instance %s is not replaced. Restore the host",

@@ -247,9 +247,13 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 			addSecondRevision(s, RevisionPending, saga.Running)
 			s.Desired.Value.Generation, s.Desired.Value.Deleted = 3, true
 		}, kind: WorkDelete},
-		"other host names":            {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.HostNames = []string{"x.example"} }, kind: WorkTraffic},
-		"more instances":              {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.Instances = 3 }, kind: WorkScale},
-		"lost host":                   {edit: func(s *Snapshot, w *ClusterState) { w.Expired["a"] = true }, kind: WorkScale},
+		"other host names": {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.HostNames = []string{"x.example"} }, kind: WorkTraffic},
+		"more instances":   {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.Instances = 3 }, kind: WorkScale},
+		"lost host":        {edit: func(s *Snapshot, w *ClusterState) { w.Expired["a"] = true }, kind: WorkScale},
+		"stopping an exclusive service on a lost host": {edit: func(s *Snapshot, w *ClusterState) {
+			s.Revisions[0].Value.Template.Handover, s.Desired.Value.Template.Handover = HandoverExclusive, HandoverExclusive
+			s.Desired.Value.Instances, w.Expired["a"] = 0, true
+		}, kind: WorkScale, needs: "cannot be stopped"},
 		"a restart":                   {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.RestartGeneration = 1 }, kind: WorkRestart},
 		"generation needs no changes": {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.Generation = 2 }, kind: WorkMarkApplied},
 		"traffic to an unknown revision": {edit: func(s *Snapshot, _ *ClusterState) {

@@ -95,7 +95,7 @@ func (g KnownGateway) syncState(s *Snapshot, cs *ClusterState) (routing.SyncStat
 	return routing.SyncCurrent, "current"
 }
 
-// StrandedCredits counts the credits held by a gateway that hosts cannot reach, or that returns none. Other gateways
+// StrandedCredits counts the credits held by a gateway that hosts cannot reach, or that ignores recalls. Other gateways
 // cannot use them until that gateway returns them, restarts, is known to have exited, or is retired.
 type StrandedCredits struct {
 	Gateway string

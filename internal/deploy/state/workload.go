@@ -30,7 +30,8 @@ func Templates(definitions []Definition) (templates []service.Template) {
 	return templates
 }
 
-// InUse returns the templates that workloads have, still run or may return to, given the result of [References].
+// InUse returns a definition for each workload that is not deleted, and for each revision that serves, is pending or
+// still has instances. Its arguments are the results of [References].
 func InUse(definitions []Definition, revisions []service.Revision) []Definition {
 	all := slices.DeleteFunc(slices.Clone(definitions), func(d Definition) bool { return d.Deleted })
 	for _, r := range revisions {

@@ -158,7 +158,7 @@ func (b *Broker) start() {
 }
 
 // rebalance moves credits to the gateways that have queued requests, and repeats while any has.
-// It also repeats while a gateway withholds credits, and returns [ledger.withheldCount].
+// It also repeats while a gateway ignores recalls, and returns the number of such pairs of instance and gateway.
 func (b *Broker) rebalance() (withheld int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -270,7 +270,7 @@ func (b *Broker) Withdraw(id string, drainTimeout time.Duration) {
 	}
 }
 
-// StrandedCredits returns how many of an instance's credits each gateway may hold that is disconnected or returns none.
+// StrandedCredits returns how many of an instance's credits may be held by each gateway that is disconnected or ignores recalls.
 func (b *Broker) StrandedCredits(id string) map[string]int {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -63,7 +63,7 @@ func (c *instanceCredits) totalOwned() int {
 // maxUnanswered is the number of rebalances, 10 s, for which a gateway may return none of the credits that others need.
 const maxUnanswered = 40
 
-// withholds reports whether credits cannot be recalled from a gateway, because it is disconnected or returns none.
+// withholds reports whether credits cannot be recalled from a gateway, because it is disconnected or ignores recalls.
 // Its requests may just be long, so it keeps the credits.
 func (l *ledger) withholds(p *instanceCredits, gateway string) bool {
 	return !l.gateways[gateway].connected || p.unanswered[gateway] >= maxUnanswered
