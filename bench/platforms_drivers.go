@@ -91,7 +91,11 @@ func (d *nomadDriver) deploy(ctx context.Context, r appRelease) error {
 	if err := renderTemplate("platforms/nomad-job.tmpl", d.jobFile, r); err != nil {
 		return err
 	}
-	_, err := runCommand(ctx, ".", "nomad", "job", "run", "-address=http://10.0.0.1:4646", d.jobFile)
+	args := []string{"job", "run", "-address=http://10.0.0.1:4646", d.jobFile}
+	_, err := runCommand(ctx, ".", "nomad", args...)
+	if err != nil && r.Number == 1 { // it fails if the client had not registered yet, even though the job then starts
+		_, err = runCommand(ctx, ".", "nomad", args...)
+	}
 	return err
 }
 
