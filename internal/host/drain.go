@@ -139,8 +139,11 @@ func (t *slotTable) mayAwaitConnections(inst *instance, reason string) bool {
 	switch {
 	case s == nil || t.closing || !inst.hasPort():
 		return false
+	case reason == service.StopScaledDown:
+		return true
 	case reason != reasonSleep:
-		return reason == service.StopScaledDown || s.rec.Stop != nil && inst.failedCheck == ""
+		overlaps := !exclusive && !s.rec.Assignment.Template.Exclusive() && inst.unreachable == nil // with the slot's next process, as in a restart
+		return inst.failedCheck == "" && (s.rec.Stop != nil || overlaps)
 	}
 	return s.rec.Stop == nil && (s.asleep() || !exclusive && s.countStoppingLocked() == 1)
 }

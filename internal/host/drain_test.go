@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -70,6 +71,10 @@ func TestDrain_PlannedStopWaitsForDirectConnections(t *testing.T) {
 		a.Sleep = a.Sleep.Sleep()
 		return r.Assign(a)
 	}
+	restart := func(r *fixture, a service.Assignment) error {
+		a.RestartGeneration++
+		return r.Assign(a)
+	}
 	for _, tt := range []struct {
 		name    string
 		stop    func(*fixture, service.Assignment) error
@@ -82,12 +87,23 @@ func TestDrain_PlannedStopWaitsForDirectConnections(t *testing.T) {
 		{"sleep past the deadline", sleep, time.Millisecond, false},
 		{"replacement", stop("replaced"), time.Hour, true},
 		{"replacement past the deadline", stop("replaced"), time.Millisecond, false},
+		{"restart", restart, time.Hour, true},
+		{"restart past the deadline", restart, time.Millisecond, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			r, a := startHost(t), assignment(tenCreditTemplate())
 			a.Template.Drain, a.Template.RequestTimeout = time.Millisecond, tt.timeout
+			if strings.HasPrefix(tt.name, "restart") { // the others' stops have their own limit
+				a.Template.Drain = tt.timeout
+			}
 			r.assign(t, a.Template)
-			address := r.awaitLive(t).GetAddress()
+			first := r.awaitLive(t)
+			address := first.GetAddress()
+			reported := func(states ...string) bool {
+				return slices.ContainsFunc(r.Reports(), func(i *pb.InstanceReport) bool {
+					return i.GetId() == first.GetId() && slices.Contains(states, i.GetState())
+				})
+			}
 			conn, err := net.Dial("tcp", address)
 			if err != nil {
 				t.Fatal(err)
@@ -96,14 +112,13 @@ func TestDrain_PlannedStopWaitsForDirectConnections(t *testing.T) {
 			if err := tt.stop(r, a); err != nil {
 				t.Fatal(err)
 			}
+			waitFor(t, "the process is withdrawn", func() bool { return !reported("live") })
 			if tt.waits {
 				time.Sleep(500 * time.Millisecond)
 				get(t, address, "/")
 				conn.Close()
 			}
-			waitFor(t, "the process exits", func() bool {
-				return !slices.ContainsFunc(r.Reports(), func(i *pb.InstanceReport) bool { return i.GetState() != "dormant" })
-			})
+			waitFor(t, "the process exits", func() bool { return !reported("draining") })
 		})
 	}
 }
