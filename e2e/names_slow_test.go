@@ -100,6 +100,7 @@ func TestNames_SurviveTheReplacementOfResolvConf(t *testing.T) {
 				{"removed.test", "rm resolv.conf; sleep 0.3; echo search removed.test >new; mv new resolv.conf"},
 				{"linked.test", "echo search linked.test >one; ln -sf one resolv.conf"},
 				{"relinked.test", "echo search relinked.test >two; ln -sf two resolv.conf"},
+				{"unlinked.test", "echo search unlinked.test >new; mv new resolv.conf"},
 			} {
 				replace(step.script)
 				eventually(t, "the instance has its name server and "+step.domain, func() bool {

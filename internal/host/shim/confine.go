@@ -82,10 +82,8 @@ func newConfinedThread(temp string, mounts []Mount, ports *Ports, n *network) (c
 
 const (
 	resolvConf = "/etc/resolv.conf"
-	// resolvConfInterval is the time between checks of the mount over it while no mount changes. They find
-	// a symbolic link that now leads to another file.
-	resolvConfInterval = 15 * time.Second
-	resolvConfRetry    = time.Second
+	// resolvConfInterval is the time between checks of the mount over it, if no event would report its loss.
+	resolvConfInterval = 2 * time.Second
 	resolvConfSettle   = 100 * time.Millisecond // for a program that removes the file, and then writes a new one
 	pollPriority       = 2                      // POLLPRI
 )
@@ -98,7 +96,7 @@ func (t confinedThread) serveNames(n *network) (err error) {
 		if err := t.mountResolvConf(n); err != nil {
 			return err
 		}
-		go t.keepResolvConf(n, uintptr(mounts))
+		go t.keepResolvConf(n, mounts)
 	}
 	var listener int
 	t.run(func() {
@@ -114,13 +112,15 @@ func (t confinedThread) serveNames(n *network) (err error) {
 
 // keepResolvConf mounts the file again whenever the machine's is replaced, which removes the mount over it.
 // mounts is the thread's mountinfo file, which signals each change of a mount; see proc_pid_mounts(5).
-func (t confinedThread) keepResolvConf(n *network, mounts uintptr) {
-	for wait := resolvConfInterval; ; {
-		if poll(mounts, pollPriority, wait) != 0 {
-			time.Sleep(resolvConfSettle)
+func (t confinedThread) keepResolvConf(n *network, mounts int) {
+	for mounted := true; ; mounted = t.mountResolvConf(n) == nil {
+		wait := resolvConfInterval
+		// The mount is over the target of a symbolic link, so it stays if the link is replaced.
+		if info, err := os.Lstat(resolvConf); err == nil && info.Mode().IsRegular() && mounted && mounts >= 0 {
+			wait = time.Minute
 		}
-		if wait = resolvConfInterval; t.mountResolvConf(n) != nil {
-			wait = resolvConfRetry
+		if poll(uintptr(mounts), pollPriority, wait) != 0 {
+			time.Sleep(resolvConfSettle)
 		}
 	}
 }
