@@ -109,7 +109,8 @@ func printTraffic(p *printer, s *fairleadv1.GetStatusResponse) {
 	p.line("traffic        %s", traffic)
 	printMessages(p, "regions        ", s.GetRegions())
 	if s.GetPinned() {
-		p.line("pinned         New revisions get no traffic. To follow the last deploy or rollback, and later ones: fairlead traffic %s LATEST=100", s.GetService())
+		p.line("pinned         New revisions get no traffic. To follow the last deploy or rollback, and later ones: fairlead traffic %s LATEST=100",
+			s.GetService())
 	}
 	if s.GetWarm() != "" {
 		p.line("warm           %s is kept on standby until %s; a rollback is fast if its instances are live", s.GetWarm(), formatTime(s.GetWarmUntil()))
