@@ -76,7 +76,7 @@ func (t *timers) retryDue(r saga.Record, generation int32, unreachable int) bool
 	if (w.undoing || r.Kind == service.WorkDelete) && (generation > w.generation || unreachable < w.unreachable) {
 		w.generation, w.backoffEnd = generation, time.Now()
 	}
-	if r.Code == service.FailureHostUnreachable && unreachable < w.unreachable { // the cause may be gone
+	if !service.IsReleaseFailure(r.Code) && unreachable < w.unreachable { // the host may have been the cause, or the only place for a volume
 		w.backoffEnd = time.Now()
 	}
 	w.unreachable = unreachable

@@ -22,8 +22,8 @@ func TestRetryDue_NoticesAHostThatReturnedSinceTheFailure(t *testing.T) {
 	}
 }
 
-func TestRetryDue_AReturningHostEndsOnlyTheBackoffThatItCaused(t *testing.T) {
-	for code, want := range map[saga.Code]bool{service.FailureHostUnreachable: true, service.FailureCrashLoop: false} {
+func TestRetryDue_AReturningHostEndsTheBackoffOfAPlatformFailure(t *testing.T) {
+	for code, want := range map[saga.Code]bool{service.FailureHostUnreachable: true, saga.CodePlatformError: true, service.FailureCrashLoop: false} {
 		timers := newTimers()
 		r := saga.Record{ID: "s", Kind: service.WorkDeploy, State: saga.Waiting, Code: code, Backoff: time.Hour, RetryAt: time.Unix(1, 0)}
 		if timers.retryDue(r, 0, 1) || timers.retryDue(r, 0, 0) != want {

@@ -118,15 +118,18 @@ func (f hostFilter) placementError(slotsByHost map[string]int) error {
 	if cs.MassOutage {
 		return ErrMassOutage
 	}
-	var reason []string
+	var reason, missed []string // missed hosts could take it, so they come first
 	for _, name := range slices.Sorted(maps.Keys(cs.Hosts)) {
 		if h := cs.Hosts[name]; h.Reachable() && !h.Leaving && !h.Kubernetes {
 			reason = append(reason, fmt.Sprintf("%s: %s", name, f.rejection(name, slotsByHost[name])))
+		} else if !h.Reachable() && !h.Kubernetes && !cs.IsRetired(name) && f.rejection(name, slotsByHost[name]) == "" {
+			missed = append(missed, name+": unreachable")
 		}
 	}
 	if len(reason) == 0 {
 		return ErrNoHost
 	}
+	reason = append(missed, reason...)
 	if more := len(reason) - maxListedHosts; more > 0 {
 		reason = append(reason[:maxListedHosts], fmt.Sprintf("and %d more", more))
 	}
