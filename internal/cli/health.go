@@ -33,7 +33,9 @@ var healthReasons = map[service.HealthReason]string{
 
 // healthStateText formats a service's health and its reason, such as "down (host unreachable)".
 func healthStateText(h *fairleadv1.ServiceHealth) string {
-	if h.GetReasonCode() == string(service.ReasonStopped) {
+	if h.GetReasonCode() == string(service.ReasonStopping) {
+		return "stopping"
+	} else if h.GetReasonCode() == string(service.ReasonStopped) {
 		if len(h.GetUnreachableHosts()) > 0 {
 			return "stopping (may still run)"
 		}

@@ -1151,6 +1151,7 @@ type ServiceHealth struct {
 	// InstancesNotReady, InstancesOverridden, CrashLoop, HostRevoked, IdentityRevoked, NoInstances,
 	// NoRevision, NoEvidence, Restoring or NotObserved.
 	// A service that is ready has the reason ScaledToZero while it sleeps.
+	// With a count of zero, it has Stopping until its last process has exited, and then Stopped.
 	ReasonCode string `protobuf:"bytes,2,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// The instances of all revisions that have traffic: the sum of the other counts, except standby.
 	Desired int32 `protobuf:"varint,3,opt,name=desired,proto3" json:"desired,omitempty"`

@@ -40,6 +40,7 @@ const (
 	ReasonScaledToZero        HealthReason = "ScaledToZero"
 	ReasonWakingUp            HealthReason = "WakingUp"
 	ReasonStopped             HealthReason = "Stopped"
+	ReasonStopping            HealthReason = "Stopping"
 )
 
 // InstanceHealth classifies one desired instance. Higher values are better.
@@ -95,6 +96,8 @@ type Health struct {
 	// Stopped is true if the workload has no instances because its count is zero. Idle is true for an autoscaled
 	// pool that has none for lack of tasks.
 	Stopped, Idle bool
+	// Exiting is true if the workload is stopped, but a reachable host still has a process of it.
+	Exiting bool
 	// NoneEligible is true if health results exist, and none of them shows a healthy instance.
 	NoneEligible bool
 }
@@ -170,6 +173,8 @@ func (h *Health) State() (HealthState, HealthReason) {
 		return impaired, ReasonInstancesOverridden
 	case h.Unknown > 0:
 		return HealthUnknown, ReasonNoEvidence
+	case h.Stopped && h.Healthy == 0 && h.Exiting && len(h.UnreachableHosts) == 0:
+		return HealthReady, ReasonStopping
 	case h.Stopped && h.Healthy == 0: // other sources may have instances
 		return HealthReady, ReasonStopped
 	case h.Idle:
@@ -259,6 +264,7 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 	}
 	for i := 0; h.Stopped && i < len(revisions); i++ {
 		h.UnreachableHosts = append(h.UnreachableHosts, revisions[i].hostsWithUnconfirmedStops(cs)...)
+		h.Exiting = h.Exiting || revisions[i].hasProcess(cs)
 	}
 	slices.Sort(h.UnreachableHosts)
 	h.UnreachableHosts = slices.Compact(h.UnreachableHosts)

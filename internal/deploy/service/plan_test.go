@@ -598,3 +598,31 @@ func TestExcess_SelectsOldestRecords(t *testing.T) {
 		t.Error("Plan did not return WorkTrimHistory")
 	}
 }
+
+func TestDeployedHealth_IsStoppedOnlyOnceNoProcessRuns(t *testing.T) {
+	s := steadySnapshot()
+	w, r := healthyCluster(s), s.Revisions[0].Value
+	r.Slots, r.Leaving = nil, r.Slots
+	expect := func(want HealthReason) {
+		t.Helper()
+		h := DeployedHealth(s.Catalog.Value, []Revision{r}, w, nil, false)
+		if _, got := h.State(); got != want {
+			t.Errorf("reason = %s, want %s", got, want)
+		}
+	}
+	expect(ReasonStopping)
+	w.Reports("s").All = nil
+	expect(ReasonStopped)
+	w.Hosts["a"] = fleet.HostState{Connected: true} // it has returned, but not reported yet
+	expect(ReasonStopping)
+}
+
+func TestPlacement_ErrorNamesAnUnreachableHostThatWouldDo(t *testing.T) {
+	w := healthyCluster(steadySnapshot())
+	w.Hosts["a"] = fleet.HostState{Host: fleet.Host{Name: "a"}, Labels: map[string]string{"disk": "ssd"}}
+	w.Hosts["c"] = fleet.HostState{Host: fleet.Host{Name: "c"}}
+	_, err := Revision{Template: Template{HostSelector: map[string]string{"disk": "ssd"}}}.Grow(1, w)
+	if text := fmt.Sprint(err); !strings.Contains(text, "(a: unreachable; b: ") || strings.Contains(text, "c: ") {
+		t.Errorf("Grow = %v", err)
+	}
+}

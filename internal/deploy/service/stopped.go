@@ -54,6 +54,13 @@ func (r Revision) hostsWithUnconfirmedStops(cs *ClusterState) (hosts []string) {
 	return hosts
 }
 
+// hasProcess reports whether a reachable host has one of r's processes, or has just returned and may have one.
+func (r Revision) hasProcess(cs *ClusterState) bool {
+	runs := func(i fleet.Instance) bool { return r.Owns(i) && i.State.HasProcess() && cs.Hosts[i.Host].Reachable() }
+	unreported := func(s Slot) bool { return cs.Hosts[s.Host].Reachable() && !cs.Hosts[s.Host].Reported }
+	return slices.ContainsFunc(cs.InstancesOf(r.Service), runs) || slices.ContainsFunc(r.Leaving, unreported)
+}
+
 // wasStopped reports whether the count that was last applied is zero.
 func (s *Snapshot) wasStopped() bool {
 	return s.Catalog.Value.Latest != "" && s.Catalog.Value.Instances == 0

@@ -9,10 +9,10 @@ import { RunState } from "./jobs.js";
 import { limitsOf, volumeText, volumesOf, workloadUsageColumns } from "./settings.js";
 
 const worstFirst = ["down", "degraded", "unknown", "ready", "stopped"];
-const stateOf = ({ health }) => (health?.reasonCode === "Stopped" ? "stopped" : fmt.enumName(health?.state));
+const stateOf = ({ health }) => (["Stopped", "Stopping"].includes(health?.reasonCode) ? "stopped" : fmt.enumName(health?.state));
 const errorTone = (ratio) => (ratio >= 0.05 ? "bad" : ratio >= 0.01 ? "warn" : undefined);
 
-const withoutInstances = { ScaledToZero: "scaled to zero", WakingUp: "waking up", Stopped: "stopped" };
+const withoutInstances = { ScaledToZero: "scaled to zero", WakingUp: "waking up", Stopped: "stopped", Stopping: "stopping" };
 
 export const HealthBadge = ({ health }) => html`<${Badge} state=${withoutInstances[health?.reasonCode] ?? fmt.enumName(health?.state)} />`;
 

@@ -16,7 +16,7 @@ import { Settings, applicationLink, instanceUsageColumns, useRelease } from "./s
 const verdicts = ["eligible", "degraded", "unknown", "ineligible"];
 const operations = { traffic: "traffic change", scale: "scaling", delete: "deletion", collect: "cleanup" };
 const steps = { depends: "is waiting for its dependencies", release: "is running its release command" };
-const withoutInstances = { NoRevision: "No revision has traffic", Stopped: "No instances run until it is scaled up", ScaledToZero: "Idle until there is demand" };
+const withoutInstances = { NoRevision: "No revision has traffic", Stopped: "No instances run until it is scaled up", Stopping: "Its last instances are stopping", ScaledToZero: "Idle until there is demand" };
 // A revision has the same color in every chart and bar.
 const colorOf = (revision = "") => "series" + (Number(revision.match(/\d*$/)[0]) % 5);
 
