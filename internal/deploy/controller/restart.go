@@ -211,8 +211,8 @@ func (rs *restartSaga) endInterrupted(ctx context.Context, revision string) (err
 	return err
 }
 
-// keepOneProcess ends an interrupted restart of the slot, if any. It keeps the replacement if that is
-// ready, or is running while the old process cannot serve. Otherwise it keeps the old process.
+// keepOneProcess ends an interrupted restart of the slot, if any. It keeps the process that
+// [service.Revision.ProcessToKeep] chooses.
 // It must run to its end: a second call could keep the process that the first has already withdrawn.
 func (rs *restartSaga) keepOneProcess(ctx context.Context, rev service.Revision, slot service.Slot) error {
 	one, w := []service.Slot{slot}, rs.op.clusterState()
@@ -222,9 +222,7 @@ func (rs *restartSaga) keepOneProcess(ctx context.Context, rev service.Revision,
 	}
 	rev.RestartGeneration = next.RestartGeneration // the host ignores a lower one
 	ready, _ := rs.readiness.newHealthTracker(rev, rev.RestartGeneration, true).countReady(one, w)
-	if ready == 1 || keep.State != fleet.InstanceLive && next.State.HasProcess() {
-		keep = next
-	}
+	keep = rs.op.snapshot().Revision(rev.Name).Value.ProcessToKeep(keep, next, ready == 1)
 	others := slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i fleet.Instance) bool {
 		return i.ID == keep.ID || i.Host != slot.Host || i.State == fleet.InstanceDraining
 	})

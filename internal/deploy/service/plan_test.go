@@ -626,3 +626,24 @@ func TestPlacement_ErrorNamesAnUnreachableHostThatWouldDo(t *testing.T) {
 		t.Errorf("Grow = %v", err)
 	}
 }
+
+func TestProcessToKeep_DoesNotUndoACompletedRestart(t *testing.T) {
+	old := fleet.Instance{ID: "old", State: fleet.InstanceLive}
+	for _, c := range []struct {
+		completed int32
+		next      fleet.InstanceState
+		ready     bool
+		want      string
+	}{
+		{1, fleet.InstanceLive, false, "next"},
+		{1, fleet.InstanceStarting, false, "next"},
+		{1, fleet.InstanceExited, false, "old"},
+		{0, fleet.InstanceLive, false, "old"},
+		{0, fleet.InstanceLive, true, "next"},
+	} {
+		next := fleet.Instance{ID: "next", State: c.next, RestartGeneration: 1}
+		if got := (Revision{RestartGeneration: c.completed}).ProcessToKeep(old, next, c.ready).ID; got != c.want {
+			t.Errorf("%+v: kept %s", c, got)
+		}
+	}
+}
