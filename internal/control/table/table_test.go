@@ -382,7 +382,8 @@ func TestLatest_ShowsOtherReplicasAndStagedWrites(t *testing.T) {
 		f.put(plain, "a", 1)
 		f.put(plain, "c", 1)
 		f.put(sticky, "other", 1)
-		if latest(f.Context(), "[a=1 c=1]")[0] != latest(f.Context(), "[a=1 c=1]")[0] {
+		first := latest(f.Context(), "[a=1 c=1]")[0]
+		if latest(f.Context(), "[a=1 c=1]")[0] != first {
 			f.Error("a record was decoded twice")
 		}
 		ctx, _ := f.Begin(f.Context())
