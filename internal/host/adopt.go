@@ -182,7 +182,7 @@ func (sv *supervisor) adoptExited(f foundInstance) (finished *instance, err erro
 		return inst, nil
 	}
 	inst := sv.addAdoptedLocked(s, f)
-	inst.stopping = !s.wantsLocked(r.Assignment)
+	inst.stopping = r.Replaced || !s.wantsLocked(r.Assignment)
 	sv.table.mu.Unlock()
 	sv.handleExit(inst, exit)
 	return nil, nil

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
@@ -29,6 +30,20 @@ func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
 	}
 	sv.launcher.queues.Drain(inst.rec.ID)
 	sv.table.pending.markChangedLocked(inst)
+}
+
+// recordReplaced saves that a process is draining while its slot continues. The slot's record does not show that, so the
+// next host process would otherwise send it requests again, even if it had been told to terminate.
+func (sf *slotFiles) recordReplaced(inst *instance) {
+	defer sf.lock(inst.slotID())()
+	if inst.rec.Replaced || notify.IsClosed(inst.done) { // the record of an exited instance may have been removed
+		return
+	}
+	r := inst.rec
+	r.Announced, r.Replaced = true, true
+	if err := sf.dir.Write(instanceFile(r.ID), r); err != nil {
+		sf.log.Error("cannot record that an instance is draining", "instance", r.ID, "error", err)
+	}
 }
 
 // drainAndStop stops an instance after withdrawLocked. It waits for gateways to acknowledge, and up

@@ -3,6 +3,7 @@ package host_test
 import (
 	"fmt"
 	"net"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host"
 )
 
 func TestDrain_LimitsDrainingRevisions(t *testing.T) {
@@ -120,6 +122,45 @@ func TestDrain_PlannedStopWaitsForDirectConnections(t *testing.T) {
 			}
 			waitFor(t, "the process exits", func() bool { return !reported("draining") })
 		})
+	}
+}
+
+// The leader may ask to keep a process because it has not heard that the process is draining.
+func TestDrain_OfAReplacedProcessContinuesAfterTheHostRestarts(t *testing.T) {
+	dir, a := filepath.Join(t.TempDir(), "host"), assignment(tenCreditTemplate())
+	a.Template.Drain = time.Hour
+	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
+	r.assign(t, a.Template)
+	old := r.awaitLive(t)
+	conn, err := net.Dial("tcp", old.GetAddress()) // prolongs the drain
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	a.RestartGeneration++
+	if err := r.Assign(a); err != nil {
+		t.Fatal(err)
+	}
+	waitFor(t, "the drain is recorded", func() bool {
+		records := host.InstanceRecords(dir)
+		return len(records) == 2 && records[0].Replaced != records[1].Replaced
+	})
+	next := r.awaitLive(t)
+	a.KeepInstance = old.GetId()
+	if err := r.Assign(a); err != nil {
+		t.Fatal(err)
+	}
+	r.shutdown(t)
+
+	r = startHostIn(t, dir, nil)
+	first := r.await(t, "a process to drain", func(i *pb.InstanceReport) bool { return i.GetState() == "draining" })
+	conn.Close()
+	if first.GetId() != old.GetId() {
+		t.Fatalf("%s is draining, want the replaced process, %s", first.GetId(), old.GetId())
+	}
+	waitFor(t, "the replaced process exits", func() bool { return len(host.InstancePIDs(old.GetId())) == 0 })
+	if got := r.awaitLive(t); got.GetId() != next.GetId() {
+		t.Errorf("%s is live, want the replacement, %s", got.GetId(), next.GetId())
 	}
 }
 

@@ -141,7 +141,7 @@ func (r slotRecord) Check(fileName string) error {
 }
 
 // instanceRecord is the persisted state of an instance. It is written before the process starts, and
-// again when it first becomes ready. The instance's shim holds a copy.
+// again when it first becomes ready and when it is replaced. The instance's shim holds a copy.
 type instanceRecord struct {
 	ID         string             `json:"id"`
 	Assignment service.Assignment `json:"assignment"` // at the time of launch
@@ -165,6 +165,8 @@ type instanceRecord struct {
 	Pod kube.Location `json:"pod,omitzero"`
 	// FailedLaunches is the value of [slotRecord.FailedLaunches] when this instance was launched.
 	FailedLaunches int `json:"failedLaunches,omitempty"`
+	// Replaced is set once the process has begun to drain in favor of another process of its slot.
+	Replaced bool `json:"replaced,omitempty"`
 	// Announced is true if gateways may know about the instance or, for a task, once it has started.
 	Announced bool   `json:"offered,omitempty"`
 	Boot      string `json:"boot"`          // the machine's boot ID at launch

@@ -117,6 +117,8 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 			limit = min(limit+1, fleet.MaxProcessesPerSlot)
 		case inst.stopping:
 			portBusy = portBusy || inst.failedProbe()
+		case inst.rec.Replaced:
+			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "it was draining when the host restarted"}
 		case other:
 			return slotAction{stop: inst, drain: drainTimeout(inst), reason: "the slot was reassigned to a different revision UID"}
 		case errors.Is(inst.unreachable, syscall.EADDRNOTAVAIL): // its requests cannot finish
@@ -169,11 +171,17 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 // is stopping.
 func (s *slot) keptInstanceLocked() *instance {
 	for _, inst := range s.instances {
-		if id := s.rec.Assignment.KeepInstance; id != "" && inst.rec.ID == id && inst.running() && !inst.stopping && inst.disruption == "" {
+		if id := s.rec.Assignment.KeepInstance; id != "" && inst.rec.ID == id && inst.running() && !inst.stopping && !inst.rec.Replaced && inst.disruption == "" {
 			return inst
 		}
 	}
 	return nil
+}
+
+// hasReplacementLocked reports whether inst is a process that has served, and another one runs in its slot, as in a restart.
+func (s *slot) hasReplacementLocked(inst *instance) bool {
+	return inst.pod == nil && inst.wasLive && s.rec.Stop == nil &&
+		slices.ContainsFunc(s.instances, func(other *instance) bool { return other != inst && other.running() && !other.stopping })
 }
 
 // awaitsPredecessorLocked reports whether a slot that s replaces still has a process or its port.
@@ -253,6 +261,7 @@ func (sv *supervisor) supervise(s *slot) {
 		if stop := action.stop; stop != nil && stop.state == fleet.InstanceLive && stop.rec.Assignment.Template.Exclusive() && sv.launcher.paused() != "" {
 			action = slotAction{wait: sv.cfg.Timing.CheckInterval} // it keeps serving, because no successor could start
 		}
+		replaced := action.stop != nil && s.hasReplacementLocked(action.stop)
 		if action.stop != nil {
 			sv.withdrawLocked(action.stop, action.drain)
 			if action.stop.failedCheck != "" {
@@ -273,7 +282,12 @@ func (sv *supervisor) supervise(s *slot) {
 		switch {
 		case action.start:
 		case action.stop != nil:
-			sv.workers.Go(func() { sv.drainAndStop(action.stop, action.drain, action.reason) })
+			sv.workers.Go(func() {
+				if replaced {
+					sv.files.recordReplaced(action.stop)
+				}
+				sv.drainAndStop(action.stop, action.drain, action.reason)
+			})
 		case action.remove != nil:
 			sv.removeInstance(s, action.remove)
 		case action.deleteSlot:

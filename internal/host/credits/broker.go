@@ -158,7 +158,7 @@ func (b *Broker) start() {
 }
 
 // rebalance moves credits to the gateways that have queued requests, and repeats while any has.
-// It also repeats while a gateway ignores recalls, and returns the number of such pairs of instance and gateway.
+// It also repeats while a recall is unanswered. It returns the number of (instance, gateway) pairs with such a recall.
 func (b *Broker) rebalance() (withheld int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
