@@ -76,9 +76,13 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	for _, s := range withheld {
 		if s.Restoration().RestorePending(w, progress) {
 			pending = append(pending, s.Service)
-			if s.Revision(service.Primary(s.Catalog.Value.Traffic)).Value.Exclusive() && len(progress.Unreported) > 0 {
+			primary := s.Revision(service.Primary(s.Catalog.Value.Traffic)).Value
+			if primary.Exclusive() && len(progress.Unreported) > 0 {
 				d["host"] = progress.Unreported[0]
 				blocked = " Exclusive services cannot start: " + unreportedHostAdvice(progress.Unreported[0]) + "."
+			} else if host := s.Restoration().HostWithoutRoom(primary, w); host != "" {
+				d["host"] = host
+				blocked = " An exclusive service keeps its newer revision until you free or repair the disk of host {host}."
 			}
 			continue
 		}

@@ -225,6 +225,24 @@ func TestRestore_ExclusiveRevisionsDoNotOverlap(t *testing.T) {
 	})
 }
 
+func TestRestore_ExclusiveServiceKeepsRunningWhileItsDiskIsFull(t *testing.T) {
+	afterRestore(t, true, hosttest.Behaviour{}, func(r *restoreFixture) {
+		setDisks := func(reason string) {
+			r.hosts.SetUnschedulable("a", reason)
+			r.hosts.SetUnschedulable("b", reason)
+		}
+		setDisks("the disk is full")
+		r.startLeader()
+		r.assertServedFor(5 * time.Minute)
+		if n := r.liveCount("hello-00002"); n != 2 {
+			t.Fatalf("the newer revision has %d live instances, want 2", n)
+		}
+		setDisks("")
+		r.awaitServing(time.Minute, "hello", "hello-00001")
+		r.awaitStopped("hello-00002")
+	})
+}
+
 // The backup dates from before the deploy or from any of its steps, and is restored at any later one.
 func TestRestore_DuringExclusiveHandover(t *testing.T) {
 	const drain, start = 8 * time.Second, time.Second

@@ -270,7 +270,7 @@ func (r RunningRevision) RestartingProcesses(slot Slot) (old, next fleet.Instanc
 
 // ProcessToKeep chooses between the results of [RunningRevision.RestartingProcesses], for the stored r. It returns the replacement
 // if that is ready, or is running while the old process cannot serve or its restart has completed. The old process of a
-// completed restart was draining, but a host that has itself restarted reports it as live again.
+// completed restart was draining, but a host that restarted before it could record that reports it as live again.
 func (r Revision) ProcessToKeep(old, next fleet.Instance, nextReady bool) fleet.Instance {
 	completed := next.RestartGeneration <= r.RestartGeneration
 	if nextReady || next.State.HasProcess() && (completed || old.State != fleet.InstanceLive) {

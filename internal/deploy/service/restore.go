@@ -184,12 +184,26 @@ func (s Restoration) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 		if rev.Exclusive() && len(p.Unreported) > 0 {
 			return true // any of these hosts may run an instance that the backup does not record
 		}
+		if s.HostWithoutRoom(rev, cs) != "" {
+			return true
+		}
 		// An exclusive revision cannot become ready until the running one has stopped.
 		if !p.HostsReported || !rev.Exclusive() && len(s.unroutedInstances(cs)) > 0 {
 			return true
 		}
 	}
 	return false
+}
+
+// HostWithoutRoom returns a host on which the restored, exclusive revision r might fail to start because its disk is full or
+// read-only, while a later revision runs. That one must not stop, because the store cannot start it again.
+// It returns "" if there is no such host.
+func (s Restoration) HostWithoutRoom(r Revision, cs *ClusterState) string {
+	if !r.Exclusive() || len(s.UnrecordedInstances(cs)) == 0 {
+		return ""
+	}
+	slot, _ := find(r.In(cs).MissingSlots(), func(slot Slot) bool { return cs.Hosts[slot.Host].UnschedulableReason != "" })
+	return slot.Host
 }
 
 // VolumeMove protects a service's data after the store is restored from a backup. If the service was switched
