@@ -33,7 +33,7 @@ type Endpoint struct {
 	// does. Once it has refused a connection, only a current view can vouch for it.
 	Ephemeral bool `json:"ephemeral,omitempty"`
 	// Stopped is set if the instance is stopping or has exited during an exclusive handover. The endpoint
-	// keeps its weight, because the successor takes over Address. Its Verdict is Unknown.
+	// keeps its weight, because the successor may take over Address, or the stop may not happen.
 	Stopped bool `json:"stopped,omitempty"`
 	// Metadata holds the DNS name, further ports and tags, if the endpoint has any.
 	Metadata EncodedMetadata `json:"metadata,omitempty"`

@@ -95,6 +95,9 @@ func (entry *CacheEntry) limitEndpointRemovals(oldEntry *CacheEntry, change *vie
 	entry.trackOrphans(oldEntry)
 	if last := lastKnownEndpoints(old, entry.received); len(last) > 0 {
 		entry.removedAt = oldEntry.removedAt
+		for i := range last {
+			last[i].Stopped = last[i].Stopped || isBeingReplaced(last[i], entry.received, change)
+		}
 		entry.keepInRotation(last)
 		entry.nackReason = "the control plane sent an empty endpoint list; keeping the last known endpoints as a precaution"
 		return
@@ -143,6 +146,14 @@ func lastKnownEndpoints(old, received *view.Service) []view.Endpoint {
 		hasShare := slices.ContainsFunc(received.Shares, func(s view.Share) bool { return s.Source == source })
 		return !e.InRotation() || (source != "" || old.Deployed) && balance.HasSources(received) && !hasShare
 	})
+}
+
+// isBeingReplaced reports whether a healthy endpoint of a deployed service is missing from received because it is about to be stopped.
+// That happens to the last one if an exclusive service changes hosts, or returns to the revision of a restored backup.
+func isBeingReplaced(e view.Endpoint, received *view.Service, change *viewdiff.Change) bool {
+	planned := slices.ContainsFunc(change.Removed, func(r view.Removal) bool { return r.ID == e.ID && r.Reason == view.RemovedByPlan })
+	routed := slices.ContainsFunc(received.Shares, func(s view.Share) bool { return slices.Contains(s.Revisions, e.Revision) })
+	return received.Deployed && e.Verdict != view.Ineligible && (planned || len(received.Shares) > 0 && !routed)
 }
 
 // trackOrphans records which endpoints of oldEntry vanished when the control plane's database was

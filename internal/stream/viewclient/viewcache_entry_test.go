@@ -118,6 +118,34 @@ func TestEntry_EmptyViewMustBeExplicit(t *testing.T) {
 	}
 }
 
+// Calls by name pause for such an endpoint, instead of reaching a process that has been told to terminate.
+func TestEntry_MarksALastEndpointThatIsBeingReplaced(t *testing.T) {
+	for name, c := range map[string]struct {
+		routed   string
+		reason   view.RemovalReason
+		deployed bool
+		want     bool
+	}{
+		"it moves to another host":   {"s-2", view.RemovedByPlan, true, true},
+		"a backup is restored":       {"s-1", view.RemovedBySource, true, true},
+		"it has vanished":            {"s-2", view.RemovedBySource, true, false},
+		"Fairlead did not deploy it": {"s-1", view.RemovedByPlan, false, false},
+	} {
+		p := newPublisher("i", 1)
+		before, after := p.view(1, 0), p.view(0, 0)
+		before.Endpoints[0].Revision = "s-2"
+		after.Deployed, after.Shares = c.deployed, []view.Share{{Percent: 100, Revisions: []string{c.routed}}}
+		h := applyViews(t, nil, 0, before)
+		h, err := h.Apply(viewdiff.NewChange(h.Received(), after, view.Removal{ID: "i000", Reason: c.reason}), 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := h.Serving().Endpoints; len(got) != 1 || !got[0].InRotation() || got[0].Stopped != c.want {
+			t.Errorf("%s: endpoints = %+v, want one in rotation with Stopped = %t", name, got, c.want)
+		}
+	}
+}
+
 func TestShrinkCap_KeepsHalfForTenMinutes(t *testing.T) {
 	p := newPublisher("i", 1)
 	h := applyViews(t, nil, 0, p.view(100, 0), p.view(10, 90))
