@@ -129,6 +129,11 @@ func (rp *repairer) moveRollbackRevision(ctx context.Context, work service.Work)
 func (rp *repairer) stopStrays(ctx context.Context, work service.Work) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout+withdrawTimeout+routing.MaxGraceExtension)
 	defer cancel()
+	if s := rp.op.snapshot(); s.Restoration().RunsLaterRevision(rp.op.clusterState()) { // a host may reveal a restore before any gateway does
+		if err := rp.op.recovery.withholdRestoredRoutes(ctx, s); err != nil || rp.op.snapshot().Routes.Value.Withheld {
+			return err
+		}
+	}
 	if err := rp.stopper.stopStrays(ctx); err != nil {
 		return err
 	}

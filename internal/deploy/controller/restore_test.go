@@ -232,7 +232,12 @@ func TestRestore_ExclusiveServiceKeepsRunningWhileItsDiskIsFull(t *testing.T) {
 			r.hosts.SetUnschedulable("b", reason)
 		}
 		setDisks("the disk is full")
+		r.gateways.Gateway("g1").Partition() // so that only the hosts reveal the restore at first
+		r.gateways.Gateway("g2").Partition()
 		r.startLeader()
+		r.assertServedFor(10 * time.Second)
+		r.gateways.Gateway("g1").Heal()
+		r.gateways.Gateway("g2").Heal()
 		r.assertServedFor(5 * time.Minute)
 		if n := r.liveCount("hello-00002"); n != 2 {
 			t.Fatalf("the newer revision has %d live instances, want 2", n)

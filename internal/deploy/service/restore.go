@@ -95,6 +95,12 @@ func (s Restoration) UnrecordedInstances(cs *ClusterState) []fleet.Instance {
 	})
 }
 
+// RunsLaterRevision reports whether an unrecorded instance belongs to a revision that is newer than the store's latest.
+func (s Restoration) RunsLaterRevision(cs *ClusterState) bool {
+	latest := s.Revision(s.Catalog.Value.Latest).Value
+	return latest.UID != "" && slices.ContainsFunc(s.UnrecordedInstances(cs), func(i fleet.Instance) bool { return i.RevisionUID > latest.UID })
+}
+
 // unroutedInstances returns the running instances to which the stored routes send no requests.
 func (s Restoration) unroutedInstances(cs *ClusterState) []fleet.Instance {
 	slots := s.SlotFinder()
