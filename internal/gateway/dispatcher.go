@@ -46,6 +46,7 @@ type Dispatcher struct {
 	// These are guarded by the router's lock.
 	handoverBegan time.Time     // when the view first had a stopped endpoint; zero if it has none
 	paused        *view.Service // the view, while its stopped endpoints are not used
+	isolated      bool          // as passed to the latest Tick
 
 	// Only Tick uses these.
 	flushed  time.Duration
@@ -76,9 +77,10 @@ const (
 	noTimeout, noLimit = 24 * time.Hour, 1 << 16
 	// restartWait is how long a call waits for a host to restart a service's only instance.
 	restartWait = 10 * time.Second
-	// handoverPause is how long calls wait for the successor of an instance that is about to exit, which could fail them.
-	// They then try its address, because the successor may have taken that over while no view arrives.
-	handoverPause = 4 * time.Second
+	// Calls wait for the successor of an instance that is about to exit, which could fail them. They eventually try its address,
+	// because the successor may have taken that over unreported: after minHandoverPause if no views arrive, and otherwise after
+	// maxHandoverPause, which exceeds the default drain time and grace period.
+	minHandoverPause, maxHandoverPause = 4 * time.Second, 45 * time.Second
 )
 
 // SetView replaces the view. Once it returns, no call is dispatched by an older one.
@@ -93,7 +95,7 @@ func (d *Dispatcher) setViewLocked(v *view.Service) {
 	rt, handover := d.g.router, slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.Stopped })
 	if d.paused = nil; !handover {
 		d.handoverBegan = time.Time{}
-	} else if d.handoverBegan = cmp.Or(d.handoverBegan, time.Now()); time.Since(d.handoverBegan) < handoverPause {
+	} else if d.handoverBegan = cmp.Or(d.handoverBegan, time.Now()); d.awaitsSuccessorLocked() {
 		d.paused, v = v, new(*v)
 		v.Endpoints, v.Empty = nil, true
 	}
@@ -110,6 +112,11 @@ func (d *Dispatcher) setViewLocked(v *view.Service) {
 	rt.index.update([]*service{s}, nil, nil)
 	rt.table.Store(t)
 	d.service.Store(s)
+}
+
+func (d *Dispatcher) awaitsSuccessorLocked() bool {
+	waited := time.Since(d.handoverBegan)
+	return waited < minHandoverPause || !d.isolated && waited < maxHandoverPause
 }
 
 // revisionGroupPrefix starts the name of a request group that has one revision's endpoints from the view.
@@ -217,7 +224,7 @@ type Report struct {
 func (d *Dispatcher) Tick(isolated bool) (r Report) {
 	rt, now := d.g.router, time.Since(d.g.start)
 	rt.mu.Lock()
-	if d.paused != nil && time.Since(d.handoverBegan) >= handoverPause {
+	if d.isolated = isolated; d.paused != nil && !d.awaitsSuccessorLocked() {
 		d.setViewLocked(d.paused)
 	}
 	rt.mu.Unlock()

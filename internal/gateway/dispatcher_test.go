@@ -32,21 +32,23 @@ func TestDispatcher_ReportsARestartAsOneRefusal(t *testing.T) {
 }
 
 func TestDispatcher_PausesForAnExclusiveHandover(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		v := &view.Service{Name: "db", Endpoints: []view.Endpoint{
-			{ID: "a", Address: "127.0.0.1:1", Revision: "db-00001", Weight: 1, Verdict: view.Unknown, Stopped: true},
-		}}
-		d := NewDispatcher(DispatcherConfig{Log: slog.New(slog.DiscardHandler)}, v)
-		defer d.Close()
-		inUse := func() int { return len(d.g.router.views["db"].Endpoints) }
-		time.Sleep(handoverPause - time.Millisecond)
-		d.SetView(v)
-		if d.Tick(false); inUse() != 0 {
-			t.Error("calls go to an instance that is about to exit")
-		}
-		time.Sleep(time.Millisecond)
-		if d.Tick(false); inUse() != 1 {
-			t.Error("calls still do not try the address, which the successor may have")
-		}
-	})
+	for isolated, pause := range map[bool]time.Duration{true: minHandoverPause, false: maxHandoverPause} {
+		synctest.Test(t, func(t *testing.T) {
+			v := &view.Service{Name: "db", Endpoints: []view.Endpoint{
+				{ID: "a", Address: "127.0.0.1:1", Revision: "db-00001", Weight: 1, Verdict: view.Unknown, Stopped: true},
+			}}
+			d := NewDispatcher(DispatcherConfig{Log: slog.New(slog.DiscardHandler)}, v)
+			defer d.Close()
+			inUse := func() int { return len(d.g.router.views["db"].Endpoints) }
+			time.Sleep(pause - time.Millisecond)
+			d.SetView(v)
+			if d.Tick(isolated); inUse() != 0 {
+				t.Errorf("isolated=%t: calls go to an instance that is about to exit", isolated)
+			}
+			time.Sleep(time.Millisecond)
+			if d.Tick(isolated); inUse() != 1 {
+				t.Errorf("isolated=%t: calls still do not try the address, which the successor may have", isolated)
+			}
+		})
+	}
 }
