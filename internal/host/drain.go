@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // withdrawLocked marks an instance as draining and asks all gateways to stop using it.
@@ -63,8 +64,12 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	} else if !sv.awaitConnectionsClosed(inst, reason, started.Add(limit)) {
 		sv.log.Warn("drain timed out; clients still have open connections", "instance", inst.rec.ID, "drain", limit)
 	}
-	if inst.pod != nil && kube.Hold(inst.rec.Assignment.Template) <= time.Second && sv.table.mayAwaitConnections(inst, reason) {
-		retry.Sleep(sv.ctx, time.Until(started.Add(handoverConnectionWait))) // with its hold, long enough for a view to arrive
+	// A lack of connections does not show that clients have heard of the stop: those of a pod are not visible, and
+	// callers of a TCP service keep none open between calls. So allow time for a view to reach them.
+	briefPodHold := inst.pod != nil && kube.Hold(inst.rec.Assignment.Template) <= time.Second
+	tcpHandover := inst.pod == nil && inst.rec.Assignment.Template.Protocol == view.TCP && sv.table.delaysHandover(inst, reason)
+	if (briefPodHold || tcpHandover) && sv.table.mayAwaitConnections(inst, reason) {
+		retry.Sleep(sv.ctx, time.Until(started.Add(handoverConnectionWait)))
 	}
 	if sv.ctx.Err() != nil {
 		return // the next host process resumes the stop

@@ -12,6 +12,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestDrain_LimitsDrainingRevisions(t *testing.T) {
@@ -161,6 +162,20 @@ func TestDrain_OfAReplacedProcessContinuesAfterTheHostRestarts(t *testing.T) {
 	waitFor(t, "the replaced process exits", func() bool { return len(host.InstancePIDs(old.GetId())) == 0 })
 	if got := r.awaitLive(t); got.GetId() != next.GetId() {
 		t.Errorf("%s is live, want the replacement, %s", got.GetId(), next.GetId())
+	}
+}
+
+func TestDrain_GivesCallersOfAnExclusiveTCPServiceTimeToPause(t *testing.T) {
+	r, a := startHost(t), assignment(tenCreditTemplate())
+	a.Template.Protocol, a.Template.Handover = view.TCP, service.HandoverExclusive
+	r.assign(t, a.Template)
+	first, started := r.awaitLive(t), time.Now()
+	if err := r.Stop(service.Stop{Slot: a.Slot, Reason: "replaced"}); err != nil {
+		t.Fatal(err)
+	}
+	waitFor(t, "the process exits", func() bool { return host.Exited(int(first.GetPid())) })
+	if waited := time.Since(started); waited < time.Second { // a slow machine can only lengthen this
+		t.Errorf("the process exited after %s, want at least a second", waited)
 	}
 }
 
