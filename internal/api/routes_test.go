@@ -239,9 +239,12 @@ func TestHostNames_WaitAfterCommitBlocksNoOtherChange(t *testing.T) {
 	ctx, deployed := identity.ContextWithPeer(w.ctx, identity.LocalOperator(identity.DefaultTrustDomain, "ann")), false
 	err := w.api.resources.transact(ctx, false, func(b *batch) error {
 		b.Store.OnCommit(b.ctx, func() {
-			if deployed = len(b.hostNameCommit) == 0; deployed { // otherwise the call would never return
-				w.mustDeploy(&pb.DeployRequest{Service: "bank", HostNames: []string{"bank.example"}})
+			if len(b.hostNameCommit) > 0 { // the call below would never return
+				t.Error("the lock on host names is still held")
+				return
 			}
+			w.mustDeploy(&pb.DeployRequest{Service: "bank", HostNames: []string{"bank.example"}})
+			deployed = true
 		})
 		_, err := b.apply(req)
 		return err
