@@ -44,6 +44,7 @@ type shop struct {
 	writer *desired.Writer
 	// unstable makes await replace the leader whenever a workload makes progress.
 	unstable bool
+	strategy service.Strategy // of the next deploys
 
 	mu        sync.Mutex
 	broken    string // "NAME@VERSION" of the programs that fail
@@ -194,7 +195,8 @@ func (s *shop) tryApply(programs string, dependsOn map[string][]string) error {
 				t.Kind = service.PoolWorkload
 				fallthrough
 			default:
-				_, deployErr = s.writer.Deploy(ctx, r, desired.Deployment{DeployEdit: service.DeployEdit{Template: t, DependsOn: dependsOn[name]}})
+				edit := service.DeployEdit{Template: t, DependsOn: dependsOn[name], StrategyOverride: s.strategy}
+				_, deployErr = s.writer.Deploy(ctx, r, desired.Deployment{DeployEdit: edit})
 			}
 			err = cmp.Or(err, deployErr)
 		}
@@ -548,6 +550,34 @@ func TestApplication_OutageOfADependencyRollsNothingBack(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestApplication_OutageOfADependencyKeepsTheBaselineOfACanary(t *testing.T) {
+	withShop(t, func(s *shop) {
+		s.analyzer = &rolloutFixture{observed: time.Now()}
+		s.elect()
+		s.apply("web@2")
+		s.await("web@2")
+		s.strategy = service.Strategy{Canary: []int{50}, StepDuration: time.Hour}
+		s.apply("web@3")
+		s.within(time.Minute, "the canary has traffic", func() bool { return s.catalog("shop-web").Serves("shop-web-00003") })
+		s.breaks("db@1 web@2 web@3") // the first revision does not need the database to start
+		s.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+			if s.started(a.Template) {
+				return hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second}
+			}
+			return hosttest.Behaviour{}
+		})
+		for _, revision := range []string{"shop-db-00001", "shop-web-00002", "shop-web-00003"} {
+			s.hosts.Kill(s.live(revision)[0].ID)
+		}
+		time.Sleep(2 * time.Minute)
+		s.breaks("")
+		time.Sleep(3 * time.Minute)
+		if c := s.catalog("shop-web"); !c.Serves("shop-web-00002") || !c.Serves("shop-web-00003") {
+			t.Errorf("traffic = %v: %s", c.Traffic, c.Rollout.Message)
+		}
+	})
 }
 
 func TestApplication_DependencyThatWasAlreadyDownExcusesNothing(t *testing.T) {

@@ -355,6 +355,61 @@ func TestAutoRollback_ReturnsToTheLastVerifiedRevision(t *testing.T) {
 	}
 }
 
+// The third revision is a canary, and its baseline was never verified.
+func TestCanary_ReplacesAnUnverifiedBaselineThatCrashes(t *testing.T) {
+	exits, never := hosttest.Behaviour{ExitAfter: 4 * time.Second, EarlyExits: 5}, hosttest.Behaviour{NeverListens: true}
+	exitsAtOnce := hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second}
+	for name, tc := range map[string]struct {
+		broken  string
+		restart hosttest.Behaviour
+		spared  string // the suffix of a slot that keeps working
+		want    map[string]int
+	}{
+		"both crash":            {broken: rev2 + rev3, restart: exits, want: map[string]int{rev1: 100}},
+		"neither starts again":  {broken: rev2 + rev3, restart: never, want: map[string]int{rev1: 100}},
+		"half of it crashes":    {broken: rev2, restart: exits, spared: ".0", want: map[string]int{rev1: 50, rev3: 50}},
+		"it cannot start again": {broken: rev2, restart: never, want: map[string]int{rev1: 50, rev3: 50}},
+		"all three crash":       {broken: rev1 + rev2 + rev3, restart: exitsAtOnce, want: map[string]int{rev2: 50, rev3: 50}},
+		"none starts again":     {broken: rev1 + rev2 + rev3, restart: never, want: map[string]int{rev2: 50, rev3: 50}},
+	} {
+		for _, after := range []time.Duration{0, 3 * time.Minute} { // by when the verified revision has stopped
+			t.Run(fmt.Sprint(name, " after ", after), func(t *testing.T) {
+				withRollout(t, 2, nil, func(r *rolloutFixture) {
+					r.releaseAndServe("two")
+					r.release("three", service.Strategy{Canary: []int{50}, StepDuration: time.Hour})
+					r.awaitShare(15*time.Second, rev3, 50)
+					time.Sleep(after)
+					fails := func(revision, slot string) bool {
+						return strings.Contains(tc.broken, revision) && (tc.spared == "" || !strings.HasSuffix(slot, tc.spared))
+					}
+					r.hosts.SetBehaviour(func(_ string, a service.Assignment) (b hosttest.Behaviour) {
+						if fails(a.Revision, a.Slot) {
+							return tc.restart
+						}
+						return b
+					})
+					for _, i := range r.hosts.Running() {
+						if fails(i.Revision, i.Slot) {
+							r.hosts.Kill(i.ID)
+						}
+					}
+					check := func() {
+						t.Helper()
+						time.Sleep(4 * time.Minute)
+						for revision, percent := range tc.want {
+							r.awaitShare(0, revision, percent)
+						}
+						r.wantAlert("ReleaseRolledBack", tc.want[rev3] == 0)
+					}
+					check()
+					r.breakRelease("", hosttest.Behaviour{}) // the end of a shared outage must not change the result
+					check()
+				})
+			})
+		}
+	}
+}
+
 func TestAutoRollback_BaselineThatHasRecovered(t *testing.T) {
 	withRollout(t, 1, nil, func(r *rolloutFixture) {
 		r.releaseAndServe("two")

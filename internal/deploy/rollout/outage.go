@@ -14,6 +14,9 @@ import (
 // reconnectTime is how long a revision may still fail once its dependencies have returned.
 const reconnectTime = 15 * time.Second
 
+// restartTime covers a host's longest delay before a restart, and the time after which an instance counts as stable.
+const restartTime = 30*time.Second + stableAfter
+
 // unavailableDependencies returns those of the workload's dependencies that have no working instance.
 func unavailableDependencies(s *service.Snapshot, cs *service.ClusterState) (names []string) {
 	for _, name := range s.Dependencies {
@@ -39,11 +42,23 @@ func (j *judge) findOutage() (o outage) {
 	if j.Phase == service.PhaseProgressing || j.Phase == service.PhaseRollingBack {
 		return o // during steps, the baseline has traffic and shows the outage too
 	}
-	o.unavailable = slices.DeleteFunc(unavailableDependencies(j.s, j.cs), func(name string) bool { return slices.Contains(j.UnavailableBefore, name) })
+	o.unavailable = j.newlyUnavailable()
 	ago, seen := j.observer.Since(j.s.Service, "outage", len(o.unavailable) > 0)
 	o.seen, o.ongoing = seen, seen && ago < reconnectTime
 	o.recent = o.ongoing || seen && ago < j.revision(j.Revision).Template.EffectiveReadyTimeout()
 	return o
+}
+
+// newlyUnavailable returns the dependencies that have failed since the rollout began, and are still unavailable.
+func (j *judge) newlyUnavailable() []string {
+	return slices.DeleteFunc(unavailableDependencies(j.s, j.cs), func(name string) bool { return slices.Contains(j.UnavailableBefore, name) })
+}
+
+// outageExplainsCrashes reports whether a dependency is unavailable during the steps, or was so recently that the
+// baseline's instances may not be stable again. Call it regularly.
+func (j *judge) outageExplainsCrashes() bool {
+	ago, seen := j.observer.Since(j.s.Service, "outage during steps", len(j.newlyUnavailable()) > 0)
+	return seen && ago < restartTime+j.revision(j.Baseline).Template.EffectiveReadyTimeout()
 }
 
 // round changes when an outage begins or ends, which discards the evidence so far.

@@ -51,14 +51,16 @@ func (j *judge) progress() service.Rollout {
 	j.compare("steps")
 	d, st, serving := j.s.Desired.Value, j.Strategy, j.Serving(j.Revision)
 	guarded := j.inCanary() || *st.AutoRollback
-	if reason, cause := j.failure(); guarded && reason != "" {
+	// Until a replacement for the baseline serves, nothing shows that it does any better.
+	replacingBaseline := j.FormerBaseline != j.Baseline && j.Serving(j.FormerBaseline) > 0
+	if reason, cause := j.failure(); guarded && reason != "" && !replacingBaseline {
 		return j.rollBack(reason, cause)
 	}
 	if reason := j.cs.PauseReason(j.revision(j.Revision).Template.KubernetesRuntime()); reason != "" {
 		j.observer.Progress(j.s.Service, j.Revision, "paused", 0) // the step begins again afterwards
 		return j.explain(service.ReasonShifting, "%s has %d%% of the traffic, and is %s.", j.Revision, serving, reason)
 	}
-	if j.Percent < 100 && !d.Paused && j.baselineCrashes.dead && j.crashes.healthy > 0 && !j.crashes.looping() {
+	if j.Percent < 100 && !d.Paused && !replacingBaseline && j.baselineCrashes.dead && j.crashes.healthy > 0 && !j.crashes.looping() {
 		j.Strategy.MaxSurge, j.Step, j.Percent = "", len(st.Canary), 100
 		return j.explain(service.ReasonShifting, "%s has no working instance, so %s gets all traffic without further steps.", j.Baseline, j.Revision)
 	}
@@ -120,7 +122,12 @@ func (j *judge) changeBaseline() (_ service.Rollout, changed bool) {
 	}
 	j.suspicion = j.observer.Suspect(j.s.Service, j.Baseline, j.verified, canary.Options{WarmingUp: true}).Kind
 	alone := a.Revision.Requests >= minFailingRequests && a.Baseline.Errors >= minFailingRequests && errorRate(a.Baseline) > 2*errorRate(a.Revision)
-	if !j.suspicion.Justifies(false) || !alone && !a.BothFailing {
+	failsRequests := j.suspicion.Justifies(false) && (alone || a.BothFailing)
+	crashes := j.baselineCrashes.looping() || j.bothCrash() || Overdue(j.s, j.Baseline, j.cs, j.observer)
+	if j.outageExplainsCrashes() || j.countCrashes(j.verified).recovering(stableAfter) {
+		crashes = false
+	}
+	if !failsRequests && !crashes {
 		return j.Rollout, false
 	}
 	j.FormerBaseline, j.Baseline = j.Baseline, j.verified
