@@ -30,7 +30,7 @@ func (o instanceOwner) Contract(service string) eligibility.Contract {
 func (o instanceOwner) Unready(numericID uint32) { o.sh.latency.recordFailure(numericID, time.Now()) }
 
 // Put passes a new or changed instance on to health evaluation, probing and storage. An exit is published at once,
-// and so is a termination by an orchestrator, which does not wait for clients.
+// and so is a termination that does not wait for clients: by an orchestrator, or in an exclusive handover.
 func (o instanceOwner) Put(x registry.Instance) {
 	sh := o.sh
 	sh.keepRunning()
@@ -43,7 +43,8 @@ func (o instanceOwner) Put(x registry.Instance) {
 	if t, ejected := sh.eval.ApplyExit(x.NumericID); ejected {
 		sh.addTransition(t)
 	}
-	if x.Gone && !old.Gone || x.Source == registry.Orchestrator && x.Terminating && !old.Terminating {
+	terminated := x.Terminating && !old.Terminating
+	if x.Gone && !old.Gone || terminated && (x.Source == registry.Orchestrator || o.Route(x.Service).Held()) {
 		sh.requestFlush()
 	}
 }

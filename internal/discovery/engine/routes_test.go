@@ -66,6 +66,27 @@ func (r *fixture) run(l Leader, views output) (*Engine, func()) {
 	return p, func() { cancel(); <-done }
 }
 
+// The host terminates the process a second later, by when callers must have paused.
+func TestPublish_ExclusiveHandoverDoesNotWaitForATick(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		p, l, end := r.startUnrouted(nil)
+		defer end()
+		r.hosts.start(newInstance("i1", "s-00001", fleet.InstanceLive))
+		l.setRoutes(routeTo("s-00001"))
+		time.Sleep(5*time.Second + 300*time.Millisecond)
+		held := routeTo("s-00001")
+		held.Splits[0].Hold = true
+		l.setRoutes(held)
+		time.Sleep(100 * time.Millisecond)
+		r.hosts.set("i1", fleet.InstanceDraining)
+		time.Sleep(2 * urgentPublishInterval)
+		synctest.Wait()
+		if got := p.View("s").Endpoints; len(got) != 1 || !got[0].Stopped {
+			t.Errorf("endpoints = %+v, want a stopped one", got)
+		}
+	})
+}
+
 func TestPublish_NoEmptyViewDuringFirstDeploy(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		c := newFakeClient(t)

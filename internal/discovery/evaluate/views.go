@@ -41,7 +41,9 @@ func (e *Evaluator) Publish(name string, includeNonUrgent bool) PublishResult {
 		includeNonUrgent, s.publishTogether = true, false
 	}
 	s.keepLastEndpoints(&out.Result)
-	s.keepHandedOverEndpoints(&out.Result, e.MayHandOver)
+	if s.keepHandedOverEndpoints(&out.Result, e.MayHandOver); s.handedOver != nil {
+		includeNonUrgent = true // callers must pause before the host terminates the process
+	}
 	target := &out.Result.View
 	if s.contract.FollowReadiness {
 		includeNonUrgent = true // a promotion is as urgent as a failure
