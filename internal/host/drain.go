@@ -64,8 +64,8 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	} else if !sv.awaitConnectionsClosed(inst, reason, started.Add(limit)) {
 		sv.log.Warn("drain timed out; clients still have open connections", "instance", inst.rec.ID, "drain", limit)
 	}
-	// A lack of connections does not show that clients have heard of the stop: those of a pod are not visible, and
-	// callers of a TCP service keep none open between calls. So allow time for a view to reach them.
+	// A lack of connections does not show that clients have heard of the stop: a pod's connections are not visible,
+	// and callers of a TCP service keep none open between calls. So allow time for a view to reach them.
 	briefPodHold := inst.pod != nil && kube.Hold(inst.rec.Assignment.Template) <= time.Second
 	tcpHandover := inst.pod == nil && inst.rec.Assignment.Template.Protocol == view.TCP && sv.table.delaysHandover(inst, reason)
 	if (briefPodHold || tcpHandover) && sv.table.mayAwaitConnections(inst, reason) {

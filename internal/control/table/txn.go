@@ -89,7 +89,7 @@ func (t *Txn) Finish() {
 
 // Latest returns the records of a cached kind as the store has them now, in order of name, with the writes of
 // ctx's [Txn], if any. Corrupt ones are included. The rows are shared, and must not be modified.
-// The records come from the tables, already decoded. If the tables lag behind the store for two seconds, it reads the store.
+// The records come from the tables, already decoded. If the tables lag behind the store for two seconds, they come from the store.
 func Latest[T any](ctx context.Context, db *DB, k kind.Of[T]) ([]*Row[T], error) {
 	_, sequence, err := db.Store.List(ctx, store.Query{Kind: k.Name, Limit: 1})
 	if err != nil {

@@ -149,7 +149,7 @@ func lastKnownEndpoints(old, received *view.Service) []view.Endpoint {
 }
 
 // isBeingReplaced reports whether a healthy endpoint of a deployed service is missing from received because it is about to be stopped.
-// That happens to the last one if an exclusive service changes hosts, or returns to the revision of a restored backup.
+// A service loses its last endpoint this way if it is exclusive and changes hosts, or returns to the revision of a restored backup.
 func isBeingReplaced(e view.Endpoint, received *view.Service, change *viewdiff.Change) bool {
 	planned := slices.ContainsFunc(change.Removed, func(r view.Removal) bool { return r.ID == e.ID && r.Reason == view.RemovedByPlan })
 	routed := slices.ContainsFunc(received.Shares, func(s view.Share) bool { return slices.Contains(s.Revisions, e.Revision) })

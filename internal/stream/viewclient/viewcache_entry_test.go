@@ -118,7 +118,7 @@ func TestEntry_EmptyViewMustBeExplicit(t *testing.T) {
 	}
 }
 
-// Calls by name pause for such an endpoint, instead of reaching a process that has been told to terminate.
+// Calls by name pause for an endpoint that is marked as stopped, instead of reaching a process that has been told to terminate.
 func TestEntry_MarksALastEndpointThatIsBeingReplaced(t *testing.T) {
 	for name, c := range map[string]struct {
 		routed   string
