@@ -359,6 +359,7 @@ func TestAutoRollback_ReturnsToTheLastVerifiedRevision(t *testing.T) {
 func TestCanary_ReplacesAnUnverifiedBaselineThatCrashes(t *testing.T) {
 	exits, never := hosttest.Behaviour{ExitAfter: 4 * time.Second, EarlyExits: 5}, hosttest.Behaviour{NeverListens: true}
 	exitsAtOnce := hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second}
+	dead := hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second, EarlyExits: 5}
 	for name, tc := range map[string]struct {
 		broken  string
 		restart hosttest.Behaviour
@@ -367,6 +368,7 @@ func TestCanary_ReplacesAnUnverifiedBaselineThatCrashes(t *testing.T) {
 	}{
 		"both crash":            {broken: rev2 + rev3, restart: exits, want: map[string]int{rev1: 100}},
 		"neither starts again":  {broken: rev2 + rev3, restart: never, want: map[string]int{rev1: 100}},
+		"it is dead at once":    {broken: rev2, restart: dead, want: map[string]int{rev1: 50, rev3: 50}},
 		"half of it crashes":    {broken: rev2, restart: exits, spared: ".0", want: map[string]int{rev1: 50, rev3: 50}},
 		"it cannot start again": {broken: rev2, restart: never, want: map[string]int{rev1: 50, rev3: 50}},
 		"all three crash":       {broken: rev1 + rev2 + rev3, restart: exitsAtOnce, want: map[string]int{rev2: 50, rev3: 50}},
@@ -407,6 +409,40 @@ func TestCanary_ReplacesAnUnverifiedBaselineThatCrashes(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// A new slot has had no exits, which must not make the baseline look better than the release.
+func TestAutoRollback_BaselineThatMovesInASharedOutage(t *testing.T) {
+	for name, strategy := range map[string]service.Strategy{"watched": {}, "canary": {Canary: []int{50}, StepDuration: time.Hour}} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, nil, func(r *rolloutFixture) {
+				r.release("two", strategy)
+				r.within(time.Minute, "the release has traffic", func() bool { return r.share(rev2) > 0 })
+				time.Sleep(5 * time.Second)
+				first, began := r.revision(rev1).Slots[0], time.Now()
+				r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+					b := hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second}
+					if a.Slot == first.ID && time.Since(began) > 8*time.Second {
+						b.EarlyExits = 5
+					}
+					return b
+				})
+				for _, i := range r.hosts.Running() {
+					r.hosts.Kill(i.ID)
+				}
+				time.Sleep(2 * time.Minute)
+				if strategy.Canary != nil && r.revision(rev1).Slots[0] == first {
+					t.Fatal("the baseline has not moved")
+				}
+				r.wantAlert(service.ReasonBothFailing, true)
+				r.breakRelease("", hosttest.Behaviour{})
+				time.Sleep(3 * time.Minute)
+				if r.wantAlert("ReleaseRolledBack", false); r.share(rev2) == 0 {
+					t.Error("the release was rolled back")
+				}
+			})
+		})
 	}
 }
 

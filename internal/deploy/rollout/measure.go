@@ -157,12 +157,12 @@ func latencyText(s canary.Summary) string {
 	return fmt.Sprintf("p50 %s, p95 %s", s.P50.Round(time.Millisecond), s.P95.Round(time.Millisecond))
 }
 
-// bothCrash reports whether the revision is in a crash loop, and the baseline is dead or its instances exit at
-// least half as often. Those exits no longer count once the baseline is stable and the revision is dead.
+// bothCrash reports whether the revision is in a crash loop, and the baseline is dead, has just moved because of one, or
+// its instances exit at least half as often. Those exits no longer count once the baseline is stable and the revision is dead.
 func (j *judge) bothCrash() bool {
 	r, b := j.crashes, j.baselineCrashes
 	recovered := r.dead && !b.recovering(stableAfter)
-	return r.looping() && (b.dead || b.exits > 0 && 2*b.exits*r.slots >= r.exits*b.slots && !recovered)
+	return r.looping() && (b.dead || b.moved || b.exits > 0 && 2*b.exits*r.slots >= r.exits*b.slots && !recovered)
 }
 
 // crashCount summarizes the state of a revision's instances, and their unexpected exits during a rollout.
@@ -177,6 +177,7 @@ type crashCount struct {
 	dead         bool          // see [isDead]
 	down         bool          // see [isDown]
 	hostSuspect  bool          // see [judge.suspectsHost]
+	moved        bool          // see [judge.movedInCrashLoop]
 }
 
 func (c crashCount) looping() bool {
@@ -214,7 +215,20 @@ func (j *judge) countCrashes(revision string) crashCount {
 		}
 	}
 	c.hostSuspect = c.exits > 0 && j.suspectsHost(r)
-	return j.excuseExits(revision, c)
+	c = j.excuseExits(revision, c)
+	c.moved = j.observer != nil && j.movedInCrashLoop(r, c.looping() || c.dead)
+	return c
+}
+
+// movedInCrashLoop reports whether r has recently been in a crash loop and gained a slot, and is not stable yet. A new
+// slot has had no exits, so r's count is then too low. Call it regularly.
+func (j *judge) movedInCrashLoop(r service.Revision, looping bool) bool {
+	loopedAgo, looped := j.observer.Since(j.s.Service, r.Name+" crash loop", looping)
+	movedAgo, _ := j.observer.Progress(j.s.Service, r.Name+" slots", fmt.Sprint(r.UID, r.NextIndex), 0)
+	return looped && max(loopedAgo, movedAgo) < restartTime && slices.ContainsFunc(r.Slots, func(s service.Slot) bool {
+		_, liveFor, _ := r.In(j.cs).SlotExits(s)
+		return liveFor < stableAfter
+	})
 }
 
 // suspectsHost reports whether r's instances exit only on one host, soon after they start, while they run

@@ -60,12 +60,12 @@ func (j *judge) progress() service.Rollout {
 		j.observer.Progress(j.s.Service, j.Revision, "paused", 0) // the step begins again afterwards
 		return j.explain(service.ReasonShifting, "%s has %d%% of the traffic, and is %s.", j.Revision, serving, reason)
 	}
+	if next, ok := j.changeBaseline(); ok {
+		return next
+	}
 	if j.Percent < 100 && !d.Paused && !replacingBaseline && j.baselineCrashes.dead && j.crashes.healthy > 0 && !j.crashes.looping() {
 		j.Strategy.MaxSurge, j.Step, j.Percent = "", len(st.Canary), 100
 		return j.explain(service.ReasonShifting, "%s has no working instance, so %s gets all traffic without further steps.", j.Baseline, j.Revision)
-	}
-	if next, ok := j.changeBaseline(); ok {
-		return next
 	}
 	if failed, ok := j.s.Operations().FailedTrafficChange(); ok && guarded {
 		return j.rollBack(alert.Reason(failed.Value.Code), failed.Value.Error)
@@ -117,13 +117,13 @@ func (j *judge) changeBaseline() (_ service.Rollout, changed bool) {
 		j.Baseline = former
 		return j.explain(service.ReasonShifting, "%s is no better than %s, which gets its traffic back.", j.verified, former), true
 	}
-	if !j.s.Releases().AwaitsVerification(j.Baseline) || !j.revision(j.Revision).CanShareTraffic(j.revision(j.verified)) {
+	if j.Percent == 100 || !j.s.Releases().AwaitsVerification(j.Baseline) || !j.revision(j.Revision).CanShareTraffic(j.revision(j.verified)) {
 		return j.Rollout, false
 	}
 	j.suspicion = j.observer.Suspect(j.s.Service, j.Baseline, j.verified, canary.Options{WarmingUp: true}).Kind
 	alone := a.Revision.Requests >= minFailingRequests && a.Baseline.Errors >= minFailingRequests && errorRate(a.Baseline) > 2*errorRate(a.Revision)
 	failsRequests := j.suspicion.Justifies(false) && (alone || a.BothFailing)
-	crashes := j.baselineCrashes.looping() || j.bothCrash() || Overdue(j.s, j.Baseline, j.cs, j.observer)
+	crashes := j.baselineCrashes.looping() || j.baselineCrashes.dead || j.bothCrash() || Overdue(j.s, j.Baseline, j.cs, j.observer)
 	if j.outageExplainsCrashes() || j.countCrashes(j.verified).recovering(stableAfter) {
 		crashes = false
 	}
@@ -137,7 +137,7 @@ func (j *judge) changeBaseline() (_ service.Rollout, changed bool) {
 // judgeStep reports whether the current step is over, given its duration and requests so far.
 func (j *judge) judgeStep(elapsed time.Duration, requests uint64) (_ service.Rollout, passed bool) {
 	st, a := j.Strategy, j.Analysis
-	if elapsed < st.StepDuration {
+	if elapsed < st.StepDuration && (st.SlowStart || !j.bothCrash()) {
 		return j.explain(service.ReasonAnalyzing, "%s has %d%% of the traffic, and is being compared with %s.", j.Revision, j.Percent, j.Baseline), false
 	}
 	if st.SlowStart {
