@@ -446,6 +446,68 @@ func TestAutoRollback_BaselineThatMovesInASharedOutage(t *testing.T) {
 	}
 }
 
+// Hosts restart processes after different delays, so the first revision to recover from an outage is no better than the others.
+func TestAutoRollback_RevisionsRecoverOneAfterAnother(t *testing.T) {
+	step := service.Strategy{Canary: []int{50}, StepDuration: time.Hour}
+	for name, tc := range map[string]struct {
+		releases []service.Strategy
+		want     map[string]int
+	}{
+		"a watched release":                    {[]service.Strategy{{}}, map[string]int{rev2: 100}},
+		"a canary":                             {[]service.Strategy{step}, map[string]int{rev1: 50, rev2: 50}},
+		"a release after an unverified one":    {[]service.Strategy{{}, {}}, map[string]int{rev3: 100}},
+		"a canary with an unverified baseline": {[]service.Strategy{{}, step}, map[string]int{rev2: 50, rev3: 50}},
+	} {
+		for _, first := range []string{rev1, rev2, rev3} {
+			t.Run(name+", first "+first, func(t *testing.T) {
+				withRollout(t, 1, nil, func(r *rolloutFixture) {
+					for i, strategy := range tc.releases {
+						r.release(fmt.Sprint("release", i), strategy)
+						time.Sleep(30 * time.Second)
+					}
+					end := time.Now().Add(100 * time.Second)
+					r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+						switch {
+						case time.Now().Before(end):
+							return hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second, EarlyExits: 5}
+						case a.Revision == first:
+							return hosttest.Behaviour{}
+						}
+						return hosttest.Behaviour{ReadyAfter: 30 * time.Second, EarlyExits: 5}
+					})
+					for _, i := range r.hosts.Running() {
+						r.hosts.Kill(i.ID)
+					}
+					time.Sleep(6 * time.Minute)
+					for revision, percent := range tc.want {
+						if got := r.share(revision); got != percent {
+							t.Errorf("%s has %d%%, want %d%%: %s", revision, got, percent, r.catalog("hello").Rollout.Message)
+						}
+					}
+					r.wantAlert("ReleaseRolledBack", false)
+				})
+			})
+		}
+	}
+}
+
+// The rollback waits for the first revision, which fails for a while too. Only the third keeps crashing.
+func TestAutoRollback_ResumesIfTheReleaseOutlastsAnOutage(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.releaseAndServe("two")
+		r.releaseAndServe("three")
+		r.within(time.Minute, "the first revision stops", func() bool { return len(r.live(rev1)) == 0 })
+		exits := hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second}
+		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return exits })
+		for _, i := range r.hosts.Running() {
+			r.hosts.Kill(i.ID)
+		}
+		time.Sleep(100 * time.Second)
+		r.breakRelease("three", exits)
+		r.awaitShare(80*time.Second, rev1, 100)
+	})
+}
+
 func TestAutoRollback_BaselineThatHasRecovered(t *testing.T) {
 	withRollout(t, 1, nil, func(r *rolloutFixture) {
 		r.releaseAndServe("two")
@@ -593,9 +655,15 @@ func TestAutoRollback_AfterItHasStalled(t *testing.T) {
 		command func(r *rolloutFixture)
 		want    string
 	}{
-		"no command": {func(*rolloutFixture) {}, rev1},
-		"promote":    {func(r *rolloutFixture) { r.promote(false) }, rev2},
-		"traffic":    {keep, rev2},
+		"no command": {func(*rolloutFixture) {}, rev2},
+		"only the baseline recovers": {func(r *rolloutFixture) {
+			r.breakRelease("two", hosttest.Behaviour{ExitAfter: time.Second})
+			for _, i := range r.live(rev2) {
+				r.hosts.Kill(i.ID)
+			}
+		}, rev1},
+		"promote": {func(r *rolloutFixture) { r.promote(false) }, rev2},
+		"traffic": {keep, rev2},
 		"traffic, then a deploy without traffic": {func(r *rolloutFixture) {
 			keep(r)
 			time.Sleep(5 * time.Second)

@@ -157,32 +157,50 @@ func latencyText(s canary.Summary) string {
 	return fmt.Sprintf("p50 %s, p95 %s", s.P50.Round(time.Millisecond), s.P95.Round(time.Millisecond))
 }
 
-// bothCrash reports whether the revision is in a crash loop, and the baseline is dead, has just moved because of one, or
-// its instances exit at least half as often. Those exits no longer count once the baseline is stable and the revision is dead.
+// bothCrash reports whether the revision is in a crash loop, and the baseline is dead, was just moved or stopped in one, or
+// its instances exit at least half as often. Those exits no longer count once the revision is dead, and has outlasted them.
 func (j *judge) bothCrash() bool {
 	r, b := j.crashes, j.baselineCrashes
-	recovered := r.dead && !b.recovering(stableAfter)
-	return r.looping() && (b.dead || b.moved || b.exits > 0 && 2*b.exits*r.slots >= r.exits*b.slots && !recovered)
+	recovered := j.outlasts(r, b) && r.dead
+	return r.looping() && (b.dead || b.incomplete || b.exits > 0 && 2*b.exits*r.slots >= r.exits*b.slots && !recovered)
+}
+
+// outlasts reports whether one revision's failure has continued after another has become stable, if that had exits.
+// Their hosts restart them at different times, so the other may merely be the first to recover from a shared outage.
+func (j *judge) outlasts(failing, other crashCount) bool {
+	stableFor, exits := j.observer.Progress(j.s.Service, failing.revision+" after "+other.revision, fmt.Sprint(other.stable()), uint64(failing.exits))
+	return other.stable() && (other.exits == 0 && !other.looped || exits > 0 || stableFor >= j.recoveryTime(failing.revision))
+}
+
+// recoveryTime returns how long a revision may take to become stable once the cause of its crashes has passed.
+func (j *judge) recoveryTime(revision string) time.Duration {
+	return restartTime + j.revision(revision).Template.EffectiveReadyTimeout()
 }
 
 // crashCount summarizes the state of a revision's instances, and their unexpected exits during a rollout.
 type crashCount struct {
-	slots, exits int
-	repeated     int           // slots with at least two exits
-	young        int           // slots whose process is within the warm-up
-	shortestLife time.Duration // of the current processes in slots that had an exit
-	last         string        // describes one of the exits
-	hostError    string        // describes a launch that failed because of a host
-	healthy      int           // slots whose process is live and healthy
-	dead         bool          // see [isDead]
-	down         bool          // see [isDown]
-	hostSuspect  bool          // see [judge.suspectsHost]
-	moved        bool          // see [judge.movedInCrashLoop]
+	revision           string
+	slots, exits       int
+	repeated           int           // slots with at least two exits
+	young              int           // slots whose process is within the warm-up
+	shortestLife       time.Duration // of the current processes in slots that had an exit
+	last               string        // describes one of the exits
+	hostError          string        // describes a launch that failed because of a host
+	healthy            int           // slots whose process is live and healthy
+	dead               bool          // see [isDead]
+	down               bool          // see [isDown]
+	hostSuspect        bool          // see [judge.suspectsHost]
+	looped, incomplete bool          // see [judge.crashHistory]
 }
 
 func (c crashCount) looping() bool {
 	return c.exits >= minCrashes && 3*c.repeated >= c.slots && c.recovering(stableAfter) && !c.hostSuspect
 }
+
+func (c crashCount) allHealthy() bool { return c.slots > 0 && c.healthy == c.slots }
+
+// stable reports whether no instance has exited recently, even in a former slot.
+func (c crashCount) stable() bool { return !c.recovering(stableAfter) && !c.incomplete }
 
 // recovering reports whether an instance has exited within about the given period.
 func (c crashCount) recovering(period time.Duration) bool {
@@ -191,7 +209,7 @@ func (c crashCount) recovering(period time.Duration) bool {
 
 func (j *judge) countCrashes(revision string) crashCount {
 	r := j.revision(revision)
-	c := crashCount{slots: len(r.Slots), dead: isDead(r, j.cs), down: isDown(j.s, r, j.cs)}
+	c := crashCount{revision: revision, slots: len(r.Slots), dead: isDead(r, j.cs), down: isDown(j.s, r, j.cs)}
 	for _, slot := range r.Slots {
 		if slotHealth(r, slot, j.cs) == service.InstanceHealthy {
 			c.healthy++
@@ -216,19 +234,22 @@ func (j *judge) countCrashes(revision string) crashCount {
 	}
 	c.hostSuspect = c.exits > 0 && j.suspectsHost(r)
 	c = j.excuseExits(revision, c)
-	c.moved = j.observer != nil && j.movedInCrashLoop(r, c.looping() || c.dead)
+	if j.observer != nil {
+		c.looped, c.incomplete = j.crashHistory(r, c.looping() || c.dead)
+	}
 	return c
 }
 
-// movedInCrashLoop reports whether r has recently been in a crash loop and gained a slot, and is not stable yet. A new
-// slot has had no exits, so r's count is then too low. Call it regularly.
-func (j *judge) movedInCrashLoop(r service.Revision, looping bool) bool {
+// crashHistory reports whether this leader has seen r in a crash loop. Exits are counted by slot, so r's count is incomplete
+// if it was recently moved or stopped during one, and is not stable yet. Call it regularly.
+func (j *judge) crashHistory(r service.Revision, looping bool) (looped, incomplete bool) {
 	loopedAgo, looped := j.observer.Since(j.s.Service, r.Name+" crash loop", looping)
-	movedAgo, _ := j.observer.Progress(j.s.Service, r.Name+" slots", fmt.Sprint(r.UID, r.NextIndex), 0)
-	return looped && max(loopedAgo, movedAgo) < restartTime && slices.ContainsFunc(r.Slots, func(s service.Slot) bool {
+	changedAgo, _ := j.observer.Progress(j.s.Service, r.Name+" slots", fmt.Sprint(r.UID, r.NextIndex, len(r.Slots)), 0)
+	young := func(s service.Slot) bool {
 		_, liveFor, _ := r.In(j.cs).SlotExits(s)
 		return liveFor < stableAfter
-	})
+	}
+	return looped, looped && max(loopedAgo, changedAgo) < restartTime && (len(r.Slots) == 0 || slices.ContainsFunc(r.Slots, young))
 }
 
 // suspectsHost reports whether r's instances exit only on one host, soon after they start, while they run

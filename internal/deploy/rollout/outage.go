@@ -58,7 +58,7 @@ func (j *judge) newlyUnavailable() []string {
 // baseline's instances may not be stable again. Call it regularly.
 func (j *judge) outageExplainsCrashes() bool {
 	ago, seen := j.observer.Since(j.s.Service, "outage during steps", len(j.newlyUnavailable()) > 0)
-	return seen && ago < restartTime+j.revision(j.Baseline).Template.EffectiveReadyTimeout()
+	return seen && ago < j.recoveryTime(j.Baseline)
 }
 
 // round changes when an outage begins or ends, which discards the evidence so far.

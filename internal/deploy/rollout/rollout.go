@@ -314,10 +314,15 @@ func (j *judge) continueRollback() service.Rollout {
 			return j.enter(service.PhaseCanceled, j.Reason, "%s could not be rolled back to %s (%s), and is left to the next deploy.",
 				j.Revision, j.Baseline, failed.Value.Error)
 		}
-		b := j.baselineCrashes
-		healthy := b.slots > 0 && b.healthy == b.slots
-		healthyFor, _ := j.observer.Progress(j.s.Service, j.Baseline+" recovery", fmt.Sprint(failed.Value.ID, healthy), 0)
-		j.waiting, j.retry = true, healthy && healthyFor >= recoveryPeriod
+		// If the baseline could not start either, a crash loop may have been an outage that affected both.
+		r, b, crashed := j.crashes, j.baselineCrashes, j.Reason == alert.Reason(service.FailureCrashLoop)
+		if crashed && serving == 100 && r.allHealthy() && r.stable() {
+			j.RolledBackAt, j.Cause, j.RollbackGeneration = 0, "", 0
+			return j.watching()
+		}
+		healthyFor, exits := j.observer.Progress(j.s.Service, j.Baseline+" recovery", fmt.Sprint(failed.Value.ID, b.allHealthy()), uint64(r.exits))
+		stillFails := !crashed || exits > 0 || healthyFor >= j.recoveryTime(j.Revision)
+		j.waiting, j.retry = true, b.allHealthy() && healthyFor >= recoveryPeriod && stillFails
 		return j.explain(j.Reason, "%s should be rolled back (%s), but %s failed too: %s. Run `fairlead retry %s`, or deploy a fix. "+
 			"To keep %[1]s, run `fairlead promote %[5]s`.",
 			j.Revision, j.Cause, j.Baseline, failed.Value.Error, j.s.Service)

@@ -63,7 +63,8 @@ func (j *judge) progress() service.Rollout {
 	if next, ok := j.changeBaseline(); ok {
 		return next
 	}
-	if j.Percent < 100 && !d.Paused && !replacingBaseline && j.baselineCrashes.dead && j.crashes.healthy > 0 && !j.crashes.looping() {
+	onlyBaselineDead := j.outlasts(j.baselineCrashes, j.crashes) && j.baselineCrashes.dead && j.crashes.healthy > 0
+	if j.Percent < 100 && !d.Paused && !replacingBaseline && onlyBaselineDead {
 		j.Strategy.MaxSurge, j.Step, j.Percent = "", len(st.Canary), 100
 		return j.explain(service.ReasonShifting, "%s has no working instance, so %s gets all traffic without further steps.", j.Baseline, j.Revision)
 	}
@@ -124,7 +125,7 @@ func (j *judge) changeBaseline() (_ service.Rollout, changed bool) {
 	alone := a.Revision.Requests >= minFailingRequests && a.Baseline.Errors >= minFailingRequests && errorRate(a.Baseline) > 2*errorRate(a.Revision)
 	failsRequests := j.suspicion.Justifies(false) && (alone || a.BothFailing)
 	crashes := j.baselineCrashes.looping() || j.baselineCrashes.dead || j.bothCrash() || Overdue(j.s, j.Baseline, j.cs, j.observer)
-	if j.outageExplainsCrashes() || j.countCrashes(j.verified).recovering(stableAfter) {
+	if outlasts := j.outlasts(j.baselineCrashes, j.countCrashes(j.verified)); j.outageExplainsCrashes() || !outlasts {
 		crashes = false
 	}
 	if !failsRequests && !crashes {
