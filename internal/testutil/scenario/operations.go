@@ -586,14 +586,15 @@ func (w *world) backUp() (restore func()) {
 		saved[s], routings = *s, append(routings, *w.routingOf(s.name))
 	}
 	return func() {
-		defer w.begin(stale, control)()
+		endOutage := w.begin(stale, control)
 		w.logf("restoring the backup")
-		var lost []string // protected routes, which gateways may keep until the user deletes them
+		changed := map[string]func(){} // by service, the end of the routing that the restore undoes
+		var lost []string              // protected routes, which gateways may keep until the user deletes them
 		for _, x := range routings {
 			if x.version == 0 && w.routingOf(x.service).version > 0 {
 				lost = append(lost, "httproute/"+x.service+"-public")
 			}
-			defer w.beginRouting(x)()
+			changed[x.service] = w.beginRouting(x)
 		}
 		w.stopRoles(kill, "control-1", "control-2")
 		args := []string{w.path("backup"), "--identity-file", w.path("backup.key"), "--replace"}
@@ -618,5 +619,20 @@ func (w *world) backUp() (restore func()) {
 			})
 			return len(lost) == 0
 		})
+		endOutage()
+		// Clients keep a service's cached routes until its restored revision is ready.
+		w.sleep(sampleTime)
+		w.await(hangTimeout, func() bool {
+			for name, end := range changed {
+				if status := w.services[name].status; status != nil && status.GetHealth().GetReasonCode() != "Restoring" {
+					end()
+					delete(changed, name)
+				}
+			}
+			return len(changed) == 0
+		})
+		for _, end := range changed { // settle reports that it is stuck
+			end()
+		}
 	}
 }
