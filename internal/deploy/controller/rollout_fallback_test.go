@@ -491,6 +491,39 @@ func TestAutoRollback_RevisionsRecoverOneAfterAnother(t *testing.T) {
 	}
 }
 
+// A new leader learns of old exits when hosts report, and must not take them for new ones.
+func TestCanary_NewLeaderAfterASharedOutage(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.release("two", service.Strategy{Canary: []int{50}, StepDuration: time.Hour})
+		r.awaitShare(15*time.Second, rev2, 50)
+		end := time.Now().Add(20 * time.Second)
+		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+			switch {
+			case time.Now().Before(end):
+				return hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second, EarlyExits: 5}
+			case a.Revision == rev1:
+				return hosttest.Behaviour{}
+			}
+			return hosttest.Behaviour{ReadyAfter: 20 * time.Second, EarlyExits: 5}
+		})
+		for _, i := range r.hosts.Running() {
+			r.hosts.Kill(i.ID)
+		}
+		time.Sleep(time.Until(end))
+		r.within(2*time.Minute, "the canary recovers", func() bool { return len(r.live(rev2)) == 1 })
+		time.Sleep(5 * time.Second)
+		host := r.revision(rev2).Slots[0].Host
+		r.leader.stop()
+		r.hosts.Disconnect(host)
+		r.hosts.Forget(host)
+		r.startLeader()
+		time.Sleep(3 * time.Second)
+		r.hosts.Connect(host)
+		time.Sleep(2 * time.Minute)
+		r.awaitShare(0, rev2, 50)
+	})
+}
+
 // The rollback waits for the first revision, which fails for a while too. Only the third keeps crashing.
 func TestAutoRollback_ResumesIfTheReleaseOutlastsAnOutage(t *testing.T) {
 	withRollout(t, 1, nil, func(r *rolloutFixture) {

@@ -168,7 +168,8 @@ func (j *judge) bothCrash() bool {
 // outlasts reports whether one revision's failure has continued after another has become stable, if that had exits.
 // Their hosts restart them at different times, so the other may merely be the first to recover from a shared outage.
 func (j *judge) outlasts(failing, other crashCount) bool {
-	stableFor, exits := j.observer.Progress(j.s.Service, failing.revision+" after "+other.revision, fmt.Sprint(other.stable()), uint64(failing.exits))
+	stage := fmt.Sprint(other.stable(), failing.unreported) // a host's first report has old exits
+	stableFor, exits := j.observer.Progress(j.s.Service, failing.revision+" after "+other.revision, stage, uint64(failing.exits))
 	return other.stable() && (other.exits == 0 && !other.looped || exits > 0 || stableFor >= j.recoveryTime(failing.revision))
 }
 
@@ -182,6 +183,7 @@ type crashCount struct {
 	revision           string
 	slots, exits       int
 	repeated           int           // slots with at least two exits
+	unreported         int           // slots on hosts that a new leader has yet to hear from
 	young              int           // slots whose process is within the warm-up
 	shortestLife       time.Duration // of the current processes in slots that had an exit
 	last               string        // describes one of the exits
@@ -200,7 +202,9 @@ func (c crashCount) looping() bool {
 func (c crashCount) allHealthy() bool { return c.slots > 0 && c.healthy == c.slots }
 
 // stable reports whether no instance has exited recently, even in a former slot.
-func (c crashCount) stable() bool { return !c.recovering(stableAfter) && !c.incomplete }
+func (c crashCount) stable() bool {
+	return !c.recovering(stableAfter) && !c.incomplete && c.unreported == 0
+}
 
 // recovering reports whether an instance has exited within about the given period.
 func (c crashCount) recovering(period time.Duration) bool {
@@ -213,6 +217,9 @@ func (j *judge) countCrashes(revision string) crashCount {
 	for _, slot := range r.Slots {
 		if slotHealth(r, slot, j.cs) == service.InstanceHealthy {
 			c.healthy++
+		}
+		if j.cs.AwaitsHost(slot.Host) {
+			c.unreported++
 		}
 		exits, liveFor, last := r.In(j.cs).SlotExits(slot)
 		if slices.ContainsFunc(r.Processes(slot.ID, j.cs), func(i fleet.Instance) bool { return i.HostError || i.FailedLaunches > 0 }) {

@@ -320,7 +320,8 @@ func (j *judge) continueRollback() service.Rollout {
 			j.RolledBackAt, j.Cause, j.RollbackGeneration = 0, "", 0
 			return j.watching()
 		}
-		healthyFor, exits := j.observer.Progress(j.s.Service, j.Baseline+" recovery", fmt.Sprint(failed.Value.ID, b.allHealthy()), uint64(r.exits))
+		stage := fmt.Sprint(failed.Value.ID, b.allHealthy(), r.unreported)
+		healthyFor, exits := j.observer.Progress(j.s.Service, j.Baseline+" recovery", stage, uint64(r.exits))
 		stillFails := !crashed || exits > 0 || healthyFor >= j.recoveryTime(j.Revision)
 		j.waiting, j.retry = true, b.allHealthy() && healthyFor >= recoveryPeriod && stillFails
 		return j.explain(j.Reason, "%s should be rolled back (%s), but %s failed too: %s. Run `fairlead retry %s`, or deploy a fix. "+

@@ -229,7 +229,7 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 				h.HostRevoked = true
 				continue
 			}
-			if cs.awaitsHost(slot.Host) {
+			if cs.AwaitsHost(slot.Host) {
 				h.Unknown++
 				continue
 			}
@@ -320,8 +320,8 @@ func (cs *ClusterState) HostUnreachable(host string) bool {
 	return !h.Reachable() && !h.Left && !cs.IsRetired(host) && !cs.Revoked[host] && cs.ReachableOnlyVia(host) == ""
 }
 
-// awaitsHost reports whether a new leader has not heard from a host, and it is too early to call that a fault.
-func (cs *ClusterState) awaitsHost(host string) bool {
+// AwaitsHost reports whether a new leader has not heard from a host, and it is too early to call that a fault.
+func (cs *ClusterState) AwaitsHost(host string) bool {
 	h := cs.Hosts[host]
 	return cs.HostsArriving && cs.HostUnreachable(host) || h.Reachable() && !h.Reported
 }
