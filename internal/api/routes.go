@@ -98,9 +98,11 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 	if s.Created = old.Created; !c.Exists || s.Created == 0 {
 		s.Created = time.Now().UnixNano()
 	}
+	s.Written = old.Written
 	if rules.Encode(s) == rules.Encode(&old) && h.state.GatewayWithOrphanedRoute(s.Name) == "" { // only a write replaces an orphan
 		return nil
 	}
+	s.Written = writtenAfter(&old)
 	notes, err := h.checkOtherRoutes(ctx, s, &old)
 	if c.Add(notes...); err != nil {
 		return err
@@ -112,6 +114,9 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 	h.awaitRules(ctx, len(s.Listeners)+len(old.Listeners) > 0, c.Add)
 	return tx.Commit(ctx, h.Store)
 }
+
+// writtenAfter returns the [rules.Set.Written] of a set that replaces old, even if the clock has been set back.
+func writtenAfter(old *rules.Set) int64 { return max(time.Now().UnixNano(), old.Written+1) }
 
 // Delete implements [resource.Deleter].
 func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) error {
@@ -126,7 +131,7 @@ func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) erro
 	var tx records.Tx
 	tx.Add(records.Removal(kindRouteTenant, name))
 	if h.state.GatewayWithOrphanedRoute(name) != "" { // it would keep rules that are merely absent
-		records.Put(&tx, rules.Kind, name, version, rules.Set{Name: name})
+		records.Put(&tx, rules.Kind, name, version, rules.Set{Name: name, Written: writtenAfter(&old)})
 	} else {
 		tx.Delete(rules.Kind, name, version)
 	}
@@ -138,14 +143,15 @@ func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) erro
 // reports whether the resource, which does not exist, is such a route.
 func (d *deps) dropOrphanedRoute(ctx context.Context, kindName, name string) (bool, error) {
 	setName := strings.ToLower(apikind.Lookup(kindName).GetName()) + "." + name
-	if s, _, _, _ := records.Get(ctx, d.Store, rules.Kind, setName); s.Lost == "" && d.state.GatewayWithOrphanedRoute(setName) == "" {
+	old, _, _, _ := records.Get(ctx, d.Store, rules.Kind, setName)
+	if old.Lost == "" && d.state.GatewayWithOrphanedRoute(setName) == "" {
 		return false, nil
 	}
 	if err := d.authorizer.permissions(ctx).check(ctx, rbac.DeployServices, ""); err != nil { // its contents are unknown
 		return true, err
 	}
 	var tx records.Tx
-	records.Overwrite(&tx, rules.Kind, setName, rules.Set{Name: setName})
+	records.Overwrite(&tx, rules.Kind, setName, rules.Set{Name: setName, Written: writtenAfter(&old)})
 	return true, tx.Commit(ctx, d.Store)
 }
 

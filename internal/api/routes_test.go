@@ -402,12 +402,19 @@ func TestRoutes_Status(t *testing.T) {
 	}}
 	w.mu.Unlock()
 	w.expectProblems("old", "RejectedByGateway")
-	if err := w.remove("httproute/lost"); err != nil || w.storedSet("lost").Name == "" {
+	if err := w.remove("httproute/lost"); err != nil || w.storedSet("lost").Written == 0 {
 		t.Errorf("deleting an orphan: %v", err)
 	}
 	w.put(rules.Kind.Name, "httproute.recorded", rules.Set{Name: "httproute.recorded", Lost: "[{}]"})
 	if err := w.remove("httproute/recorded"); err != nil || w.storedSet("recorded").Lost != "" {
 		t.Errorf("deleting a lost route: %v", err)
+	}
+	ahead := w.storedSet("old")
+	ahead.Written += int64(time.Hour)
+	w.put(rules.Kind.Name, ahead.Name, ahead)
+	w.mustApply(resources(httpRoute("old", onHost("b.example"), toBackend("web"))))
+	if got := w.storedSet("old").Written; got <= ahead.Written {
+		t.Errorf("a write after the clock was set back has the time %d, and the one before it %d", got, ahead.Written)
 	}
 }
 

@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 
@@ -50,8 +51,11 @@ func TestLostRules_StayIfTheyProtectAnOrphan(t *testing.T) {
 
 func TestRestoredRules_KeepNewerProtection(t *testing.T) {
 	const name, password = "httproute.a", `{"users": {"u": "new"}}`
+	written := func(sequence, at uint64, list string) []Route {
+		return []Route{{Service: name, Sequence: sequence, Rules: fmt.Sprintf(`[{"written": %d, "rules": [%s]}]`, at, list)}}
+	}
 	route := func(sequence uint64, protection string) []Route {
-		return []Route{{Service: name, Sequence: sequence, Rules: `[{"rules": [{"matches": [{}], "protection": ` + protection + `}]}]`}}
+		return written(sequence, sequence, `{"matches": [{}], "protection": `+protection+`}`)
 	}
 	for title, tc := range map[string]struct {
 		epoch, counter uint64
@@ -65,6 +69,10 @@ func TestRestoredRules_KeepNewerProtection(t *testing.T) {
 		"restored with it":              {1001, 60, route(10, password), false},
 		"restored without the route":    {1001, 60, nil, true},
 		"replaced with an earlier copy": {2, 20, nil, true},
+		"restored from a longer past":   {1001, 60, written(55, 10, `{"matches": [{}]}`), true},
+		"restored as deleted":           {1001, 60, written(10, 10, ""), true},
+		"deleted since the restore":     {1001, 20, written(20, 51, ""), false},
+		"changed since the restore":     {1001, 20, written(20, 51, `{"matches": [{}]}`), false},
 	} {
 		t.Run(title, func(t *testing.T) {
 			var c *TableCache

@@ -57,12 +57,16 @@ func (s *servingBuilder) keepProtection(e *entry, oldTable *Table, version view.
 	}
 	name := e.route.Service
 	before, listed := oldTable.Route(name)
-	if _, isOrphan := s.orphaned[name]; listed && e.route.Sequence >= before.Sequence {
+	if _, isOrphan := s.orphaned[name]; listed && e.route.Sequence >= before.Sequence && !isRestored(oldTable.Version, version) {
 		return isOrphan && e.route.Sequence == before.Sequence
 	}
 	served, _ := s.t.Route(name)
 	previous, _ := rules.Decode(served.Rules) // they are being served, so they are valid
-	if next, err := rules.Decode(e.route.Rules); !listed || err != nil || rules.KeepsProtection(previous, next) {
+	next, err := rules.Decode(e.route.Rules)
+	if !listed || err != nil || rules.KeepsProtection(previous, next) {
+		return false
+	}
+	if len(next) == 1 && next[0].Written > previous[0].Written { // since the restore, which has set back the commit numbers
 		return false
 	}
 	delete(s.rejected, name)
@@ -72,6 +76,11 @@ func (s *servingBuilder) keepProtection(e *entry, oldTable *Table, version view.
 
 // restoredEpochGap is more elections than a client is likely to miss, and fewer than a restore skips.
 const restoredEpochGap = 100
+
+// isRestored reports whether the store was restored between two versions of one incarnation.
+func isRestored(old, next view.Version) bool {
+	return next.Counter < old.Counter || next.Epoch > old.Epoch+restoredEpochGap
+}
 
 // restrict makes the route that is served in place of a rejected one no more visible than that.
 func (s *servingBuilder) restrict(rejected Route) {
@@ -120,8 +129,7 @@ func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, versio
 	}
 	orphans = slices.DeleteFunc(orphans, func(name string) bool {
 		r, _ := s.t.Route(name)
-		restored := version.Counter < oldTable.Version.Counter || version.Epoch > oldTable.Version.Epoch+restoredEpochGap
-		if restored && rules.DenyProtected(r.Rules) != "" {
+		if isRestored(oldTable.Version, version) && rules.DenyProtected(r.Rules) != "" {
 			return false
 		}
 		deleted := r.Rules != "" && version.Incarnation == oldTable.Version.Incarnation && !s.protectsOrphan(r.Rules)

@@ -35,6 +35,9 @@ type Set struct {
 	Name string `json:"name"`
 	// Created, in Unix nanoseconds, lets the older of two sets win a tie.
 	Created int64 `json:"created,omitempty"`
+	// Written, in Unix nanoseconds, is when a user last applied or deleted the route. Unlike a commit's number, it
+	// orders the writes on both sides of a restore.
+	Written int64 `json:"written,omitempty"`
 	// Hosts limits the set to requests for these names, if there are any. A first label of "*" matches one or
 	// more labels.
 	Hosts []string `json:"hosts,omitempty"`
