@@ -72,6 +72,8 @@ func TestPlannedStop_WaitsForStalledClient(t *testing.T) {
 	c.waitMore(100)
 	f.must("scale", "hello", "2")
 	c.waitMore(100)
+	// A process that the restart is still draining would count toward the next stop.
+	eventually(t, "two instances are left", func() bool { return len(f.status("hello").Instances) == 2 })
 
 	c.signal(syscall.SIGSTOP)
 	done := make(chan result, 1)
