@@ -1,6 +1,7 @@
 package controller_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -24,6 +25,15 @@ func TestStopped_RunsNothingUntilItIsStarted(t *testing.T) {
 			return hosttest.Behaviour{ReadyAfter: 10 * time.Second}
 		})
 		release(service.Strategy{}, 3*time.Second)(r)
+	}
+	// unseen requests a release that the worker first sees together with the stop.
+	unseen := func(s service.Strategy) step {
+		return func(r *rolloutFixture) {
+			r.leader.stop()
+			r.release("two", s)
+			r.scaleTo(0)
+			r.startLeader()
+		}
 	}
 	for name, tc := range map[string]struct {
 		edit          func(*service.Desired)
@@ -54,6 +64,9 @@ func TestStopped_RunsNothingUntilItIsStarted(t *testing.T) {
 		"with a surge limit": {
 			before: release(service.Strategy{Canary: []int{50}, StepDuration: time.Minute, MaxSurge: "1"}, 20*time.Second), serves: rev2, watched: true,
 		},
+		"before a deploy": {before: unseen(service.Strategy{}), serves: rev2, watched: true},
+		"before a canary": {before: unseen(canary), serves: rev2, watched: true},
+		"before a surge":  {before: unseen(service.Strategy{MaxSurge: "1"}), serves: rev2, watched: true},
 		"during a check": {before: func(r *rolloutFixture) {
 			release(service.Strategy{}, 20*time.Second)(r)
 			r.set(rolloutHealth{undecided: true})
@@ -104,6 +117,36 @@ func TestStopped_RunsNothingUntilItIsStarted(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestStopped_AtAnyMomentOfARollout(t *testing.T) {
+	for name, s := range map[string]service.Strategy{
+		"default": {}, "surge": {MaxSurge: "1"}, "canary": {Canary: []int{50}, StepDuration: 10 * time.Second},
+		"canary with a surge": {Canary: []int{50}, StepDuration: 10 * time.Second, MaxSurge: "1"},
+	} {
+		for _, bad := range []string{"", rev2} {
+			for after := time.Duration(0); after < 40*time.Second; after += 3 * time.Second {
+				t.Run(fmt.Sprintf("%s/bad=%s/%s", name, bad, after), func(t *testing.T) {
+					withRollout(t, 3, nil, func(r *rolloutFixture) {
+						r.set(rolloutHealth{bad: bad})
+						r.release("two", s)
+						time.Sleep(after)
+						r.scaleTo(0)
+						r.within(time.Minute, "every process has exited", func() bool { return len(r.hosts.Running()) == 0 })
+						time.Sleep(30 * time.Second)
+						r.scaleTo(3)
+						serves := rev2
+						if bad != "" {
+							serves = rev1
+						}
+						time.Sleep(20 * time.Second)
+						r.awaitShare(10*time.Minute, serves, 100)
+						r.within(time.Minute, serves+" has three instances", func() bool { return len(r.live(serves)) == 3 })
+					})
+				})
+			}
+		}
 	}
 }
 

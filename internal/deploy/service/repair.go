@@ -360,7 +360,8 @@ func (s *Snapshot) RetentionReason(r Revision) string {
 	if r.Release.MayRun() {
 		return "its release command has not ended"
 	}
-	if rollout := s.Catalog.Value.Rollout; rollout.SetsTraffic() && rollout.Baseline == r.Name {
+	// A stopped service's rollout is held, so it would retain the baseline's instances indefinitely.
+	if rollout := s.Catalog.Value.Rollout; rollout.SetsTraffic() && rollout.Baseline == r.Name && !s.Stopped() {
 		return "it is the baseline of " + rollout.Revision
 	}
 	if s.Catalog.Value.Warm == r.Name {
