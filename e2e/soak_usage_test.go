@@ -138,7 +138,8 @@ func (l usage) addDir(dir string, except string) error {
 		if !below {
 			top = "."
 		}
-		if !strings.Contains(path, "/+evidence/") { // evidence adds a file every 30s for days, and has its own limit
+		// Evidence and the health history add files as time passes, and keep them for days or years.
+		if !strings.Contains(path, "/+evidence/") && !strings.Contains(path, "/+history/") {
 			l["dir "+top+" files"]++
 		}
 		l["dir "+top+" KiB on disk"] += float64(info.Size()) / 1024
