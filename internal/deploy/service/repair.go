@@ -360,7 +360,7 @@ func (s *Snapshot) RetentionReason(r Revision) string {
 	if r.Release.MayRun() {
 		return "its release command has not ended"
 	}
-	// A stopped service's rollout is held, so it would retain the baseline's instances indefinitely.
+	// A rollout makes no progress while its service is stopped, so it must not keep the baseline's instances running.
 	if rollout := s.Catalog.Value.Rollout; rollout.SetsTraffic() && rollout.Baseline == r.Name && !s.Stopped() {
 		return "it is the baseline of " + rollout.Revision
 	}
