@@ -59,7 +59,7 @@ func (d *deps) storedSet(ctx context.Context, setName string) (s rules.Set, vers
 	if err != nil { // it could concern any service
 		return s, version, cmp.Or(records.IgnoreCorrupt(err), user.check(ctx, rbac.DeployServices, ""))
 	}
-	if s.Lost != "" || version == 0 && d.state.GatewayWithOrphanedRoute(setName) != "" { // so could the rules that gateways have kept
+	if s.Lost != "" || len(s.Rules) == 0 && d.state.GatewayWithOrphanedRoute(setName) != "" { // so could the rules that gateways have kept
 		return s, version, user.check(ctx, rbac.DeployServices, "")
 	}
 	return s, version, user.checkServicesOf(ctx, &s)
@@ -130,7 +130,9 @@ func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) erro
 	}
 	var tx records.Tx
 	tx.Add(records.Removal(kindRouteTenant, name))
-	if h.state.GatewayWithOrphanedRoute(name) != "" { // it would keep rules that are merely absent
+	// A gateway can take protection that is merely absent for lost in a restore, so an empty set records the deletion.
+	protected := slices.ContainsFunc(old.Rules, func(r rules.Rule) bool { return r.Protection != nil })
+	if protected || old.Lost != "" || h.state.GatewayWithOrphanedRoute(name) != "" {
 		records.Put(&tx, rules.Kind, name, version, rules.Set{Name: name, Written: writtenAfter(&old)})
 	} else {
 		tx.Delete(rules.Kind, name, version)

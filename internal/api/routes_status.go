@@ -51,7 +51,11 @@ func (h routeHandler[S]) ReportStatus(ctx context.Context, spec S, r *pb.Resourc
 	gateways := h.Gateways.States()
 	for _, g := range gateways {
 		if cause := g.Rejected[route.Set.Name]; cause != "" && g.Connected {
-			add("RejectedByGateway", "", "upgrade the gateway, or change the route", "gateway %s keeps the previous rules: %s", g.Name, cause)
+			remedy := "upgrade the gateway, or change the route"
+			if stored.Value.Lost != "" {
+				remedy = "apply the route again, or delete it"
+			}
+			add("RejectedByGateway", "", remedy, "gateway %s keeps the previous rules: %s", g.Name, cause)
 		}
 	}
 	failing := len(r.Problems) > 0

@@ -535,3 +535,23 @@ func TestSettings_NameAnApplyWithoutASet(t *testing.T) {
 		t.Errorf("%v (%v)", resp, err)
 	}
 }
+
+func TestRoutes_RecordTheDeletionOfProtection(t *testing.T) {
+	w := newResourceFixture(t)
+	closed := httpRoute("closed", onHost("a.example"), `"rules": [{"backendRefs": [{"name": "web"}], "protection": {"maintenance": true}}]`)
+	w.mustApply(deploys("web", `"instances": 1`), resources(httpRoute("open", onHost("b.example"), toBackend("web"))))
+	for range 2 { // the record does not prevent a new route of that name
+		w.mustApply(resources(closed))
+		before := w.storedSet("closed")
+		err := w.remove("httproute/closed")
+		if s := w.storedSet("closed"); err != nil || len(before.Rules) != 1 || len(s.Rules) > 0 || s.Written <= before.Written {
+			t.Errorf("the deletion of %+v has left %+v (%v)", before, s, err)
+		}
+	}
+	if err := w.remove("httproute/closed"); err == nil {
+		t.Error("a deleted route was found")
+	}
+	if err := w.remove("httproute/open"); err != nil || w.storedSet("open").Name != "" {
+		t.Errorf("a route without protection has left %+v (%v)", w.storedSet("open"), err)
+	}
+}

@@ -229,6 +229,7 @@ func (m *membership) runPeriodicChecks(ctx context.Context) {
 		last = now
 		if now.Sub(recorded) >= ackPersistInterval {
 			m.persistAcks(ctx)
+			m.recovery.forgetDeletedRules(ctx)
 			recorded = now
 		}
 	}

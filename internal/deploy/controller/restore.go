@@ -153,6 +153,13 @@ func (r *recovery) recordLostRules(ctx context.Context) {
 	}
 }
 
+// forgetDeletedRules removes the records of routes that were deleted long ago.
+func (r *recovery) forgetDeletedRules(ctx context.Context) {
+	if writes := r.cache.expiredRuleSets(); len(writes) > 0 {
+		r.warn(ctx, ignoreError(r.writer.commit(ctx, writes...), saga.ErrStale), "cannot remove the records of deleted routes")
+	}
+}
+
 // lostStopMargin allows for a lost revision's stop time, which is unknown, being longer than its successor's.
 const lostStopMargin = 10 * time.Minute
 

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -21,6 +22,7 @@ type ruleSets struct {
 	published map[string]string                // view.Attributes.Rules, by service; filled on demand
 	sticky    map[string][]string              // by set, the back ends of its rules with session affinity, if any
 	lost      map[string]bool                  // the sets that stand for a route that a restore has lost
+	deletedAt map[string]time.Time             // for the empty sets that stand for a deleted route
 	// These tell which built-in names the public listeners may protect; see rules.Guards.
 	public   map[string]*rules.Set      // by name
 	backends map[string]map[string]bool // by service and public set, whether a rule with protection leads there
@@ -33,7 +35,7 @@ func newRuleSets() *ruleSets {
 	return &ruleSets{
 		entries: map[string]routing.Route{}, parents: map[string][]string{}, attached: map[string]map[string]*rules.Set{},
 		published: map[string]string{}, public: map[string]*rules.Set{}, backends: map[string]map[string]bool{},
-		closed: map[string]*rules.Set{}, sticky: map[string][]string{}, lost: map[string]bool{},
+		closed: map[string]*rules.Set{}, sticky: map[string][]string{}, lost: map[string]bool{}, deletedAt: map[string]time.Time{},
 	}
 }
 
@@ -77,6 +79,22 @@ func (sc *storeCache) lostRuleSets() []string {
 	return slices.Collect(maps.Keys(sc.rules.lost))
 }
 
+// deletedRulesRetention is how long a gateway can be absent and still learn that a route was deleted, and not
+// lost in a restore.
+const deletedRulesRetention = 30 * 24 * time.Hour
+
+// expiredRuleSets returns the deletions of up to maxBatchSize empty sets that are older than [deletedRulesRetention].
+func (sc *storeCache) expiredRuleSets() (writes []any) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	for name, at := range sc.rules.deletedAt {
+		if time.Since(at) > deletedRulesRetention && len(writes) < maxBatchSize {
+			writes = append(writes, deleteDoc(rules.Kind, name, sc.rules.entries[name].Sequence))
+		}
+	}
+	return writes
+}
+
 // put adds or replaces a set, and reports whether it is valid. A corrupt record keeps its last valid value.
 func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 	sets, err := rules.Decode("[" + string(d.Body) + "]")
@@ -94,6 +112,9 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 		for i := 0; r.Affinity != nil && i < len(r.Backends); i++ {
 			rs.sticky[s.Name] = append(rs.sticky[s.Name], r.Backends[i].Service)
 		}
+	}
+	if len(s.Rules) == 0 && s.Lost == "" {
+		rs.deletedAt[s.Name] = time.Unix(0, s.Written)
 	}
 	if s.Lost != "" { // the gateways that have the route keep it, and the others refuse what it protects
 		rs.entries[s.Name], rs.lost[s.Name] = invalidEntry(d, s.Lost, "a restore has lost the route"), true
@@ -160,6 +181,7 @@ func (rs *ruleSets) remove(name string, stale *staleRoutes) {
 	delete(rs.public, name)
 	delete(rs.sticky, name)
 	delete(rs.lost, name)
+	delete(rs.deletedAt, name)
 	delete(rs.entries, name)
 	delete(rs.parents, name)
 }
