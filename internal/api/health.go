@@ -51,7 +51,7 @@ func (hr *healthReader) deployedHealth(
 	})
 	h := service.DeployedHealth(c, revisions, cluster, verdicts, revoked)
 	h.Restoring = routes.Withheld
-	h.AddUnplaced(d)
+	h.ApplyStartOrStop(d)
 	addDoubt(&h, doubt)
 	return h
 }

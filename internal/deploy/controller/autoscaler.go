@@ -151,7 +151,7 @@ func (a *autoscaler) act(ctx context.Context, s *service.Snapshot, doc service.D
 // [service.Revision.AwaitsReplacements].
 func awaitsReplacement(rev service.Revision, cs *service.ClusterState) bool {
 	isLive := func(s service.Slot) bool {
-		_, live := findLive(rev.Processes(s.ID, cs), s.Host, 0)
+		_, live := findLive(rev.Processes(s, cs), 0)
 		return live
 	}
 	onLostHost := func(s service.Slot) bool { return cs.Expired[s.Host] && !cs.Revoked[s.Host] }

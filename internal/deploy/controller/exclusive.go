@@ -252,7 +252,7 @@ func (h *handover) restartPrimary(ctx context.Context, r *saga.Run, primaryRevis
 	}
 	for _, slot := range rev.Value.Slots { // an earlier attempt may have chosen a host that cannot launch it
 		cs := h.op.clusterState()
-		running := slices.ContainsFunc(rev.Value.Processes(slot.ID, cs), func(i fleet.Instance) bool { return i.State.HasProcess() })
+		running := slices.ContainsFunc(rev.Value.Processes(slot, cs), func(i fleet.Instance) bool { return i.State.HasProcess() })
 		unfit := cs.Hosts[slot.Host].UnschedulableReason != "" || cs.Failures.Avoided(rev.Value)[slot.Host]
 		if !running && unfit && len(rev.Value.OtherHosts(1, cs)) > 0 {
 			rev.Value = rev.Value.Evict([]service.Slot{slot})

@@ -144,7 +144,7 @@ func (rd *readiness) blameSlots(err error, slots []service.Slot, t *readyTracker
 	}
 	rd.op.cluster.recordSuccesses(t.rev.Service, cs)
 	for _, s := range slots {
-		i, reported := newestInstance(t.rev.Processes(s.ID, cs))
+		i, reported := newestInstance(t.rev.Processes(s, cs))
 		exiting := i.State == fleet.InstanceExited || i.Restarts > t.initialRestarts[s.ID]
 		if problem := t.diagnoseSlot(s, cs, ""); problem == nil || problem.Code == saga.CodePlatformError || !reported || t.unreachableHosts[s.Host] {
 			continue
@@ -222,7 +222,7 @@ func (st *starter) canAvoidFailedHosts(rev service.Revision) bool {
 	placed, moved := rev.MoveFailed(rev.Slots, cs)
 	stays := func(s service.Slot) bool { return cs.Failures.Blames(rev, s.Host) }
 	serves := func(s service.Slot) bool {
-		_, live := findLive(rev.Processes(s.ID, cs), s.Host, 0)
+		_, live := findLive(rev.Processes(s, cs), 0)
 		return live
 	}
 	return len(moved) > 0 && !slices.ContainsFunc(placed.Slots, stays) && !slices.ContainsFunc(moved, serves)

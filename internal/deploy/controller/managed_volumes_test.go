@@ -463,7 +463,7 @@ func TestManagedVolume_WorkloadStartsAsSoonAsItsHostReturns(t *testing.T) {
 		r.scaleTo("db", 1)
 		time.Sleep(17 * time.Minute)
 		health := service.Health{Observed: true, Stopped: true}
-		if health.AddUnplaced(desired()); health.Stopped || health.Pending != 1 {
+		if health.ApplyStartOrStop(desired()); health.Stopped || health.Pending != 1 {
 			t.Errorf("health = %+v", health)
 		}
 		r.hosts.Connect("a")

@@ -91,7 +91,7 @@ func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 	}
 	t.silent = silent
 	for _, s := range slots {
-		processes, reachable := t.rev.Processes(s.ID, cs), cs.Hosts[s.Host].Reachable()
+		processes, reachable := t.rev.Processes(s, cs), cs.Hosts[s.Host].Reachable()
 		if i, ok := newestInstance(processes); ok {
 			if t.firstProcess[s.ID] = cmp.Or(t.firstProcess[s.ID], i.ID); len(i.LastLines) > 0 {
 				t.lastOutput[s.ID] = i.LastLines
@@ -100,7 +100,7 @@ func (t *readyTracker) countReady(slots []service.Slot, cs *service.ClusterState
 		if !reachable && !cs.Hosts[s.Host].Kubernetes { // a runtime's pods get their time again
 			t.unreachableHosts[s.Host] = true
 		}
-		live, ok := findLive(processes, s.Host, t.restartGeneration)
+		live, ok := findLive(processes, t.restartGeneration)
 		if ok {
 			live.LiveFor = cs.LiveFor(live)
 		} else if i, found := t.findStandby(s, cs); found && t.hasPrimary(cs) {
@@ -173,7 +173,7 @@ func isStandby(i fleet.Instance, verdicts Verdicts) bool {
 
 // findStandby returns the slot's current process, if that is a standby.
 func (t *readyTracker) findStandby(s service.Slot, cs *service.ClusterState) (fleet.Instance, bool) {
-	for _, i := range t.rev.Processes(s.ID, cs) {
+	for _, i := range t.rev.Processes(s, cs) {
 		if i.Host == s.Host && i.RestartGeneration >= t.restartGeneration && isStandby(i, t.verdicts) {
 			return i, true
 		}
@@ -188,10 +188,10 @@ func (t *readyTracker) hasPrimary(cs *service.ClusterState) bool {
 	})
 }
 
-// findLive returns a live instance on host whose RestartGeneration is at least minRestartGen.
-func findLive(list []fleet.Instance, host string, minRestartGen int32) (fleet.Instance, bool) {
+// findLive returns a live instance whose RestartGeneration is at least minRestartGen.
+func findLive(list []fleet.Instance, minRestartGen int32) (fleet.Instance, bool) {
 	for _, i := range list {
-		if i.State == fleet.InstanceLive && i.Host == host && i.RestartGeneration >= minRestartGen {
+		if i.State == fleet.InstanceLive && i.RestartGeneration >= minRestartGen {
 			return i, true
 		}
 	}
@@ -212,7 +212,7 @@ func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []servic
 		if runtime != "" && cs.PauseReason(runtime) == "" && time.Since(assigned) >= reportTimeout {
 			// A runtime that has lost its directory knows only of the slots that had a pod.
 			stale, assigned = append(stale, slices.DeleteFunc(slices.Clone(slots), func(s service.Slot) bool {
-				return len(tracker.rev.Processes(s.ID, cs)) > 0
+				return len(tracker.rev.Processes(s, cs)) > 0
 			})...), time.Now()
 		}
 		if len(stale) > 0 {
@@ -300,7 +300,7 @@ func (t *readyTracker) checkFatal(slots []service.Slot, cs *service.ClusterState
 // checkCrashLoop returns a failure if the slot's process has been restarted too often.
 func (t *readyTracker) checkCrashLoop(s service.Slot, cs *service.ClusterState) *saga.Failure {
 	replaced := func(i fleet.Instance) bool { return i.RestartGeneration < t.restartGeneration || i.Displaced() }
-	i, ok := newestInstance(slices.DeleteFunc(slices.Clone(t.rev.Processes(s.ID, cs)), replaced))
+	i, ok := newestInstance(slices.DeleteFunc(slices.Clone(t.rev.Processes(s, cs)), replaced))
 	if !ok {
 		return nil
 	}
@@ -338,7 +338,7 @@ func (t *readyTracker) notReadyError(slots []service.Slot, cs *service.ClusterSt
 			continue
 		}
 		f.LastLines = t.lastOutput[s.ID]
-		i, _ := newestInstance(t.rev.Processes(s.ID, cs))
+		i, _ := newestInstance(t.rev.Processes(s, cs))
 		hadItsTime := t.rev.Exclusive() && cs.Hosts[s.Host].Reachable() && i.ID == t.firstProcess[s.ID] && i.State != fleet.InstanceLive
 		if t.unreachableHosts[s.Host] && !hadItsTime {
 			f.Code = service.FailureHostUnreachable
@@ -368,7 +368,7 @@ func (t *readyTracker) diagnoseSlot(s service.Slot, cs *service.ClusterState, me
 		return newFailure(code, "%s: instance %s (%s) on host %s is live but not eligible for traffic: %s",
 			messagePrefix, seen.id, s.ID, s.Host, t.unhealthyReasons[s.ID])
 	}
-	i, ok := newestInstance(t.rev.Processes(s.ID, cs))
+	i, ok := newestInstance(t.rev.Processes(s, cs))
 	if !ok {
 		return newFailure(service.FailureHostError, "%s: host %s does not report instance %s", messagePrefix, s.Host, s.ID)
 	}

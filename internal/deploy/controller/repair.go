@@ -56,7 +56,7 @@ func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
 	}
 	return rp.op.awaitAtMost(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
 		w := rp.op.clusterState()
-		return !slices.ContainsFunc(missing, func(s service.Slot) bool { return len(rev.Processes(s.ID, w)) == 0 }), 0, nil
+		return !slices.ContainsFunc(missing, func(s service.Slot) bool { return len(rev.Processes(s, w)) == 0 }), 0, nil
 	})
 }
 

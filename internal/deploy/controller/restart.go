@@ -223,7 +223,7 @@ func (rs *restartSaga) keepOneProcess(ctx context.Context, rev service.Revision,
 	rev.RestartGeneration = next.RestartGeneration // the host ignores a lower one
 	ready, _ := rs.readiness.newHealthTracker(rev, rev.RestartGeneration, true).countReady(one, w)
 	keep = rs.op.snapshot().Revision(rev.Name).Value.ProcessToKeep(keep, next, ready == 1)
-	others := slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i fleet.Instance) bool {
+	others := slices.DeleteFunc(slices.Clone(rev.Processes(slot, w)), func(i fleet.Instance) bool {
 		return i.ID == keep.ID || i.Host != slot.Host || i.State == fleet.InstanceDraining
 	})
 	if err := rs.stopper.withdraw(ctx, nil, others, "the restart was interrupted"); err != nil {
@@ -239,7 +239,7 @@ func (rs *restartSaga) keepOneProcess(ctx context.Context, rev service.Revision,
 	// The restart may have withdrawn the kept process and told the host to stop it. Only the host's report
 	// shows which command came first.
 	stays := func(i fleet.Instance) bool { return i.ID == keep.ID && i.State != fleet.InstanceDraining }
-	if err == nil && slices.ContainsFunc(rev.Processes(slot.ID, rs.op.clusterState()), stays) {
+	if err == nil && slices.ContainsFunc(rev.Processes(slot, rs.op.clusterState()), stays) {
 		rs.op.callers.Reinstate(rev.Service, keep.ID)
 	}
 	return ignoreError(err, errWaitTimeout)
@@ -247,7 +247,7 @@ func (rs *restartSaga) keepOneProcess(ctx context.Context, rev service.Revision,
 
 // atMostOneLive reports whether the slot's old and new processes no longer overlap.
 func (rs *restartSaga) atMostOneLive(rev service.Revision, slot service.Slot) bool {
-	return count(rev.Processes(slot.ID, rs.op.clusterState()), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) <= 1
+	return count(rev.Processes(slot, rs.op.clusterState()), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) <= 1
 }
 
 // replaceAllSlots returns rev with a new slot for each of its own, which serve until they are stopped. A new slot is on the
@@ -316,7 +316,7 @@ const infiniteMinReady = forever
 
 // outdatedProcesses returns the slot's processes that predate rev's latest requested restart.
 func outdatedProcesses(rev service.Revision, slot service.Slot, w *service.ClusterState) []fleet.Instance {
-	return slices.DeleteFunc(slices.Clone(rev.Processes(slot.ID, w)), func(i fleet.Instance) bool {
+	return slices.DeleteFunc(slices.Clone(rev.Processes(slot, w)), func(i fleet.Instance) bool {
 		return i.RestartGeneration >= rev.RestartGeneration || i.Host != slot.Host
 	})
 }

@@ -630,3 +630,52 @@ func TestRestore_DirectoryListsWithheldService(t *testing.T) {
 		}
 	})
 }
+
+func TestRestore_RemembersADeletedRouteForAMonth(t *testing.T) {
+	withVolumes(t, func(r *volumeFixture) {
+		for name, age := range map[string]time.Duration{"httproute.recent": 29 * 24 * time.Hour, "httproute.old": 31 * 24 * time.Hour} {
+			r.put(store.Key{Kind: rules.Kind.Name, Name: name}, 0, rules.Set{Name: name, Written: time.Now().Add(-age).UnixNano()})
+		}
+		r.elect()
+		time.Sleep(10 * time.Minute)
+		for name, want := range map[string]bool{"httproute.recent": true, "httproute.old": false} {
+			if _, got := r.gateways.Gateway("g1").Table().Route(name); got != want {
+				t.Errorf("the gateway has a record of %s: %v, want %v", name, got, want)
+			}
+		}
+	})
+}
+
+// A restored store gives out slot IDs again, possibly for other hosts than those that still run them.
+func TestRestore_ReusedSlotIDStartsOnItsOwnHost(t *testing.T) {
+	for name, handover := range map[string]string{"rolling": "", "exclusive": service.HandoverExclusive} {
+		t.Run(name, func(t *testing.T) {
+			withVolumes(t, func(r *volumeFixture) {
+				r.write("hello", func(d *service.Desired) { d.Template.Command, d.Template.Handover = []string{"one"}, handover })
+				r.awaitServing(time.Minute, "hello", "hello-00001")
+				r.scaleTo("hello", 0)
+				time.Sleep(time.Minute)
+				r.saveBackup()
+				r.hosts.SetUnschedulable("b", "busy")
+				r.scaleTo("hello", 1)
+				time.Sleep(time.Minute)
+				r.expect("hello@a")
+				r.loadBackup()
+				r.hosts.SetUnschedulable("b", "")
+				r.hosts.SetUnschedulable("a", "busy")
+				r.scaleTo("hello", 1)
+				r.leader = r.start(options{})
+				for range 300 {
+					time.Sleep(100 * time.Millisecond)
+					if handover != "" && len(r.hosts.Running()) > 1 {
+						t.Fatalf("the instances overlap\n%s", r.dump())
+					}
+				}
+				slots := r.revision("hello-00001").Slots
+				if len(slots) != 1 || !slices.ContainsFunc(r.hosts.Running(), func(i fleet.Instance) bool { return i.Host == slots[0].Host }) {
+					t.Errorf("the slots are %v\n%s", slots, r.dump())
+				}
+			})
+		})
+	}
+}

@@ -55,7 +55,7 @@ func (st *stopper) withdrawAndStop(ctx context.Context, r *saga.Run, rev service
 
 func leavingProcesses(rev service.Revision, cs *service.ClusterState) (all []fleet.Instance) {
 	for _, s := range rev.Leaving {
-		all = append(all, slices.DeleteFunc(slices.Clone(rev.Processes(s.ID, cs)), func(i fleet.Instance) bool { return i.Host != s.Host })...)
+		all = append(all, rev.Processes(s, cs)...)
 	}
 	return all
 }

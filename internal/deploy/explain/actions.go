@@ -79,7 +79,7 @@ func (e *explainer) restartAdvice(r service.Revision) (out alert.List) {
 	count := map[service.InstanceHealth]int{}
 	for _, slot := range r.Slots {
 		health := r.In(e.cluster).SlotHealth(slot, e.Verdicts)
-		slow := slices.ContainsFunc(r.Processes(slot.ID, e.cluster), func(i fleet.Instance) bool { return e.Slow[i.ID] })
+		slow := slices.ContainsFunc(r.Processes(slot, e.cluster), func(i fleet.Instance) bool { return e.Slow[i.ID] })
 		if health != service.InstanceUnhealthy || !slow { // a slow instance would pass a liveness probe
 			count[health]++
 		}

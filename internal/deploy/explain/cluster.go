@@ -143,7 +143,7 @@ func (e *explainer) describeSlot(r service.Revision, slot service.Slot, leaving 
 		return alert.New("Process", "{slot} on {host}", slot.ID, host).AppendIf(leaving, " ({slot_state})", "leaving").Append(": {state}", state)
 	}
 	h := e.cluster.Hosts[slot.Host]
-	for _, i := range r.Processes(slot.ID, e.cluster) {
+	for _, i := range r.Processes(slot, e.cluster) {
 		out = append(out, line(i.Host, e.cluster.ProcessState(i, e.Verdicts[i.ID])).
 			AppendIf(i.Pid != 0, ", pid {pid}", i.Pid).
 			AppendIf(i.Pod != "", ", pod {pod}", i.Pod).AppendIf(i.Node != "", " on node {node}", i.Node).

@@ -53,7 +53,7 @@ func (e *explainer) queueCauses() (out alert.List) {
 		return out
 	}
 	for _, slot := range r.Slots {
-		live := slices.ContainsFunc(r.Processes(slot.ID, e.cluster), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
+		live := slices.ContainsFunc(r.Processes(slot, e.cluster), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
 		if h := e.cluster.Hosts[slot.Host]; !h.Reachable() {
 			awaiting := alert.New("AwaitingHost", "Waiting for instance {slot} on unreachable host {host}.", slot.ID, slot.Host)
 			out = append(out, withLastSeen(awaiting, h.SinceLastSeen))

@@ -222,7 +222,7 @@ func (j *judge) countCrashes(revision string) crashCount {
 			c.unreported++
 		}
 		exits, liveFor, last := r.In(j.cs).SlotExits(slot)
-		if slices.ContainsFunc(r.Processes(slot.ID, j.cs), func(i fleet.Instance) bool { return i.HostError || i.FailedLaunches > 0 }) {
+		if slices.ContainsFunc(r.Processes(slot, j.cs), func(i fleet.Instance) bool { return i.HostError || i.FailedLaunches > 0 }) {
 			c.hostError = fmt.Sprintf("Host %s could not launch %s: %s", slot.Host, slot.ID, last)
 		}
 		if liveFor < j.Strategy.WarmUp {
@@ -270,7 +270,7 @@ func (j *judge) suspectsHost(r service.Revision) bool {
 	}
 	for _, slot := range r.Slots {
 		exits, liveFor, _ := r.In(j.cs).SlotExits(slot)
-		early := slices.ContainsFunc(r.Processes(slot.ID, j.cs), func(i fleet.Instance) bool { return i.EarlyExits > 0 })
+		early := slices.ContainsFunc(r.Processes(slot, j.cs), func(i fleet.Instance) bool { return i.EarlyExits > 0 })
 		switch exits -= j.ExitsBefore[slot.ID]; {
 		case exits > 0 && !early:
 			return false
@@ -287,7 +287,7 @@ func (j *judge) suspectsHost(r service.Revision) bool {
 // slotHealth is like [service.RunningRevision.SlotHealth], with the verdicts that cs has.
 func slotHealth(r service.Revision, slot service.Slot, cs *service.ClusterState) service.InstanceHealth {
 	var verdicts map[string]service.InstanceHealth
-	for _, i := range r.Processes(slot.ID, cs) {
+	for _, i := range r.Processes(slot, cs) {
 		if cs.Ejected(r.Service, i.ID) && !cs.Overridden(r.Service, i.ID) {
 			verdicts = map[string]service.InstanceHealth{i.ID: service.InstanceUnhealthy}
 		}
@@ -311,7 +311,7 @@ func isDown(s *service.Snapshot, r service.Revision, cs *service.ClusterState) b
 		return i.State == fleet.InstanceLive || i.State == fleet.InstanceUnhealthy
 	}
 	return len(r.Slots) > 0 && !s.Catalog.Value.Sleep.Asleep() && !slices.ContainsFunc(r.Slots, func(slot service.Slot) bool {
-		return !cs.Hosts[slot.Host].Reachable() || slices.ContainsFunc(r.Processes(slot.ID, cs), started)
+		return !cs.Hosts[slot.Host].Reachable() || slices.ContainsFunc(r.Processes(slot, cs), started)
 	})
 }
 

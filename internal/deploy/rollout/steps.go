@@ -31,6 +31,8 @@ func StrategyAtHandover(
 	overdue := retried || s.Catalog.Value.Rollout.Phase == service.PhaseRollingBack
 	switch {
 	case v.Phase != service.PhaseProgressing:
+	case s.Stopped() && len(baseline.Slots) == 0:
+		return own.WithoutSteps(), s.Service + " is stopped, so it has no traffic to divide"
 	case isDead(baseline, cs), lost,
 		overdue && s.Routing().UnavailableRevision(
 			s.Routing().BuildRoute([]service.TrafficShare{{Revision: v.Baseline, Percent: 100}}, nil), cs, isBaseline) != "":

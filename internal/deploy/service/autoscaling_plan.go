@@ -133,7 +133,7 @@ func (r RunningRevision) AwaitsFirstInstance() bool {
 	started := func(i fleet.Instance) bool {
 		return i.State == fleet.InstanceLive || i.State == fleet.InstanceUnhealthy || i.CrashLooping()
 	}
-	return !slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s.ID, r.cluster), started) })
+	return !slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s, r.cluster), started) })
 }
 
 // BusySlots returns the slots of r whose instances are working on a request or a task.
@@ -143,7 +143,7 @@ func (r RunningRevision) BusySlots() []Slot {
 		busy[id] = true
 	}
 	return filter(r.Slots, func(s Slot) bool {
-		return slices.ContainsFunc(r.Processes(s.ID, r.cluster), func(i fleet.Instance) bool { return busy[i.ID] && i.State.HasProcess() })
+		return slices.ContainsFunc(r.Processes(s, r.cluster), func(i fleet.Instance) bool { return busy[i.ID] && i.State.HasProcess() })
 	})
 }
 

@@ -88,7 +88,7 @@ func (r RunningRevision) ServingObstacle() string {
 	for _, s := range r.ActiveSlots() {
 		if r.cluster.HostUnreachable(s.Host) {
 			obstacle = "host " + s.Host + " is unreachable"
-		} else if !r.cluster.Lost(s.Host) && slices.ContainsFunc(r.Processes(s.ID, r.cluster), serves) {
+		} else if !r.cluster.Lost(s.Host) && slices.ContainsFunc(r.Processes(s, r.cluster), serves) {
 			return ""
 		}
 	}

@@ -185,7 +185,7 @@ func (s Scaling) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
 		return nil
 	}
 	failing := func(slot Slot) bool {
-		return r.In(cs).slotDown(slot) && slices.ContainsFunc(r.Processes(slot.ID, cs), func(i fleet.Instance) bool {
+		return r.In(cs).slotDown(slot) && slices.ContainsFunc(r.Processes(slot, cs), func(i fleet.Instance) bool {
 			return i.State == fleet.InstanceUnhealthy || i.Restarts > 0
 		})
 	}

@@ -34,9 +34,9 @@ func (r RunningRevision) Outgoing() []fleet.Instance {
 // MayStillRun returns those of r's slots whose processes are not known to have exited. Those on retired hosts have.
 func (r RunningRevision) MayStillRun(slots []Slot) []Slot {
 	return filter(slots, func(s Slot) bool {
-		runs := func(i fleet.Instance) bool { return i.Host == s.Host && i.State != fleet.InstanceExited }
+		runs := func(i fleet.Instance) bool { return i.State != fleet.InstanceExited }
 		h := r.cluster.Hosts[s.Host]
-		return !r.cluster.IsRetired(s.Host) && (h.Connected && !h.Reported || slices.ContainsFunc(r.Processes(s.ID, r.cluster), runs))
+		return !r.cluster.IsRetired(s.Host) && (h.Connected && !h.Reported || slices.ContainsFunc(r.Processes(s, r.cluster), runs))
 	})
 }
 
@@ -166,7 +166,7 @@ func (s *Snapshot) RestoredInstance(cluster func() *ClusterState) (_ fleet.Insta
 	}
 	cs := cluster()
 	for _, slot := range primary.Leaving {
-		for _, i := range primary.Processes(slot.ID, cs) {
+		for _, i := range primary.Processes(slot, cs) {
 			// The mark stays for the life of the slot, so it may be that of an earlier handover.
 			wasTried := func(r Doc[Revision]) bool {
 				return slices.ContainsFunc(r.Value.Slots, func(o Slot) bool { return o.ID == i.RestoredFrom && o.Host == i.Host })

@@ -79,7 +79,7 @@ func (s *Snapshot) UnrecordedExits(cs *ClusterState) []SlotExit {
 	var out []SlotExit
 	for _, r := range s.ActiveRevisions() {
 		for _, slot := range r.Value.Slots {
-			i, all, ok := latestProcess(r.Value.Processes(slot.ID, cs), slot.Host)
+			i, all, ok := latestProcess(r.Value.Processes(slot, cs))
 			if !ok || all == 0 && i.RestartGeneration == 0 {
 				continue
 			}
@@ -94,11 +94,11 @@ func (s *Snapshot) UnrecordedExits(cs *ClusterState) []SlotExit {
 	return out
 }
 
-// latestProcess returns the newest of a slot's processes on host, and the number of unexpected exits
+// latestProcess returns the newest of a slot's processes, and the number of unexpected exits
 // since the last requested restart.
-func latestProcess(list []fleet.Instance, host string) (last fleet.Instance, exits int, ok bool) {
+func latestProcess(list []fleet.Instance) (last fleet.Instance, exits int, ok bool) {
 	for _, i := range list {
-		if i.Host != host || ok && cmp.Or(cmp.Compare(i.RestartGeneration, last.RestartGeneration), cmp.Compare(i.Restarts, last.Restarts)) < 0 {
+		if ok && cmp.Or(cmp.Compare(i.RestartGeneration, last.RestartGeneration), cmp.Compare(i.Restarts, last.Restarts)) < 0 {
 			continue
 		}
 		last, ok = i, true
@@ -113,7 +113,7 @@ func latestProcess(list []fleet.Instance, host string) (last fleet.Instance, exi
 // SlotExits returns a slot's unexpected exits since the last requested restart, how long its current process has
 // been live, and a description of the last exit. Launches that failed because of the host are not exits.
 func (r RunningRevision) SlotExits(slot Slot) (exits int, liveFor time.Duration, last string) {
-	i, exits, _ := latestProcess(r.Processes(slot.ID, r.cluster), slot.Host)
+	i, exits, _ := latestProcess(r.Processes(slot, r.cluster))
 	if exits -= i.FailedLaunches; i.HostError {
 		exits--
 	}

@@ -244,16 +244,16 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 			silent := viaGateway && cs.Hosts[slot.Host].SinceLastSeen >= fleet.UnreachableAfter
 			if silent && (health <= InstanceStarting || health == InstanceHealthy) {
 				h.addUnreported(slot)
-			} else if health <= InstanceStarting && c.Sleep.Asleep() && len(r.Processes(slot.ID, cs)) > 0 {
+			} else if health <= InstanceStarting && c.Sleep.Asleep() && len(r.Processes(slot, cs)) > 0 {
 				h.Dormant++
 			} else if health <= InstanceStarting && viaGateway {
 				h.addUnreported(slot)
 			} else {
 				h.Add(health)
-				if health == InstanceStarting && slices.ContainsFunc(r.Processes(slot.ID, cs), waking) {
+				if health == InstanceStarting && slices.ContainsFunc(r.Processes(slot, cs), waking) {
 					h.Waking++
 				}
-				if health == InstanceCrashing && slices.ContainsFunc(r.Processes(slot.ID, cs), recovering) {
+				if health == InstanceCrashing && slices.ContainsFunc(r.Processes(slot, cs), recovering) {
 					h.Recovering++
 				}
 			}
@@ -292,7 +292,7 @@ func (h *Health) addUnreported(slot Slot) {
 // restart the slot has two processes, and the healthier one counts.
 func (r RunningRevision) SlotHealth(slot Slot, verdicts map[string]InstanceHealth) InstanceHealth {
 	best := InstancePending
-	for _, i := range r.Processes(slot.ID, r.cluster) {
+	for _, i := range r.Processes(slot, r.cluster) {
 		verdict, evaluated := verdicts[i.ID]
 		if !evaluated {
 			verdict = InstanceHealthy

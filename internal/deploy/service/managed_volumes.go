@@ -201,7 +201,7 @@ func (r Revision) keepReplacements(cs *ClusterState) (_ Revision, host string) {
 	if !r.Exclusive() {
 		return r, ""
 	}
-	replaced := filter(r.Slots, func(s Slot) bool { return len(r.Processes(s.ID, cs)) == 0 })
+	replaced := filter(r.Slots, func(s Slot) bool { return len(r.Processes(s, cs)) == 0 })
 	var running []Slot
 	for _, i := range cs.InstancesOf(r.Service) {
 		if len(replaced) > 0 && !cs.IsRetired(i.Host) && cs.CheckVolumeHost(r.Template, i.Host) == nil {

@@ -22,14 +22,14 @@ func (r Revision) In(cs *ClusterState) RunningRevision { return RunningRevision{
 // slotEjected reports whether the slot has running processes and all of them were taken out of
 // rotation, as unhealthy or by an override.
 func (r RunningRevision) slotEjected(s Slot) bool {
-	running := filter(r.Processes(s.ID, r.cluster), func(i fleet.Instance) bool { return i.State.HasProcess() })
+	running := filter(r.Processes(s, r.cluster), func(i fleet.Instance) bool { return i.State.HasProcess() })
 	return len(running) > 0 && !slices.ContainsFunc(running, func(i fleet.Instance) bool { return !r.cluster.Ejected(i.Service, i.ID) })
 }
 
 // slotDown reports whether the slot's host is reachable and reports no live process in it.
 func (r RunningRevision) slotDown(s Slot) bool {
 	isLive := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }
-	return r.cluster.Hosts[s.Host].Reachable() && !slices.ContainsFunc(r.Processes(s.ID, r.cluster), isLive)
+	return r.cluster.Hosts[s.Host].Reachable() && !slices.ContainsFunc(r.Processes(s, r.cluster), isLive)
 }
 
 // isSilent reports whether the leader has lost contact with the host, and no gateway is connected to it.
@@ -71,7 +71,7 @@ func (r RunningRevision) WorstFirst(slots []Slot) []Slot {
 
 // healthRank returns 0 for an empty or unhealthy slot, 1 if health is unconfirmed, or else 2.
 func (r RunningRevision) healthRank(s Slot) int {
-	running := slices.DeleteFunc(slices.Clone(r.Processes(s.ID, r.cluster)), func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
+	running := slices.DeleteFunc(slices.Clone(r.Processes(s, r.cluster)), func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
 	switch {
 	case len(running) == 0 || r.slotEjected(s):
 		return 0
@@ -199,10 +199,10 @@ func (r Revision) MoveFailing(cs *ClusterState) (_ Revision, moved []Slot) {
 		return r, nil // the common case, which must be cheap
 	}
 	mayServe := func(s Slot) bool {
-		return slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceUnhealthy })
+		return slices.ContainsFunc(r.Processes(s, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceUnhealthy })
 	}
 	next, moved := r.MoveFailed(filter(r.Slots, func(s Slot) bool {
-		processes := r.Processes(s.ID, cs)
+		processes := r.Processes(s, cs)
 		if len(processes) == 0 { // its host may have refused the assignment
 			return r.In(cs).slotDown(s) && cs.Hosts[s.Host].Reported
 		}
@@ -218,7 +218,7 @@ func (r Revision) AwaitsReplacements(cs *ClusterState) bool {
 		serves := func(i fleet.Instance) bool {
 			return i.State == fleet.InstanceLive || i.State == fleet.InstanceUnhealthy
 		}
-		return slices.ContainsFunc(r.Processes(s.ID, cs), serves) || !cs.Hosts[s.Host].Reported && cs.HostUnreachable(s.Host)
+		return slices.ContainsFunc(r.Processes(s, cs), serves) || !cs.Hosts[s.Host].Reported && cs.HostUnreachable(s.Host)
 	})
 	replacements := r.Slots[max(len(r.Slots)-len(running), 0):] // added slots come last
 	return !r.Exclusive() && slices.ContainsFunc(replacements, func(s Slot) bool { return r.In(cs).SlotHealth(s, nil) != InstanceHealthy })

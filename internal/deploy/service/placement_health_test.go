@@ -47,7 +47,7 @@ func (cs *ClusterState) revision(name string) Revision {
 	r := Revision{Name: name + "-00001", Service: name}
 	for i := range 10 {
 		id := fleet.SlotID(r.Name, i)
-		if ps := r.Processes(id, cs); len(ps) > 0 {
+		if ps := cs.Reports(name).BySlot[id]; len(ps) > 0 {
 			r.Slots = append(r.Slots, Slot{ID: id, Host: ps[0].Host, Zone: ps[0].Host[:1]})
 		}
 	}
@@ -103,7 +103,7 @@ func TestWorstFirst_OrdersByHealth(t *testing.T) {
 	}
 	w := parseCluster("a:s+ b:s+")
 	r := w.revision("s")
-	r.Processes(r.Slots[1].ID, w)[0].State = fleet.InstanceExited
+	r.Processes(r.Slots[1], w)[0].State = fleet.InstanceExited
 	if got := r.In(w).WorstFirst(r.Slots); got[0].ID != "s-00001.1" {
 		t.Errorf("first slot = %s, want the one whose instance exited", got[0].ID)
 	}

@@ -461,7 +461,7 @@ func (s *Snapshot) AtRest(cs *ClusterState) bool {
 			return false
 		}
 		for k, slot := range slices.Concat(r.Slots, r.Leaving) {
-			processes := r.Processes(slot.ID, cs)
+			processes := r.Processes(slot, cs)
 			if k < len(r.Slots) && (len(processes) == 0 || cs.Lost(slot.Host) || cs.DrainReason(slot.Host) != "") {
 				return false
 			}

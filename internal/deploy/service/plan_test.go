@@ -263,13 +263,13 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"routes that vanished": {edit: func(s *Snapshot, _ *ClusterState) { s.Routes = Doc[Routes]{} }, kind: WorkRepairRoutes},
 		"only the drifted routes have live instances": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
-			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
-			w.Reports("s").BySlot["s-00001.0"] = []fleet.Instance{{Slot: "s-00001.0", State: fleet.InstanceStarting}}
+			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
+			w.Reports("s").BySlot["s-00001.0"] = []fleet.Instance{{Slot: "s-00001.0", Host: "a", State: fleet.InstanceStarting}}
 			s.Routes.Value.Current = routeTo("s-00002")
 		}, kind: WorkNeedsOperator, needs: "were left unchanged"},
 		"drifted routes before the catalog's host reports": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
-			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", State: fleet.InstanceLive}}
+			w.Reports("s").BySlot["s-00002.0"] = []fleet.Instance{{Slot: "s-00002.0", Host: "b", State: fleet.InstanceLive}}
 			delete(w.Reports("s").BySlot, "s-00001.0")
 			delete(w.Hosts, "a")
 			s.Routes.Value.Current = routeTo("s-00002")

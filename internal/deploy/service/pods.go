@@ -106,7 +106,7 @@ func (r RunningRevision) PodWait(slots []Slot, restartGeneration int32) (worst P
 	expected := false
 	for _, s := range slots {
 		leaving, current := false, false
-		for _, i := range r.Processes(s.ID, r.cluster) {
+		for _, i := range r.Processes(s, r.cluster) {
 			if i.Displaced() {
 				leaving = true
 			} else if i.RestartGeneration >= restartGeneration {
@@ -124,7 +124,7 @@ func (r RunningRevision) PodWait(slots []Slot, restartGeneration int32) (worst P
 
 // Disrupted reports whether Kubernetes has taken away the slot's pod, and its successor is not live yet.
 func (r RunningRevision) Disrupted(s Slot) bool {
-	all := r.Processes(s.ID, r.cluster)
+	all := r.Processes(s, r.cluster)
 	return slices.ContainsFunc(all, func(i fleet.Instance) bool {
 		replaces := func(o fleet.Instance) bool {
 			return o.ID != i.ID && o.RestartGeneration == i.RestartGeneration && o.Restarts == i.Restarts

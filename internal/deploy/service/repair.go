@@ -193,7 +193,7 @@ func (s Routing) canServe(r routing.Route, cs *ClusterState) bool {
 // hasLiveInstance reports whether the revision can answer requests, if necessary by waking up.
 func (r RunningRevision) hasLiveInstance() bool {
 	isLive := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive || i.Sleep.Asleep() }
-	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s.ID, r.cluster), isLive) })
+	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s, r.cluster), isLive) })
 }
 
 // planRepairSlots plans to restart instances that should run but are missing on their hosts.
@@ -228,7 +228,7 @@ func (p planner) planRepairSlots() Work {
 func (r RunningRevision) MissingSlots() []Slot {
 	return filter(r.SlotsStayingInPlace(r.cluster), func(slot Slot) bool {
 		h := r.cluster.Hosts[slot.Host]
-		return h.Connected && h.Reported && len(r.Processes(slot.ID, r.cluster)) == 0
+		return h.Connected && h.Reported && len(r.Processes(slot, r.cluster)) == 0
 	})
 }
 
@@ -250,7 +250,7 @@ func (p planner) planEndRestart() Work {
 // RestartingProcesses returns a slot's running process and its newest replacement, which may have exited and be
 // waiting to start again. ok is false unless the slot has both, and its host is reachable.
 func (r RunningRevision) RestartingProcesses(slot Slot) (old, next fleet.Instance, ok bool) {
-	all := r.Processes(slot.ID, r.cluster)
+	all := r.Processes(slot, r.cluster)
 	if len(all) < 2 || !r.cluster.Hosts[slot.Host].Reachable() {
 		return old, next, false
 	}

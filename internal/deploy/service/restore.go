@@ -180,7 +180,7 @@ func (s Restoration) RestorePending(cs *ClusterState, p RestoreProgress) bool {
 			return true
 		}
 		for _, slot := range rev.Slots {
-			if slices.ContainsFunc(rev.Processes(slot.ID, cs), p.Ready) {
+			if slices.ContainsFunc(rev.Processes(slot, cs), p.Ready) {
 				ready++
 			}
 		}

@@ -241,7 +241,7 @@ func (v RolloutView) yieldsToFix() bool { return v.rollbackStalled() && v.fixReq
 func (v RolloutView) baselineRecovered(cs *ClusterState) bool {
 	r := v.s.Revision(v.Baseline).Value
 	return !v.rollbackFailed() && len(r.Slots) > 0 && !slices.ContainsFunc(r.Slots, func(s Slot) bool {
-		return !slices.ContainsFunc(r.Processes(s.ID, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
+		return !slices.ContainsFunc(r.Processes(s, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
 	})
 }
 

@@ -130,7 +130,7 @@ func (p planner) sleepBlocker() (alert.Alert, bool) {
 	for _, r := range s.ActiveRevisions() {
 		most = max(most, len(r.Value.Slots))
 		for _, slot := range r.Value.Slots {
-			list := r.Value.Processes(slot.ID, cs)
+			list := r.Value.Processes(slot, cs)
 			at := slices.IndexFunc(list, func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
 			if at < 0 || !cs.Hosts[slot.Host].Reachable() {
 				return alert.New(ReasonNotLive, "instance {slot} is not live", slot.ID), true

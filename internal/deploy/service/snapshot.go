@@ -144,12 +144,13 @@ func (r Revision) Owns(i fleet.Instance) bool {
 	return i.Revision == r.Name && i.RevisionUID == r.UID
 }
 
-// Processes returns this revision's processes in the given slot, as last reported by the hosts.
-func (r Revision) Processes(slot string, cs *ClusterState) []fleet.Instance {
-	list := cs.Reports(r.Service).BySlot[slot]
+// Processes returns this revision's processes in the given slot, as last reported by its host. After a restore,
+// another host can have a process with the same slot ID.
+func (r Revision) Processes(slot Slot, cs *ClusterState) []fleet.Instance {
+	list := cs.Reports(r.Service).BySlot[slot.ID]
 	for i := range list {
-		if list[i].RevisionUID != r.UID {
-			return filter(list, func(i fleet.Instance) bool { return i.RevisionUID == r.UID })
+		if list[i].RevisionUID != r.UID || list[i].Host != slot.Host {
+			return filter(list, func(i fleet.Instance) bool { return i.RevisionUID == r.UID && i.Host == slot.Host })
 		}
 	}
 	return list

@@ -24,10 +24,15 @@ func (d *Desired) mayBeStopped() bool {
 	return d.Instances == 0 || d.PreviousSettings != nil && d.PreviousSettings.Instances == 0
 }
 
-// AddUnplaced counts the instances of a stopped workload that d starts, but that have no host yet.
-func (h *Health) AddUnplaced(d *Desired) {
-	if h.Stopped && !d.mayBeStopped() {
+// ApplyStartOrStop accounts for a start or stop in d that has not been carried out yet. The instances of a start
+// count as pending. Those that are to stop do not count, because gateways already refuse the workload's requests.
+func (h *Health) ApplyStartOrStop(d *Desired) {
+	stops := d.Instances == 0 && (d.PreviousSettings == nil || d.PreviousSettings.Instances == 0) && d.Service != "" && !d.Deleted
+	switch {
+	case h.Stopped && !d.mayBeStopped():
 		h.Stopped, h.Pending = false, d.Instances
+	case stops && !h.Stopped && !h.NoRevision:
+		*h = Health{Observed: h.Observed, Restoring: h.Restoring, UnreachableHosts: h.UnreachableHosts, Stopped: true, Exiting: true}
 	}
 }
 
