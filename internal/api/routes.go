@@ -59,7 +59,7 @@ func (d *deps) storedSet(ctx context.Context, setName string) (s rules.Set, vers
 	if err != nil { // it could concern any service
 		return s, version, cmp.Or(records.IgnoreCorrupt(err), user.check(ctx, rbac.DeployServices, ""))
 	}
-	if s.Lost != "" || len(s.Rules) == 0 && d.state.GatewayWithOrphanedRoute(setName) != "" { // so could the rules that gateways have kept
+	if s.Lost != "" || d.state.GatewayWithOrphanedRoute(setName) != "" { // so could the rules that gateways have kept
 		return s, version, user.check(ctx, rbac.DeployServices, "")
 	}
 	return s, version, user.checkServicesOf(ctx, &s)
@@ -102,7 +102,7 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 	if rules.Encode(s) == rules.Encode(&old) && h.state.GatewayWithOrphanedRoute(s.Name) == "" { // only a write replaces an orphan
 		return nil
 	}
-	s.Written = writtenAfter(&old)
+	s.Written = h.writtenAfter(ctx, &old)
 	notes, err := h.checkOtherRoutes(ctx, s, &old)
 	if c.Add(notes...); err != nil {
 		return err
@@ -116,7 +116,17 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 }
 
 // writtenAfter returns the [rules.Set.Written] of a set that replaces old, even if the clock has been set back.
-func writtenAfter(old *rules.Set) int64 { return max(time.Now().UnixNano(), old.Written+1) }
+func (d *deps) writtenAfter(ctx context.Context, old *rules.Set) int64 {
+	if d.authorizer.permissions(ctx).check(ctx, rbac.DeployServices, "") != nil {
+		return old.Written
+	}
+	return max(time.Now().UnixNano(), old.Written+1)
+}
+
+// deletedSet returns the set that records the deletion of a route, whose present set is old.
+func (d *deps) deletedSet(ctx context.Context, name string, old *rules.Set) rules.Set {
+	return rules.Set{Name: name, Created: time.Now().UnixNano(), Written: d.writtenAfter(ctx, old)}
+}
 
 // Delete implements [resource.Deleter].
 func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) error {
@@ -133,7 +143,7 @@ func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) erro
 	// A gateway can take protection that is merely absent for lost in a restore, so an empty set records the deletion.
 	protected := slices.ContainsFunc(old.Rules, func(r rules.Rule) bool { return r.Protection != nil })
 	if protected || old.Lost != "" || h.state.GatewayWithOrphanedRoute(name) != "" {
-		records.Put(&tx, rules.Kind, name, version, rules.Set{Name: name, Written: writtenAfter(&old)})
+		records.Put(&tx, rules.Kind, name, version, h.deletedSet(ctx, name, &old))
 	} else {
 		tx.Delete(rules.Kind, name, version)
 	}
@@ -153,7 +163,7 @@ func (d *deps) dropOrphanedRoute(ctx context.Context, kindName, name string) (bo
 		return true, err
 	}
 	var tx records.Tx
-	records.Overwrite(&tx, rules.Kind, setName, rules.Set{Name: setName, Written: writtenAfter(&old)})
+	records.Overwrite(&tx, rules.Kind, setName, d.deletedSet(ctx, setName, &old))
 	return true, tx.Commit(ctx, d.Store)
 }
 

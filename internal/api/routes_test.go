@@ -555,3 +555,34 @@ func TestRoutes_RecordTheDeletionOfProtection(t *testing.T) {
 		t.Errorf("a route without protection has left %+v (%v)", w.storedSet("open"), err)
 	}
 }
+
+// Before a gateway has reported the protection that a restore has lost, only the gateway can keep it.
+func TestRoutes_ScopedUserCannotReplaceLostProtection(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(deploys("web", `"instances": 1`))
+	scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web"}})
+	remove := func() error {
+		_, err := scoped.client.DeleteResource(w.ctx, &pb.DeleteResourceRequest{Kind: "httproute", Name: "web"})
+		return errcode.FromConnect(err)
+	}
+	on := func(host string) string {
+		return httpRoute("web", onHost(host), `"rules": [{"backendRefs": [{"name": "web"}], "protection": {"maintenance": true}}]`)
+	}
+	scoped.mustApply(resources(on("a.example")))
+	if s := w.storedSet("web"); s.Written != 0 {
+		t.Errorf("a scoped user has created %+v", s)
+	}
+	w.mustApply(resources(on("b.example")))
+	written := w.storedSet("web").Written
+	err := remove()
+	if s := w.storedSet("web"); err != nil || written == 0 || s.Written != written || s.Created == 0 {
+		t.Errorf("a scoped user's deletion has left %+v (%v), want the time %d", s, err, written)
+	}
+	scoped.mustApply(resources(on("a.example")))
+	w.mu.Lock()
+	w.gateways = []routing.GatewayState{{Name: "g", Orphaned: []string{"httproute.web"}}}
+	w.mu.Unlock()
+	if err := remove(); errcode.CodeOf(err) != errcode.Forbidden {
+		t.Errorf("deleting a route that a gateway has kept: %v", err)
+	}
+}

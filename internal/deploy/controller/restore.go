@@ -134,7 +134,8 @@ const lostRulesPeriod = 24 * time.Hour
 // recordLostRules stores the protection that only gateways still have, so that every gateway
 // enforces it. It takes nothing from a gateway but refusals.
 func (r *recovery) recordLostRules(ctx context.Context) {
-	if restored, err := ulid.Parse(r.cache.lastRestore().To); err != nil || time.Since(restored.Timestamp()) > lostRulesPeriod {
+	restored, err := ulid.Parse(r.cache.lastRestore().To)
+	if err != nil || time.Since(restored.Timestamp()) > lostRulesPeriod {
 		return
 	}
 	for _, g := range r.gateways.States() {
@@ -144,7 +145,8 @@ func (r *recovery) recordLostRules(ctx context.Context) {
 				continue
 			}
 			set, version, _, err := records.Get(ctx, r.leadership.Reader(), rules.Kind, name)
-			if err == nil && set.Lost == "" && version <= r.leadership.FirstCommit { // a later write is an operator's answer
+			answered := version > r.leadership.FirstCommit && set.Written >= restored.Timestamp().UnixNano() // by an operator
+			if err == nil && set.Lost == "" && !answered {
 				set.Name, set.Lost = name, lost
 				err = r.writer.commit(ctx, put(rules.Kind, name, version, set))
 			}

@@ -463,11 +463,13 @@ func TestRestore_RecreatedService(t *testing.T) {
 }
 
 func TestRestore_NewGatewayRefusesWhatALostRouteProtects(t *testing.T) {
-	t.Run("new route", func(t *testing.T) { testLostProtection(t, false) })
-	t.Run("existing route", func(t *testing.T) { testLostProtection(t, true) })
+	t.Run("new route", func(t *testing.T) { testLostProtection(t, false, false) })
+	t.Run("existing route", func(t *testing.T) { testLostProtection(t, true, false) })
+	t.Run("new route, replaced by a scoped user", func(t *testing.T) { testLostProtection(t, false, true) })
+	t.Run("existing route, replaced by a scoped user", func(t *testing.T) { testLostProtection(t, true, true) })
 }
 
-func testLostProtection(t *testing.T, existed bool) {
+func testLostProtection(t *testing.T, existed, replaced bool) {
 	withVolumes(t, func(r *volumeFixture) {
 		const name = "httproute.shop"
 		key := store.Key{Kind: rules.Kind.Name, Name: name}
@@ -486,15 +488,23 @@ func testLostProtection(t *testing.T, existed bool) {
 			stored, _ := r.store.Get(r.t.Context(), key)
 			r.put(key, stored.Version, set)
 		}
-		if open := route; existed {
-			open.Rules = []rules.Rule{{Matches: route.Rules[0].Matches, Backends: route.Rules[0].Backends}}
+		open := route
+		if open.Rules = []rules.Rule{{Matches: route.Rules[0].Matches, Backends: route.Rules[0].Backends}}; existed {
 			apply(open)
 		}
 		r.saveBackup()
 		r.deploy("hello", "one")
 		apply(route)
 		r.awaitServing(time.Minute, "hello", "hello-00001")
-		r.restore()
+		if r.loadBackup(); replaced {
+			r.gateways.Gateway("g1").Stop()
+			r.elect()
+			apply(open)
+			r.gateways.Gateway("g1").Start()
+			time.Sleep(time.Minute)
+		} else {
+			r.elect()
+		}
 		r.deploy("hello", "two")
 		expect("after the restore", rules.Encode(&route), true)
 		r.gateways.Gateway("g1").Stop()
@@ -502,6 +512,7 @@ func testLostProtection(t *testing.T, existed bool) {
 		r.gateways.Gateway("g1").Start()
 		r.elect()
 		expect("without its cache", rules.DenyProtected(rules.Encode(&route)), true)
+		route.Written = time.Now().UnixNano()
 		apply(route)
 		expect("once the route is applied", rules.Encode(&route), false)
 	})
@@ -634,7 +645,7 @@ func TestRestore_DirectoryListsWithheldService(t *testing.T) {
 func TestRestore_RemembersADeletedRouteForAMonth(t *testing.T) {
 	withVolumes(t, func(r *volumeFixture) {
 		for name, age := range map[string]time.Duration{"httproute.recent": 29 * 24 * time.Hour, "httproute.old": 31 * 24 * time.Hour} {
-			r.put(store.Key{Kind: rules.Kind.Name, Name: name}, 0, rules.Set{Name: name, Written: time.Now().Add(-age).UnixNano()})
+			r.put(store.Key{Kind: rules.Kind.Name, Name: name}, 0, rules.Set{Name: name, Created: time.Now().Add(-age).UnixNano()})
 		}
 		r.elect()
 		time.Sleep(10 * time.Minute)

@@ -114,7 +114,7 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 		}
 	}
 	if len(s.Rules) == 0 && s.Lost == "" {
-		rs.deletedAt[s.Name] = time.Unix(0, s.Written)
+		rs.deletedAt[s.Name] = time.Unix(0, s.Created)
 	}
 	if s.Lost != "" { // the gateways that have the route keep it, and the others refuse what it protects
 		rs.entries[s.Name], rs.lost[s.Name] = invalidEntry(d, s.Lost, "a restore has lost the route"), true

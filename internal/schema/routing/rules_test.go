@@ -37,7 +37,7 @@ func TestLostRules_StayIfTheyProtectAnOrphan(t *testing.T) {
 		{[]Route{old}, []string{"httproute.a", "httproute.b", "newer"}},
 		{[]Route{old}, []string{"httproute.a", "httproute.b", "newer"}},
 		{[]Route{old, newer}, []string{"httproute.a", "httproute.b"}},
-		{[]Route{old, newer, set("a", "a.test", "newer", "{}"), {Service: "httproute.b", Rules: "[{}]"}}, nil},
+		{[]Route{old, newer, set("a", "a.test", "newer", "{}"), {Service: "httproute.b", Rules: `[{"written": 1}]`}}, nil},
 		{[]Route{old, newer}, nil},
 	} {
 		table := NewTable(view.Version{Incarnation: "i", Epoch: 1, Counter: uint64(i + 1)}, view.Epoch{Incarnation: "i", Number: 1}, step.routes)
@@ -52,7 +52,7 @@ func TestLostRules_StayIfTheyProtectAnOrphan(t *testing.T) {
 func TestRestoredRules_KeepNewerProtection(t *testing.T) {
 	const name, password = "httproute.a", `{"users": {"u": "new"}}`
 	written := func(sequence, at uint64, list string) []Route {
-		return []Route{{Service: name, Sequence: sequence, Rules: fmt.Sprintf(`[{"written": %d, "rules": [%s]}]`, at, list)}}
+		return []Route{{Service: name, Sequence: sequence, Rules: fmt.Sprintf(`[{"created": %d, "written": %d, "rules": [%s]}]`, sequence, at, list)}}
 	}
 	route := func(sequence uint64, protection string) []Route {
 		return written(sequence, sequence, `{"matches": [{}], "protection": `+protection+`}`)
@@ -62,19 +62,20 @@ func TestRestoredRules_KeepNewerProtection(t *testing.T) {
 		next           []Route
 		kept           bool
 	}{
-		"removed by a user":             {1, 60, route(60, "null"), false},
-		"deleted by a user":             {2, 60, nil, false},
-		"restored without it":           {1001, 60, route(10, "null"), true},
-		"restored with an old password": {1001, 60, route(10, `{"users": {"u": "old"}}`), true},
-		"restored with it":              {1001, 60, route(10, password), false},
-		"restored without the route":    {1001, 60, nil, true},
-		"replaced with an earlier copy": {2, 20, nil, true},
-		"restored from a longer past":   {1001, 60, written(55, 10, `{"matches": [{}]}`), true},
-		"restored as deleted":           {1001, 60, written(10, 10, ""), true},
-		"deleted since the restore":     {1001, 20, written(20, 51, ""), false},
-		"changed since the restore":     {1001, 20, written(20, 51, `{"matches": [{}]}`), false},
+		"removed by a user":              {1, 60, route(60, "null"), false},
+		"deleted by a user":              {2, 60, nil, false},
+		"restored without it":            {1001, 60, route(10, "null"), true},
+		"restored with an old password":  {1001, 60, route(10, `{"users": {"u": "old"}}`), true},
+		"restored with it":               {1001, 60, route(10, password), false},
+		"restored without the route":     {1001, 60, nil, true},
+		"replaced with an earlier copy":  {2, 20, nil, true},
+		"restored from a longer past":    {1001, 60, written(55, 10, `{"matches": [{}]}`), true},
+		"restored as deleted":            {1001, 60, written(10, 10, ""), true},
+		"created by a scoped user since": {1001, 20, written(20, 0, `{"matches": [{}]}`), true},
+		"deleted since the restore":      {1001, 20, written(20, 51, ""), false},
+		"changed since the restore":      {1001, 20, written(20, 51, `{"matches": [{}]}`), false},
 	} {
-		t.Run(title, func(t *testing.T) {
+		check := func(t *testing.T, protected []Route) {
 			var c *TableCache
 			apply := func(epoch, counter uint64, routes []Route, want []Route, orphan bool) {
 				t.Helper()
@@ -86,13 +87,30 @@ func TestRestoredRules_KeepNewerProtection(t *testing.T) {
 					t.Fatalf("the gateway serves %v, want %v; denials: %v; error: %v", got, want, c.Denials(), err)
 				}
 			}
-			protected, want := route(50, password), tc.next
+			want := tc.next
 			if apply(1, 50, protected, protected, false); tc.kept {
 				want = protected
 			}
 			apply(tc.epoch, tc.counter, tc.next, want, tc.kept)
 			apply(tc.epoch+1, tc.counter+1, tc.next, want, tc.kept)
-			apply(tc.epoch+1, tc.counter+2, route(tc.counter+2, "null"), route(tc.counter+2, "null"), false)
+			if tc.kept { // a scoped user's write changes nothing
+				apply(tc.epoch+1, tc.counter+2, written(tc.counter+2, 0, `{"matches": [{}]}`), want, true)
+			}
+			apply(tc.epoch+1, tc.counter+3, route(tc.counter+3, "null"), route(tc.counter+3, "null"), false)
+		}
+		t.Run(title, func(t *testing.T) {
+			check(t, route(50, password))
+			check(t, written(50, 0, `{"matches": [{}], "protection": `+password+`}`)) // created by a scoped user
 		})
+	}
+}
+
+func TestKeepsProtection_OfEachBackend(t *testing.T) {
+	to := func(backends ...rules.Backend) []*rules.Set {
+		return []*rules.Set{{Rules: []rules.Rule{{Backends: backends, Protection: &rules.Protection{}}}}}
+	}
+	a, b := rules.Backend{Service: "a", Weight: 1}, rules.Backend{Service: "b"}
+	if rules.KeepsProtection(to(a), to(b)) || !rules.KeepsProtection(to(a), to(rules.Backend{Service: "a", Weight: 2}, b)) {
+		t.Error("want protection to be kept exactly if it still covers each back end")
 	}
 }

@@ -49,29 +49,45 @@ func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 	s.put(e)
 }
 
-// keepProtection makes the served rules an orphan if e, which may be nil, is an earlier record that lacks their
-// protection. Only a restore brings one back. It reports whether it has done so; the next write of the record ends that.
+// keepProtection makes the served rules an orphan if e, which may be nil, lacks their protection because of a restore.
+// It reports whether it has done so. Only a write that advances [rules.Set.Written] replaces such rules.
 func (s *servingBuilder) keepProtection(e *entry, oldTable *Table, version view.Version) bool {
 	if e == nil || e.route.Rules == "" || oldTable == nil || oldTable.Version.Incarnation != version.Incarnation {
 		return false
 	}
 	name := e.route.Service
-	before, listed := oldTable.Route(name)
-	if _, isOrphan := s.orphaned[name]; listed && e.route.Sequence >= before.Sequence && !isRestored(oldTable.Version, version) {
-		return isOrphan && e.route.Sequence == before.Sequence
+	before, _ := oldTable.Route(name)
+	_, isOrphan := s.orphaned[name]
+	restored := e.route.Sequence < before.Sequence || isRestored(oldTable.Version, version)
+	if !restored && !isOrphan {
+		return false
 	}
 	served, _ := s.t.Route(name)
 	previous, _ := rules.Decode(served.Rules) // they are being served, so they are valid
 	next, err := rules.Decode(e.route.Rules)
-	if !listed || err != nil || rules.KeepsProtection(previous, next) {
+	if err != nil || rules.KeepsProtection(previous, next) {
 		return false
 	}
-	if len(next) == 1 && next[0].Written > previous[0].Written { // since the restore, which has set back the commit numbers
+	since := max(writtenAt(previous), previous[0].Created)
+	if !restored { // compare with the restored record, because the clock may have been set back since the orphan was written
+		stored, _ := rules.Decode(before.Rules)
+		since = writtenAt(stored)
+	}
+	if writtenAt(next) > since {
 		return false
 	}
-	delete(s.rejected, name)
-	s.orphaned[name] = oldTable.Version
+	if delete(s.rejected, name); !isOrphan {
+		s.orphaned[name] = oldTable.Version
+	}
 	return true
+}
+
+// writtenAt returns the [rules.Set.Written] of a route table's entry, or zero if it is absent.
+func writtenAt(sets []*rules.Set) int64 {
+	if len(sets) == 0 {
+		return 0
+	}
+	return sets[0].Written
 }
 
 // restoredEpochGap is more elections than a client is likely to miss, and fewer than a restore skips.

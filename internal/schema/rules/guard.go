@@ -266,8 +266,13 @@ func KeepsProtection(previous, next []*Set) bool {
 		all := map[string]bool{}
 		for _, s := range sets {
 			for _, r := range s.Rules {
-				if r.Protection != nil {
-					all[Encode(&Set{Hosts: s.Hosts, Listeners: s.Listeners, Rules: []Rule{{Matches: r.Matches, Protection: r.Protection}}})] = true
+				if r.Protection == nil {
+					continue
+				}
+				key := Encode(&Set{Hosts: s.Hosts, Listeners: s.Listeners, Rules: []Rule{{Matches: r.Matches, Protection: r.Protection}}})
+				all[key] = true
+				for _, b := range r.Backends { // the protection extends to their built-in names
+					all[key+b.Service] = true
 				}
 			}
 		}

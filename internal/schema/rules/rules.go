@@ -33,10 +33,12 @@ const (
 type Set struct {
 	// Name is KIND.NAME, such as httproute.shop. The dot keeps it apart from the services in a route table.
 	Name string `json:"name"`
-	// Created, in Unix nanoseconds, lets the older of two sets win a tie.
+	// Created, in Unix nanoseconds, lets the older of two sets win a tie. For a set without rules, it is when the
+	// route was deleted.
 	Created int64 `json:"created,omitempty"`
-	// Written, in Unix nanoseconds, is when a user last applied or deleted the route. Unlike a commit's number, it
-	// orders the writes on both sides of a restore.
+	// Written, in Unix nanoseconds, is when a user who may deploy every service last applied or deleted the route.
+	// Only such a write may end protection that a restore has lost, because that can concern any service. Unlike a
+	// commit's number, it orders the writes on both sides of a restore.
 	Written int64 `json:"written,omitempty"`
 	// Hosts limits the set to requests for these names, if there are any. A first label of "*" matches one or
 	// more labels.
