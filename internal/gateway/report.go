@@ -121,7 +121,7 @@ func (s *reportStream) send(ctx context.Context, cfg ReportConfig, b *pb.ReportO
 		if s.conn, err = grpc.NewClient(reconnect.DialTarget(address), cfg.Dial...); err != nil {
 			return err
 		}
-		if s.stream, err = pb.NewEvidenceServiceClient(s.conn).ReportOutcomes(ctx); err != nil {
+		if s.stream, err = pb.NewEvidenceServiceClient(s.conn).ReportOutcomes(ctx, reconnect.NoReplay()); err != nil {
 			return err
 		}
 	}

@@ -15,6 +15,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
@@ -223,7 +224,7 @@ func (a *aggregator) sendLoop(ctx context.Context, conn grpc.ClientConnInterface
 		if stream == nil && len(reports) > 0 {
 			streamCtx, cancel := context.WithCancel(ctx)
 			closeStream = cancel
-			stream, err = pb.NewEvidenceServiceClient(conn).ReportMerged(streamCtx)
+			stream, err = pb.NewEvidenceServiceClient(conn).ReportMerged(streamCtx, reconnect.NoReplay())
 		}
 		for err == nil && len(reports) > 0 {
 			sequence++

@@ -136,6 +136,10 @@ func DialOptions() []grpc.DialOption {
 	}
 }
 
+// NoReplay is for long streams to which the server does not respond. Without it, gRPC keeps their first 256 KiB of
+// messages for a retry, which takes megabytes of memory if they are small.
+func NoReplay() grpc.CallOption { return grpc.MaxRetryRPCBufferSize(0) }
+
 // DialTarget converts an address to a gRPC target.
 func DialTarget(address string) string {
 	if strings.Contains(address, "://") || strings.HasPrefix(address, "unix:") {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 )
 
 // OutcomeSender sends batches of request outcomes to the control plane or a relay. Late outcomes would
@@ -97,7 +98,7 @@ func (s *OutcomeSender) Run(ctx context.Context, conn grpc.ClientConnInterface) 
 		}
 		var err error
 		if stream == nil {
-			stream, err = pb.NewEvidenceServiceClient(conn).ReportOutcomes(ctx)
+			stream, err = pb.NewEvidenceServiceClient(conn).ReportOutcomes(ctx, reconnect.NoReplay())
 			sequence = 1
 		}
 		if err == nil {
