@@ -37,6 +37,8 @@ type authorizer struct {
 	store     *table.DB
 	registry  image.Client
 	artifacts *artifact.Store
+	// unreportedGateway, if set, is [state.Reader.GatewayUnreportedSinceRestore].
+	unreportedGateway func(context.Context) (string, error)
 }
 
 func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {

@@ -87,10 +87,13 @@ func hostUses(ctx context.Context, db *table.DB) ([]hostUse, error) {
 		}
 	}
 	for _, r := range sets {
-		for j := 0; r.Err == nil && j < len(r.Value.Hosts) && len(r.Value.Listeners) > 0; j++ {
-			u := routeUse(&r.Value, r.Value.Hosts[j])
-			u.version = r.Version
-			uses = append(uses, u)
+		lost, _ := rules.Decode(r.Value.Lost) // gateways still apply it
+		for _, s := range append(lost, &r.Value) {
+			for j := 0; r.Err == nil && j < len(s.Hosts) && len(s.Listeners) > 0; j++ {
+				u := routeUse(s, s.Hosts[j])
+				u.version = r.Version
+				uses = append(uses, u)
+			}
 		}
 	}
 	return uses, cmp.Or(err, policiesErr, setsErr)
@@ -167,7 +170,24 @@ func (p *permissions) checkNewHost(ctx context.Context, u hostUse, uses []hostUs
 	if p.deploysAnything() {
 		return p.checkIntercepted(ctx, u, uses)
 	}
-	return cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses), p.checkIntercepted(ctx, u, uses))
+	return cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses), p.checkIntercepted(ctx, u, uses), p.checkLostRoutesKnown(ctx))
+}
+
+// reasonGatewayUnreported refuses a scoped user's change while it cannot be checked against the routes that a restore has lost.
+const reasonGatewayUnreported = "GatewayUnreported"
+
+// checkLostRoutesKnown requires a permission for every service until the gateways have reported after a restore.
+func (p *permissions) checkLostRoutesKnown(ctx context.Context) error {
+	if p.deploysAnything() || p.unreportedGateway == nil {
+		return nil
+	}
+	gateway, err := p.unreportedGateway(ctx)
+	if gateway == "" {
+		return err
+	}
+	return errcode.New(errcode.Conflict, "try again once it has connected, or ask an administrator to make the change or retire the gateway",
+		"cannot change routes or host names yet: the store was restored, and gateway %s has not reported which routes it has",
+		gateway).WithReason(reasonGatewayUnreported)
 }
 
 // reasonHostNameIntercepted refuses a host name, because another team would get some of its requests.

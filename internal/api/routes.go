@@ -102,6 +102,9 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 	if rules.Encode(s) == rules.Encode(&old) && h.state.GatewayWithOrphanedRoute(s.Name) == "" { // only a write replaces an orphan
 		return nil
 	}
+	if err := h.authorizer.permissions(ctx).checkLostRoutesKnown(ctx); err != nil {
+		return err
+	}
 	s.Written = h.writtenAfter(ctx, &old)
 	notes, err := h.checkOtherRoutes(ctx, s, &old)
 	if c.Add(notes...); err != nil {
@@ -117,7 +120,7 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 
 // writtenAfter returns the [rules.Set.Written] of a set that replaces old, even if the clock has been set back.
 func (d *deps) writtenAfter(ctx context.Context, old *rules.Set) int64 {
-	if d.authorizer.permissions(ctx).check(ctx, rbac.DeployServices, "") != nil {
+	if !d.authorizer.permissions(ctx).deploysAnything() {
 		return old.Written
 	}
 	return max(time.Now().UnixNano(), old.Written+1)
@@ -132,8 +135,8 @@ func (d *deps) deletedSet(ctx context.Context, name string, old *rules.Set) rule
 func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) error {
 	name := workloadpb.RouteSetName(c.Name, c.Old)
 	old, version, err := h.storedSet(ctx, name)
-	if err == nil {
-		err = h.authorizer.permissions(ctx).checkKeptHosts(ctx, &old)
+	if user := h.authorizer.permissions(ctx); err == nil {
+		err = cmp.Or(user.checkKeptHosts(ctx, &old), user.checkLostRoutesKnown(ctx))
 	}
 	if err != nil || version == 0 {
 		return err

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/oklog/ulid/v2"
 	"golang.org/x/crypto/bcrypt"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -15,11 +16,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func httpRoute(name string, fields ...string) string {
@@ -584,5 +587,43 @@ func TestRoutes_ScopedUserCannotReplaceLostProtection(t *testing.T) {
 	w.mu.Unlock()
 	if err := remove(); errcode.CodeOf(err) != errcode.Forbidden {
 		t.Errorf("deleting a route that a gateway has kept: %v", err)
+	}
+}
+
+func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(deploys("web", `"instances": 1`))
+	scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web"}})
+	claim := func(host string) error {
+		_, err := scoped.apply(resources(httpRoute("web", onHost(host), toBackend("web"))))
+		return err
+	}
+	lost := rules.DenyProtected(`[{"name": "httproute.pay", "hosts": ["*.pay.example"], "listeners": ["http"],
+		"rules": [{"matches": [{}], "backends": [{"service": "pay", "weight": 1}], "protection": {}}]}]`)
+	report := func(g routing.GatewayState) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		g.Name, g.Connected = "g", true
+		w.gateways = []routing.GatewayState{g}
+	}
+	w.put(service.KindRestore.Name, service.RestoreName, service.LostPeriod{To: ulid.Make().String()})
+	w.put(service.KindGateway.Name, "g", service.Gateway{Name: "g", Serving: view.Version{Epoch: 3}})
+	for epoch, want := range map[uint64]string{4: "", 1003: "g"} {
+		if got, err := w.api.deps.state.GatewayUnreportedSinceRestore(w.ctx, epoch); got != want || err != nil {
+			t.Errorf("in epoch %d, the unreported gateway is %q (%v), want %q", epoch, got, err, want)
+		}
+	}
+	report(routing.GatewayState{Denials: map[string]string{"httproute.pay": lost}})
+	if err := claim("a.pay.example"); errcode.ReasonOf(err) != reasonGatewayUnreported {
+		t.Errorf("before the lost route is recorded: %v", err)
+	}
+	w.mustApply(resources(httpRoute("admin", onHost("admin.example"), toBackend("web"))))
+	w.put(rules.Kind.Name, "httproute.pay", rules.Set{Name: "httproute.pay", Lost: lost})
+	report(routing.GatewayState{})
+	if err := claim("a.pay.example"); errcode.CodeOf(err) != errcode.Forbidden {
+		t.Errorf("afterwards: %v", err)
+	}
+	if err := claim("web.example"); err != nil {
+		t.Errorf("a free name: %v", err)
 	}
 }

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/oklog/ulid/v2"
-
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -127,15 +125,11 @@ func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
 	return alerts
 }
 
-// lostRulesPeriod is how long after a restore gateways are believed about the routes that it has lost. A
-// compromised one could otherwise make all others refuse requests at any time.
-const lostRulesPeriod = 24 * time.Hour
-
 // recordLostRules stores the protection that only gateways still have, so that every gateway
 // enforces it. It takes nothing from a gateway but refusals.
 func (r *recovery) recordLostRules(ctx context.Context) {
-	restored, err := ulid.Parse(r.cache.lastRestore().To)
-	if err != nil || time.Since(restored.Timestamp()) > lostRulesPeriod {
+	restored := r.cache.lastRestore()
+	if !restored.AwaitsGateways() {
 		return
 	}
 	for _, g := range r.gateways.States() {
@@ -145,7 +139,7 @@ func (r *recovery) recordLostRules(ctx context.Context) {
 				continue
 			}
 			set, version, _, err := records.Get(ctx, r.leadership.Reader(), rules.Kind, name)
-			answered := version > r.leadership.FirstCommit && set.Written >= restored.Timestamp().UnixNano() // by an operator
+			answered := version > r.leadership.FirstCommit && set.Written >= restored.End().UnixNano() // by an operator
 			if err == nil && set.Lost == "" && !answered {
 				set.Name, set.Lost = name, lost
 				err = r.writer.commit(ctx, put(rules.Kind, name, version, set))

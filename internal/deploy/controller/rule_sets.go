@@ -117,7 +117,7 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 		rs.deletedAt[s.Name] = time.Unix(0, s.Created)
 	}
 	if s.Lost != "" { // the gateways that have the route keep it, and the others refuse what it protects
-		rs.entries[s.Name], rs.lost[s.Name] = invalidEntry(d, s.Lost, "a restore has lost the route"), true
+		rs.entries[s.Name], rs.lost[s.Name] = invalidEntry(d, s.Lost, rules.LostMarker), true
 		stale.gateways.add(s.Name)
 	} else if forGateways := s; len(s.Listeners) > 0 || len(s.Rules) == 0 { // an empty set replaces an orphan
 		forGateways.Services = nil

@@ -325,3 +325,18 @@ func (s Routing) guessCachedRoute(cs *ClusterState) routing.Route {
 func (s Restoration) startBlockedByRestore(r Revision, cs *ClusterState) bool {
 	return r.Exclusive() && len(r.In(cs).MissingSlots()) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(cs)) > 0)
 }
+
+// lostRulesPeriod is how long after a restore gateways are believed about the routes that it has lost. A
+// compromised one could otherwise make all others refuse requests at any time.
+const lostRulesPeriod = 24 * time.Hour
+
+// End returns the time of the restore, or zero if there has been none.
+func (p LostPeriod) End() time.Time {
+	if p.To == "" {
+		return time.Time{}
+	}
+	return timeOfULID(p.To)
+}
+
+// AwaitsGateways reports whether gateways may still report routes that the restore has lost.
+func (p LostPeriod) AwaitsGateways() bool { return time.Since(p.End()) <= lostRulesPeriod }

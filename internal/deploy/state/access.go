@@ -2,6 +2,8 @@ package state
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -9,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
@@ -76,6 +79,25 @@ func (rd *Reader) AwaitGateways(ctx context.Context, sequence uint64, timeout ti
 			return pending, nil
 		}
 	}
+}
+
+// GatewayUnreportedSinceRestore names a gateway that may have protection that a recent restore has lost, and that the
+// store does not record yet. It returns "" if there is none. epoch is the leader's.
+func (rd *Reader) GatewayUnreportedSinceRestore(ctx context.Context, epoch uint64) (string, error) {
+	lost, _, _, err := records.Get(ctx, rd.Store, service.KindRestore, service.RestoreName)
+	if err != nil || !lost.AwaitsGateways() {
+		return "", records.IgnoreCorrupt(err)
+	}
+	members, err := records.List(ctx, rd.Store, service.KindGateway, "")
+	for _, g := range service.KnownGateways(members, rd.Gateways.States(), 0) {
+		if serving, _ := g.TableVersions(); routing.PrecedesRestore(serving, epoch) {
+			return g.Name, nil
+		}
+		if g.State != nil && slices.ContainsFunc(slices.Collect(maps.Values(g.State.Denials)), func(d string) bool { return d != "" }) {
+			return g.Name, nil
+		}
+	}
+	return "", err
 }
 
 // RequiresMTLS reports whether the region gives every new revision of a service mutual TLS.

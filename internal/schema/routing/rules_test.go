@@ -114,3 +114,37 @@ func TestKeepsProtection_OfEachBackend(t *testing.T) {
 		t.Error("want protection to be kept exactly if it still covers each back end")
 	}
 }
+
+func TestLostRules_ReplaceOnlyRulesFromTheRestoredStore(t *testing.T) {
+	const name = "httproute.a"
+	open := `[{"name": "httproute.a", "rules": [{"matches": [{}]}]}]`
+	closed := `[{"name": "httproute.a", "rules": [{"matches": [{}], "protection": {"users": {"u": "p"}}}]}]`
+	denials := rules.DenyProtected(closed)
+	lost := `[{"` + rules.LostMarker + `":true,` + denials[2:]
+	type table struct {
+		epoch uint64
+		rules string
+	}
+	for title, tc := range map[string]struct {
+		tables []table
+		want   string
+	}{
+		"joined after the restore": {[]table{{1001, open}, {1001, lost}, {1001, lost}}, denials},
+		"reported the route":       {[]table{{1, closed}, {1001, open}, {1001, lost}, {1001, lost}}, closed},
+		"returned late":            {[]table{{1, closed}, {1001, lost}, {1001, lost}}, closed},
+	} {
+		var c *TableCache
+		for i, next := range tc.tables {
+			version := view.Version{Incarnation: "i", Epoch: next.epoch, Counter: uint64(i + 1)}
+			received := NewTable(version, view.Epoch{Incarnation: "i", Number: next.epoch}, []Route{{Service: name, Sequence: version.Counter, Rules: next.rules}})
+			applied, _, err := c.Apply(received.FullDelta(), ApplyOptions{Authenticated: true, Validate: Route.Validate})
+			if err != nil {
+				t.Fatal(err)
+			}
+			c = RestoreTable(applied.Snapshot(), Route.Validate)
+		}
+		if got, _ := c.Serving().Route(name); got.Rules != tc.want {
+			t.Errorf("%s: the gateway serves %s, want %s", title, got.Rules, tc.want)
+		}
+	}
+}

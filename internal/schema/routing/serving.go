@@ -60,6 +60,9 @@ func (s *servingBuilder) keepProtection(e *entry, oldTable *Table, version view.
 	_, isOrphan := s.orphaned[name]
 	restored := e.route.Sequence < before.Sequence || isRestored(oldTable.Version, version)
 	if !restored && !isOrphan {
+		if s.rejected[name] == "" && strings.HasPrefix(e.route.Rules, `[{"`+rules.LostMarker) {
+			s.drop(name) // these rules came from the restored store, so e's denials must replace them
+		}
 		return false
 	}
 	served, _ := s.t.Route(name)
@@ -95,8 +98,11 @@ const restoredEpochGap = 100
 
 // isRestored reports whether the store was restored between two versions of one incarnation.
 func isRestored(old, next view.Version) bool {
-	return next.Counter < old.Counter || next.Epoch > old.Epoch+restoredEpochGap
+	return next.Counter < old.Counter || PrecedesRestore(old, next.Epoch)
 }
+
+// PrecedesRestore reports whether a restore has happened between a table's version and the given epoch.
+func PrecedesRestore(v view.Version, epoch uint64) bool { return epoch > v.Epoch+restoredEpochGap }
 
 // restrict makes the route that is served in place of a rejected one no more visible than that.
 func (s *servingBuilder) restrict(rejected Route) {

@@ -53,6 +53,10 @@ type Set struct {
 	Lost string `json:"lost,omitempty"`
 }
 
+// LostMarker is the name of the first field of the entry that gateways get for a set with [Set.Lost]. It makes the
+// entry invalid.
+const LostMarker = "a restore has lost the route"
+
 // Listener is a kind of gateway listener.
 type Listener string
 
