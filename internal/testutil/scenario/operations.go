@@ -336,7 +336,10 @@ func (c call) stopAndStart() {
 		c.Variant = "1"
 	}
 	c.scale()
-	c.await(hangTimeout, func() bool { return c.status.GetHealth().GetHealthy() > 0 })
+	// Until the start has been applied, an abort would rightly stop the service again.
+	c.await(hangTimeout, func() bool {
+		return c.status.GetHealth().GetHealthy() > 0 && c.status.GetObservedGeneration() == c.status.GetGeneration()
+	})
 }
 
 func (c call) restart() {
