@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
@@ -170,10 +171,14 @@ func TestGateway_RejoinsAfterCAChange(t *testing.T) {
 	}
 	write(createToken(t, data, "gateway"))
 	gw.waitFor("CA mismatch resolved")
-	waitForOutput(t, data, " yes ", "get", "gateways")
-	if code, body := get(t, "http://"+ops+"/readyz"); code != 200 {
-		t.Errorf("/readyz = %d, want 200: %s", code, body)
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) { // until its first route table arrives
+		if code, body := get(t, "http://"+ops+"/readyz"); code == 200 {
+			break
+		} else if time.Now().After(deadline) {
+			t.Fatalf("/readyz = %d, want 200: %s", code, body)
+		}
 	}
+	waitForOutput(t, data, " yes ", "get", "gateways")
 }
 
 func TestRelayHost_CannotCoverAReplica(t *testing.T) {
