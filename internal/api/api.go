@@ -308,7 +308,7 @@ func newDeps(c Config) *deps {
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
-	d := &deps{Config: c, authorizer: authorizer{store: c.Store, registry: c.ImageRegistry}, auditor: Auditor{c.Audit, c.Store}}
+	d := &deps{Config: c, authorizer: authorizer{store: c.Store, registry: c.ImageRegistry, gateways: c.Gateways}, auditor: Auditor{c.Audit, c.Store}}
 	d.hostNameCommit = make(chan struct{}, 1)
 	d.state = &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations, Leader: c.Leader,

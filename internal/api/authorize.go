@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -37,6 +38,7 @@ type authorizer struct {
 	store     *table.DB
 	registry  image.Client
 	artifacts *artifact.Store
+	gateways  state.GatewayLister // may be nil
 	// unreportedGateway, if set, is [state.Reader.GatewayUnreportedSinceRestore].
 	unreportedGateway func(context.Context) (string, error)
 }

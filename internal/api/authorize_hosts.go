@@ -28,6 +28,7 @@ type hostUse struct {
 	name       string     // of the service or route
 	route      *rules.Set // nil for a service
 	alias      bool       // the public listeners do not serve it
+	orphaned   bool       // a gateway serves it, but the store has lost the service
 	tenant     string     // see [service.HostNameClaim]; for a route, it is read on demand
 	version    uint64     // of its record
 }
@@ -99,6 +100,23 @@ func hostUses(ctx context.Context, db *table.DB) ([]hostUse, error) {
 	return uses, cmp.Or(err, policiesErr, setsErr)
 }
 
+// hostUses is like the function of that name, but includes the services that only gateways still have.
+func (p *permissions) hostUses(ctx context.Context) ([]hostUse, error) {
+	uses, err := hostUses(ctx, p.store)
+	if p.gateways == nil {
+		return uses, err
+	}
+	for _, g := range p.gateways.States() {
+		for name, hosts := range g.OrphanedHosts {
+			for _, text := range hosts {
+				host, path := naming.CutPath(text)
+				uses = append(uses, hostUse{host: host, path: path, name: name, orphaned: true})
+			}
+		}
+	}
+	return uses, err
+}
+
 // kindHostNameChange has one record, which every commit that depends on the other host names rewrites.
 var kindHostNameChange = kind.New[struct{}]("hostname-change")
 
@@ -154,7 +172,7 @@ func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []s
 	if err != nil || len(hosts) == 0 {
 		return err
 	}
-	uses, err := hostUses(ctx, p.store)
+	uses, err := p.hostUses(ctx)
 	for _, text := range hosts {
 		host, path := naming.CutPath(text)
 		u := hostUse{host: host, path: path, name: name}
@@ -283,7 +301,7 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 	} else if len(s.Hosts) == 0 && !(same && len(old.Listeners) > 0) && !p.deploysAnything() {
 		return fmt.Errorf("spec.hostnames: %w", p.denied(rbac.DeployServices, "for every host name"))
 	}
-	uses, err := hostUses(ctx, p.store)
+	uses, err := p.hostUses(ctx)
 	for i := 0; i < len(hostnames) && err == nil; i++ {
 		u := routeUse(s, strings.TrimSuffix(strings.ToLower(hostnames[i]), "."))
 		if len(old.Listeners) > 0 && slices.Contains(old.Hosts, u.host) {
@@ -305,7 +323,7 @@ func (p *permissions) checkKeptHosts(ctx context.Context, s *rules.Set) error {
 	} else if len(s.Hosts) == 0 {
 		return p.denied(rbac.DeployServices, "for every host name")
 	}
-	uses, err := hostUses(ctx, p.store)
+	uses, err := p.hostUses(ctx)
 	for _, host := range s.Hosts {
 		if owner := workloadpb.LocalHostOwner(host); owner != "" {
 			err = cmp.Or(err, p.check(ctx, rbac.DeployServices, owner))

@@ -143,7 +143,7 @@ func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) erro
 	}
 	var tx records.Tx
 	tx.Add(records.Removal(kindRouteTenant, name))
-	// A gateway can take protection that is merely absent for lost in a restore, so an empty set records the deletion.
+	// A gateway cannot tell a deleted protected route from one that a restore has lost, so an empty set records the deletion.
 	protected := slices.ContainsFunc(old.Rules, func(r rules.Rule) bool { return r.Protection != nil })
 	if protected || old.Lost != "" || h.state.GatewayWithOrphanedRoute(name) != "" {
 		records.Put(&tx, rules.Kind, name, version, h.deletedSet(ctx, name, &old))

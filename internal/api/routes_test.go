@@ -627,3 +627,31 @@ func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
 		t.Errorf("a free name: %v", err)
 	}
 }
+
+func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(deploys("web", `"instances": 1`))
+	w.mu.Lock()
+	w.gateways = []routing.GatewayState{{
+		Name: "g", Connected: true, Orphaned: []string{"pay"},
+		OrphanedHosts: map[string][]string{"pay": {"pay.example", "shop.example/pay", "*.cards.example", "pay.corp.example"}},
+	}}
+	w.mu.Unlock()
+	web := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web"}})
+	for _, host := range []string{"pay.example", "shop.example", "a.cards.example", "*.corp.example"} {
+		if _, err := web.apply(resources(httpRoute("web", onHost(host), toBackend("web")))); errcode.CodeOf(err) != errcode.Forbidden {
+			t.Errorf("a route for %s: %v", host, err)
+		}
+	}
+	claim := func(name string) error {
+		scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{name}})
+		_, err := scoped.apply(deploys(name, `"hostNames": ["pay.example"]`))
+		return err
+	}
+	if err := claim("web"); errcode.CodeOf(err) != errcode.Forbidden {
+		t.Errorf("another service: %v", err)
+	}
+	if err := claim("pay"); err != nil {
+		t.Errorf("the lost service itself: %v", err)
+	}
+}

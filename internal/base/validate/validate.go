@@ -52,6 +52,7 @@ var stringRules = map[string]stringRule{
 	"library":                        singleLine(maxIdentifierBytes),
 	"nack_reason":                    singleLine(maxIdentifierBytes),
 	"token":                          singleLine(maxIdentifierBytes),
+	"ServiceRejection.host_names":    singleLine(maxTextBytes),
 	"Condition.message":              multiLine(maxTextBytes),
 	"IntegrationProblem.message":     multiLine(maxTextBytes),
 	"Rollout.message":                multiLine(maxTextBytes),

@@ -68,6 +68,17 @@ func (c *TableCache) Denials() (byName map[string]string) {
 	return byName
 }
 
+// OrphanedHosts returns the [Route.Hosts] of each orphan that has any.
+func (c *TableCache) OrphanedHosts() map[string][]string {
+	byName := map[string][]string{}
+	for _, name := range c.Orphaned() {
+		if r, _ := c.serving.Route(name); len(r.Hosts) > 0 {
+			byName[name] = r.Hosts
+		}
+	}
+	return byName
+}
+
 // DropOrphan returns a cache without a service's route, if that is an orphan from the given incarnation.
 // Otherwise it returns c.
 func (c *TableCache) DropOrphan(service, incarnation string) *TableCache {

@@ -300,9 +300,10 @@ func (c *Client) ackMessage() *pb.WatchRoutesRequest {
 	defer c.mu.Unlock()
 	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), DiskFull: c.diskFull}
 	nacks, orphaned, denials, size := c.applied.NackReasons(), c.applied.Orphaned(), c.applied.Denials(), 0
+	hosts := c.applied.OrphanedHosts()
 	for _, service := range slices.Sorted(maps.Keys(nacks)) {
 		_, isOrphan := slices.BinarySearch(orphaned, service)
-		r := &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan}
+		r := &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan, HostNames: hosts[service]}
 		if size+len(denials[service]) <= maxDenialBytes { // the rest follow when the leader has recorded these
 			r.Denials, size = denials[service], size+len(denials[service])
 		}
