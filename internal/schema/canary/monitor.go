@@ -15,6 +15,8 @@ const (
 	agingTicks, agingRequests = 60, 1000
 	// maxIdleAgings is how many times agingTicks the history of an idle revision is kept.
 	maxIdleAgings = 30
+	// maxIdleRevisions limits the idle revisions with a history, so that memory does not depend on the rate of deploys.
+	maxIdleRevisions = 32
 )
 
 // history holds one group's recent requests to one revision.
@@ -137,11 +139,14 @@ func (m *Monitor) age() {
 	m.last = nil
 	maps.DeleteFunc(m.routes, func(_ string, r *Monitor) bool { return len(r.past) == 0 })
 	watches := slices.Collect(maps.Values(m.watches))
+	idleSince := map[string]int{} // tick, by revision
 	for revision, past := range m.past {
 		if slices.ContainsFunc(watches, func(w *watch) bool { return w.baseline == revision }) {
 			continue
 		}
+		calledAt := 0
 		maps.DeleteFunc(past, func(_ Group, h *history) bool {
+			calledAt = max(calledAt, h.calledAt)
 			if h.idle == 0 && h.size() > agingRequests {
 				h.halve()
 			}
@@ -150,7 +155,13 @@ func (m *Monitor) age() {
 		})
 		if len(past) == 0 {
 			delete(m.past, revision)
+		} else if calledAt < m.ticks-agingTicks {
+			idleSince[revision] = calledAt
 		}
+	}
+	idle := slices.SortedFunc(maps.Keys(idleSince), func(a, b string) int { return idleSince[b] - idleSince[a] })
+	for _, revision := range idle[min(len(idle), maxIdleRevisions):] {
+		delete(m.past, revision)
 	}
 }
 

@@ -515,3 +515,27 @@ func TestCompare_CallersThatCannotSee4xx(t *testing.T) {
 		}
 	}
 }
+
+func TestMonitor_KeepsTheHistoryOfFewIdleRevisions(t *testing.T) {
+	var m Monitor
+	const deploys = 10 * agingTicks
+	for i := range deploys + 2*agingTicks {
+		if i < deploys {
+			m.Add(fmt.Sprint("r", i), Gateways, Counts{Requests: 1})
+		}
+		if i == 0 {
+			m.Add("baseline", Gateways, Counts{Requests: 1})
+		}
+		m.Suspect("serving", "baseline", Options{})
+		m.Add("serving", Gateways, Counts{Requests: 1})
+		m.Tick(view.SlowThreshold{})
+	}
+	if want := maxIdleRevisions + 2; len(m.past) != want {
+		t.Errorf("%d revisions have a history, want %d", len(m.past), want)
+	}
+	for _, revision := range []string{"serving", "baseline", fmt.Sprint("r", deploys-1), fmt.Sprint("r", deploys-maxIdleRevisions)} {
+		if m.past[revision] == nil {
+			t.Errorf("%s has no history", revision)
+		}
+	}
+}
