@@ -75,10 +75,18 @@ func growthTable(early, quiet, last usage) string {
 
 // addProcess records a process's usage, after forcing a garbage collection through pprof.
 func (l usage) addProcess(name string, pid int, ops string) error {
+	// The text profile ends with the heap's size just after the collection. The metric would add the garbage from writing the profile.
 	for range 2 { // the contents of a sync.Pool survive one collection
-		if _, err := fetch("http://" + ops + "/debug/pprof/heap?gc=1"); err != nil {
+		profile, err := fetch("http://" + ops + "/debug/pprof/heap?gc=1&debug=1")
+		if err != nil {
 			return err
 		}
+		var size float64
+		_, rest, _ := strings.Cut(profile, "# HeapAlloc = ")
+		if _, err := fmt.Sscan(rest, &size); err != nil {
+			return fmt.Errorf("cannot read the heap size of %s: %w", name, err)
+		}
+		l[name+" heap"] = size / 1024
 	}
 	text, err := fetch("http://" + ops + "/metrics")
 	if err != nil {
@@ -88,8 +96,6 @@ func (l usage) addProcess(name string, pid int, ops string) error {
 		metric, value, _ := strings.Cut(strings.TrimSpace(line), " ")
 		n, _ := strconv.ParseFloat(value, 64) // comment lines have no value
 		switch metric {
-		case "go_memstats_heap_alloc_bytes":
-			l[name+" heap"] = n / 1024
 		case "go_goroutines":
 			l[name+" goroutines"] = n
 		case "process_open_fds":
