@@ -308,12 +308,13 @@ func newDeps(c Config) *deps {
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
-	d := &deps{Config: c, authorizer: authorizer{store: c.Store, registry: c.ImageRegistry, gateways: c.Gateways}, auditor: Auditor{c.Audit, c.Store}}
+	d := &deps{Config: c, authorizer: authorizer{store: c.Store, registry: c.ImageRegistry}, auditor: Auditor{c.Audit, c.Store}}
 	d.hostNameCommit = make(chan struct{}, 1)
 	d.state = &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations, Leader: c.Leader,
 		Standby: func() bool { return !c.Leader.Leading() },
 	}
+	d.authorizer.state = d.state
 	d.authorizer.unreportedGateway = func(ctx context.Context) (string, error) {
 		return d.state.GatewayUnreportedSinceRestore(ctx, c.Leader.Epoch().Number)
 	}

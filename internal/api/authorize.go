@@ -38,7 +38,7 @@ type authorizer struct {
 	store     *table.DB
 	registry  image.Client
 	artifacts *artifact.Store
-	gateways  state.GatewayLister // may be nil
+	state     *state.Reader // may be nil
 	// unreportedGateway, if set, is [state.Reader.GatewayUnreportedSinceRestore].
 	unreportedGateway func(context.Context) (string, error)
 }

@@ -28,7 +28,7 @@ type hostUse struct {
 	name       string     // of the service or route
 	route      *rules.Set // nil for a service
 	alias      bool       // the public listeners do not serve it
-	orphaned   bool       // a gateway serves it, but the store has lost the service
+	orphaned   bool       // see [service.LostAddresses]
 	tenant     string     // see [service.HostNameClaim]; for a route, it is read on demand
 	version    uint64     // of its record
 }
@@ -100,18 +100,17 @@ func hostUses(ctx context.Context, db *table.DB) ([]hostUse, error) {
 	return uses, cmp.Or(err, policiesErr, setsErr)
 }
 
-// hostUses is like the function of that name, but includes the services that only gateways still have.
+// hostUses is like the function of that name, but includes the names that are reserved for lost services.
 func (p *permissions) hostUses(ctx context.Context) ([]hostUse, error) {
 	uses, err := hostUses(ctx, p.store)
-	if p.gateways == nil {
+	if err != nil || p.state == nil {
 		return uses, err
 	}
-	for _, g := range p.gateways.States() {
-		for name, hosts := range g.OrphanedHosts {
-			for _, text := range hosts {
-				host, path := naming.CutPath(text)
-				uses = append(uses, hostUse{host: host, path: path, name: name, orphaned: true})
-			}
+	lost, err := p.state.LostAddresses(ctx)
+	for name, addresses := range lost {
+		for _, text := range addresses { // a port overlaps no host name
+			host, path := naming.CutPath(text)
+			uses = append(uses, hostUse{host: host, path: path, name: name, orphaned: true})
 		}
 	}
 	return uses, err

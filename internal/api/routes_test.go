@@ -629,29 +629,41 @@ func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
 }
 
 func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {
-	w := newResourceFixture(t)
-	w.mustApply(deploys("web", `"instances": 1`))
-	w.mu.Lock()
-	w.gateways = []routing.GatewayState{{
-		Name: "g", Connected: true, Orphaned: []string{"pay"},
-		OrphanedHosts: map[string][]string{"pay": {"pay.example", "shop.example/pay", "*.cards.example", "pay.corp.example"}},
-	}}
-	w.mu.Unlock()
-	web := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web"}})
-	for _, host := range []string{"pay.example", "shop.example", "a.cards.example", "*.corp.example"} {
-		if _, err := web.apply(resources(httpRoute("web", onHost(host), toBackend("web")))); errcode.CodeOf(err) != errcode.Forbidden {
-			t.Errorf("a route for %s: %v", host, err)
+	addresses := []string{"pay.example", "shop.example/pay", "*.cards.example", "pay.corp.example", ":6000"}
+	for _, known := range []string{"reported", "stored", "expired"} {
+		w := newResourceFixture(t)
+		w.mustApply(deploys("web", `"instances": 1`))
+		w.mustApply(`"deploys": [{"service": "db", "template": {"command": ["app"], "protocol": "tcp"}}]`)
+		lost, want, wantPort := service.LostAddresses{Service: "pay", Addresses: addresses}, errcode.Forbidden, "TCPPortTaken"
+		switch known {
+		case "reported":
+			w.mu.Lock()
+			w.gateways = []routing.GatewayState{{Name: "g", Orphaned: []string{"pay"}, OrphanedAddresses: map[string][]string{"pay": addresses}}}
+			w.mu.Unlock()
+		case "stored":
+			lost.Reported = time.Now()
+		default:
+			want, wantPort = errcode.CodeOf(nil), ""
 		}
-	}
-	claim := func(name string) error {
-		scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{name}})
-		_, err := scoped.apply(deploys(name, `"hostNames": ["pay.example"]`))
-		return err
-	}
-	if err := claim("web"); errcode.CodeOf(err) != errcode.Forbidden {
-		t.Errorf("another service: %v", err)
-	}
-	if err := claim("pay"); err != nil {
-		t.Errorf("the lost service itself: %v", err)
+		w.put(service.KindLostAddresses.Name, "pay", lost)
+		apply := func(scope, request string) error {
+			_, err := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{scope}}).apply(request)
+			return err
+		}
+		for _, host := range []string{"pay.example", "shop.example", "a.cards.example", "*.corp.example"} {
+			if err := apply("web", resources(httpRoute("web", onHost(host), toBackend("web")))); errcode.CodeOf(err) != want {
+				t.Errorf("%s: a route for %s: %v", known, host, err)
+			}
+		}
+		err := apply("db", resources(`{"name": "db", "service": {"exposure": {"tcpPort": 6000}}}`))
+		if errcode.ReasonOf(err) != wantPort || (err == nil) != (wantPort == "") {
+			t.Errorf("%s: the TCP port: %v", known, err)
+		}
+		if err := apply("web2", deploys("web2", `"hostNames": ["pay.example"]`)); errcode.CodeOf(err) != want {
+			t.Errorf("%s: another service: %v", known, err)
+		}
+		if err := apply("pay", deploys("pay", `"hostNames": ["pay.example"]`)); err != nil && known != "expired" {
+			t.Errorf("%s: the lost service itself: %v", known, err)
+		}
 	}
 }

@@ -524,8 +524,8 @@ type ServiceRejection struct {
 	Orphaned bool `protobuf:"varint,4,opt,name=orphaned,proto3" json:"orphaned,omitempty"`
 	// If that route has rules with protection: encoded rules that refuse the same requests.
 	Denials string `protobuf:"bytes,5,opt,name=denials,proto3" json:"denials,omitempty"`
-	// The host names of that route, each with its path, if any.
-	HostNames []string `protobuf:"bytes,6,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
+	// The host names of that route, each with its path, if any, and its TCP port as ":PORT".
+	Addresses []string `protobuf:"bytes,6,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	// Set if the region denies by default. The rejection does not imply that the service exists, and
 	// an agent must not reveal it to its workloads.
 	Concealed     bool `protobuf:"varint,120,opt,name=concealed,proto3" json:"concealed,omitempty"`
@@ -598,9 +598,9 @@ func (x *ServiceRejection) GetDenials() string {
 	return ""
 }
 
-func (x *ServiceRejection) GetHostNames() []string {
+func (x *ServiceRejection) GetAddresses() []string {
 	if x != nil {
-		return x.HostNames
+		return x.Addresses
 	}
 	return nil
 }
@@ -4741,15 +4741,14 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\tpersisted\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x129\n" +
 	"\brejected\x18\x03 \x03(\v2\x1d.fairlead.v1.ServiceRejectionR\brejected\x12#\n" +
 	"\rpersist_error\x18\x04 \x01(\tR\fpersistError\x12\x1b\n" +
-	"\tdisk_full\x18\x05 \x01(\bR\bdiskFull\"\xe8\x01\n" +
+	"\tdisk_full\x18\x05 \x01(\bR\bdiskFull\"\xe7\x01\n" +
 	"\x10ServiceRejection\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
 	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x1a\n" +
 	"\borphaned\x18\x04 \x01(\bR\borphaned\x12\x18\n" +
-	"\adenials\x18\x05 \x01(\tR\adenials\x12\x1d\n" +
-	"\n" +
-	"host_names\x18\x06 \x03(\tR\thostNames\x12\x1c\n" +
+	"\adenials\x18\x05 \x01(\tR\adenials\x12\x1c\n" +
+	"\taddresses\x18\x06 \x03(\tR\taddresses\x12\x1c\n" +
 	"\tconcealed\x18x \x01(\bR\tconcealed\"\x86\x04\n" +
 	"\tHeartbeat\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x126\n" +

@@ -1,6 +1,7 @@
 package controller_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -46,6 +47,11 @@ func TestOrphan_CanBeDeleted(t *testing.T) {
 		r.resetStore()
 		b := r.start(options{})
 		r.within(10*time.Second, "the alert is raised", func() bool { return b.hasAlert(controller.ReasonOrphanedService, "service", "hello") })
+		reserved := func() bool {
+			lost, found := get[service.LostAddresses](r, service.KindLostAddresses.Name, "hello")
+			return found && !lost.Expired() && slices.Equal(lost.Addresses, []string{"hello.localhost"})
+		}
+		r.within(10*time.Second, "its host name is reserved", reserved)
 		r.write("hello", func(d *service.Desired) { d.Deleted = true })
 		r.within(time.Minute, "the gateways drop the route", func() bool {
 			for _, g := range []string{"g1", "g2"} {
@@ -57,7 +63,7 @@ func TestOrphan_CanBeDeleted(t *testing.T) {
 		})
 		r.within(5*time.Minute, "the service and its routes are deleted", func() bool {
 			_, routes := get[service.Routes](r, service.KindRoutes.Name, "hello")
-			return r.recordCount("hello") == 0 && !routes && len(r.hosts.Running()) == 0 && len(b.Alerts()) == 0
+			return r.recordCount("hello") == 0 && !routes && len(r.hosts.Running()) == 0 && len(b.Alerts()) == 0 && !reserved()
 		})
 	})
 }

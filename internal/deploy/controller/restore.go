@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -147,6 +148,31 @@ func (r *recovery) recordLostRules(ctx context.Context) {
 			r.warn(ctx, ignoreError(records.IgnoreCorrupt(err), saga.ErrStale), "cannot record a route that the restored backup lacks", "route", name)
 		}
 	}
+}
+
+// recordLostAddresses maintains the [service.LostAddresses] of the orphaned routes that gateways report.
+func (r *recovery) recordLostAddresses(ctx context.Context) {
+	reported := service.OrphanedAddresses(r.gateways.States())
+	if len(reported) == 0 {
+		return
+	}
+	stored, err := records.List(ctx, r.leadership.Reader(), service.KindLostAddresses, "")
+	for _, old := range stored {
+		if slices.Equal(old.Addresses, reported[old.Service]) && time.Since(old.Reported) < time.Hour {
+			delete(reported, old.Service)
+		}
+	}
+	var writes []any
+	for name, addresses := range reported {
+		lost := service.LostAddresses{Service: name, Addresses: addresses, Reported: time.Now()}
+		if naming.CheckServiceName(name) == nil {
+			writes = append(writes, records.Replacement(service.KindLostAddresses, name, lost))
+		}
+	}
+	if err == nil {
+		err = r.writer.commit(ctx, writes[:min(len(writes), maxBatchSize)]...) // the rest follows at the next check
+	}
+	r.warn(ctx, err, "cannot record the host names and ports of services that the store lacks")
 }
 
 // forgetDeletedRules removes the records of routes that were deleted long ago.

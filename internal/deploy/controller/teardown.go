@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // removalTimeout limits the wait for hosts to remove exited instances, which is when they report
@@ -196,6 +197,7 @@ func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
 		}
 		r.Stage(deleteDoc(service.KindDesired, t.op.service, s.Desired.Version), release)
 	}
+	r.Stage(records.Removal(service.KindLostAddresses, t.op.service))
 	for _, c := range s.Claims {
 		r.Stage(deleteDoc(service.KindHostName, c.Value, c.Version))
 	}

@@ -39,7 +39,7 @@ func (w *Writer) Expose(ctx context.Context, r Request, e policy.Exposure) (uint
 			}
 			e.Source = cmp.Or(owner.Source, former)
 		}
-		if err := w.claimTCPPort(ctx, tx, e); err != nil {
+		if err := w.claimTCPPort(ctx, tx, e, ix.Exposure(r.Service).Value.TCPPort, r.Author); err != nil {
 			return err
 		}
 		old := ix.Exposure(r.Service)
@@ -119,19 +119,32 @@ func checkExposable(e policy.Exposure, owner string, s *service.Snapshot, ix *ex
 	return nil
 }
 
-// claimTCPPort takes e's TCP port, if it has one, unless another service does.
-func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Exposure) error {
+// claimTCPPort takes e's TCP port, if it has one, unless another service does. oldPort is the service's current one.
+func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Exposure, oldPort int, by service.Author) error {
 	if e.TCPPort == 0 {
 		return nil
 	}
 	port := strconv.Itoa(e.TCPPort)
+	// The holder is not named, because it may be outside the caller's scope.
+	taken := errcode.New(errcode.Invalid, "choose another port", "invalid exposure.tcpPort: another service has port %s", port).
+		WithReason("TCPPortTaken")
+	lost, err := w.State.LostAddresses(ctx)
+	if err != nil {
+		return err
+	}
+	for name, addresses := range lost {
+		if name == e.Service || e.TCPPort == oldPort || !slices.Contains(addresses, ":"+port) {
+			continue
+		}
+		if by.Tenant != "" || w.State.GatewayWithOrphanedRoute(name) != "" { // an unscoped user may take a port that is merely reserved
+			return taken
+		}
+	}
 	holder, version, _, err := records.Get(ctx, w.Store, policy.KindTCPPort, port)
 	if err == nil && holder != "" && holder != e.Service {
 		var other policy.Exposure
 		if other, _, _, err = records.Get(ctx, w.Store, policy.KindExposure, holder); other.TCPPort == e.TCPPort {
-			// The holder is not named, because it may be outside the caller's scope.
-			return errcode.New(errcode.Invalid, "choose another port", "invalid exposure.tcpPort: another service has port %s", port).
-				WithReason("TCPPortTaken")
+			return taken
 		}
 	}
 	records.Put(tx, policy.KindTCPPort, port, version, e.Service)

@@ -340,3 +340,33 @@ func (p LostPeriod) End() time.Time {
 
 // AwaitsGateways reports whether gateways may still report routes that the restore has lost.
 func (p LostPeriod) AwaitsGateways() bool { return time.Since(p.End()) <= lostRulesPeriod }
+
+// KindLostAddresses is stored by service.
+var KindLostAddresses = kind.New[LostAddresses]("lost-addresses")
+
+// LostAddresses reserves the addresses of a service that the store has lost, and that gateways still serve. The record
+// covers restarts of those gateways and of the leader, and the time that the owner needs to declare the addresses again.
+type LostAddresses struct {
+	Service string `json:"service"`
+	// Addresses are sorted, and have the format of [routing.TableCache.OrphanedAddresses].
+	Addresses []string `json:"addresses"`
+	// Reported is when a gateway last had them, to within an hour.
+	Reported time.Time `json:"reported"`
+}
+
+// Expired reports whether the addresses are no longer reserved.
+func (a LostAddresses) Expired() bool { return time.Since(a.Reported) > lostRulesPeriod }
+
+// OrphanedAddresses returns, by service, the sorted addresses of the gateways' orphaned routes.
+func OrphanedAddresses(gateways []routing.GatewayState) map[string][]string {
+	byService := map[string][]string{}
+	for _, g := range gateways {
+		for name, addresses := range g.OrphanedAddresses {
+			if all := slices.Concat(byService[name], addresses); len(all) > 0 {
+				slices.Sort(all)
+				byService[name] = slices.Compact(all)
+			}
+		}
+	}
+	return byService
+}

@@ -100,6 +100,18 @@ func (rd *Reader) GatewayUnreportedSinceRestore(ctx context.Context, epoch uint6
 	return "", err
 }
 
+// LostAddresses returns, by service, the addresses that [service.LostAddresses] reserves or is about to.
+func (rd *Reader) LostAddresses(ctx context.Context) (map[string][]string, error) {
+	byService := service.OrphanedAddresses(rd.Gateways.States())
+	stored, err := records.List(ctx, rd.Store, service.KindLostAddresses, "")
+	for _, lost := range stored {
+		if byService[lost.Service] == nil && !lost.Expired() {
+			byService[lost.Service] = lost.Addresses
+		}
+	}
+	return byService, err
+}
+
 // RequiresMTLS reports whether the region gives every new revision of a service mutual TLS.
 func (rd *Reader) RequiresMTLS(ctx context.Context) (bool, error) {
 	r, _, _, err := records.Get(ctx, rd.Store, authz.KindMode, authz.ModeRecordName)

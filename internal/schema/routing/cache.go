@@ -68,12 +68,13 @@ func (c *TableCache) Denials() (byName map[string]string) {
 	return byName
 }
 
-// OrphanedHosts returns the [Route.Hosts] of each orphan that has any.
-func (c *TableCache) OrphanedHosts() map[string][]string {
+// OrphanedAddresses returns the [Route.Hosts] of each orphan, followed by its TCP port, if any, as ":PORT".
+func (c *TableCache) OrphanedAddresses() map[string][]string {
 	byName := map[string][]string{}
 	for _, name := range c.Orphaned() {
-		if r, _ := c.serving.Route(name); len(r.Hosts) > 0 {
-			byName[name] = r.Hosts
+		r, _ := c.serving.Route(name)
+		if byName[name] = slices.Clone(r.Hosts); r.TCP.Number != 0 {
+			byName[name] = append(byName[name], fmt.Sprintf(":%d", r.TCP.Number))
 		}
 	}
 	return byName

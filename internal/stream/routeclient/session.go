@@ -300,10 +300,10 @@ func (c *Client) ackMessage() *pb.WatchRoutesRequest {
 	defer c.mu.Unlock()
 	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), DiskFull: c.diskFull}
 	nacks, orphaned, denials, size := c.applied.NackReasons(), c.applied.Orphaned(), c.applied.Denials(), 0
-	hosts := c.applied.OrphanedHosts()
+	addresses := c.applied.OrphanedAddresses()
 	for _, service := range slices.Sorted(maps.Keys(nacks)) {
 		_, isOrphan := slices.BinarySearch(orphaned, service)
-		r := &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan, HostNames: hosts[service]}
+		r := &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan, Addresses: addresses[service]}
 		if size+len(denials[service]) <= maxDenialBytes { // the rest follow when the leader has recorded these
 			r.Denials, size = denials[service], size+len(denials[service])
 		}

@@ -77,7 +77,7 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	s.checkDriftLocked(g, wasDrifted)
 	g.Persisted = wire.Version(a.GetPersisted().GetVersion())
 	g.PersistError, g.DiskFull = a.GetPersistError(), a.GetDiskFull()
-	g.Rejected, g.Orphaned, g.Denials, g.OrphanedHosts = nil, nil, nil, map[string][]string{}
+	g.Rejected, g.Orphaned, g.Denials, g.OrphanedAddresses = nil, nil, nil, map[string][]string{}
 	for _, r := range a.GetRejected() {
 		if g.Rejected == nil {
 			g.Rejected = map[string]string{}
@@ -85,7 +85,7 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 		g.Rejected[r.GetService()] = r.GetReason()
 		if r.GetOrphaned() {
 			g.Orphaned = append(g.Orphaned, r.GetService())
-			g.OrphanedHosts[r.GetService()] = r.GetHostNames()
+			g.OrphanedAddresses[r.GetService()] = r.GetAddresses()
 		}
 		if r.GetDenials() != "" {
 			if g.Denials == nil {

@@ -254,7 +254,7 @@ func testRoutesSurviveStoreLoss(s *suite) {
 	c.Offer(empty)
 	s.awaitSynced(c, "g", empty.Version)
 	s.assertRoute(g, "a", "a-1")
-	if st := c.States()[0]; len(st.Orphaned) != 1 || st.Orphaned[0] != "a" || !slices.Equal(st.OrphanedHosts["a"], []string{"a.localhost"}) {
+	if st := c.States()[0]; len(st.Orphaned) != 1 || st.Orphaned[0] != "a" || !slices.Equal(st.OrphanedAddresses["a"], []string{"a.localhost"}) {
 		s.Errorf("service a is not reported as orphaned: %+v", st)
 	}
 	named := l.table(2, "a", "a-1", "b", "b-1")
