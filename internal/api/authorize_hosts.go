@@ -171,12 +171,13 @@ func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []s
 	if err != nil || len(hosts) == 0 {
 		return err
 	}
+	unreported := p.checkLostRoutesKnown(ctx)
 	uses, err := p.hostUses(ctx)
 	for _, text := range hosts {
 		host, path := naming.CutPath(text)
 		u := hostUse{host: host, path: path, name: name}
 		if err == nil && !slices.ContainsFunc(uses, func(other hostUse) bool { other.tenant, other.version = "", 0; return other == u }) {
-			err = p.checkNewHost(ctx, u, uses)
+			err = cmp.Or(p.checkNewHost(ctx, u, uses), unreported)
 		}
 	}
 	return err
@@ -187,13 +188,14 @@ func (p *permissions) checkNewHost(ctx context.Context, u hostUse, uses []hostUs
 	if p.deploysAnything() {
 		return p.checkIntercepted(ctx, u, uses)
 	}
-	return cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses), p.checkIntercepted(ctx, u, uses), p.checkLostRoutesKnown(ctx))
+	return cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses), p.checkIntercepted(ctx, u, uses))
 }
 
 // reasonGatewayUnreported refuses a scoped user's change while it cannot be checked against the routes that a restore has lost.
 const reasonGatewayUnreported = "GatewayUnreported"
 
 // checkLostRoutesKnown requires a permission for every service until the gateways have reported after a restore.
+// Call it before reading the names in use, or a report that arrives in between is missed by both checks.
 func (p *permissions) checkLostRoutesKnown(ctx context.Context) error {
 	if p.deploysAnything() || p.unreportedGateway == nil {
 		return nil
@@ -203,7 +205,7 @@ func (p *permissions) checkLostRoutesKnown(ctx context.Context) error {
 		return err
 	}
 	return errcode.New(errcode.Conflict, "try again once it has connected, or ask an administrator to make the change or retire the gateway",
-		"cannot change routes or host names yet: the store was restored, and gateway %s has not reported which routes it has",
+		"cannot change routes, host names or TCP ports yet: the store was restored, and gateway %s has not reported which routes it has",
 		gateway).WithReason(reasonGatewayUnreported)
 }
 
@@ -300,13 +302,14 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 	} else if len(s.Hosts) == 0 && !(same && len(old.Listeners) > 0) && !p.deploysAnything() {
 		return fmt.Errorf("spec.hostnames: %w", p.denied(rbac.DeployServices, "for every host name"))
 	}
+	unreported := p.checkLostRoutesKnown(ctx)
 	uses, err := p.hostUses(ctx)
 	for i := 0; i < len(hostnames) && err == nil; i++ {
 		u := routeUse(s, strings.TrimSuffix(strings.ToLower(hostnames[i]), "."))
 		if len(old.Listeners) > 0 && slices.Contains(old.Hosts, u.host) {
 			continue
 		}
-		if err = p.checkNewHost(ctx, u, uses); err != nil {
+		if err = cmp.Or(p.checkNewHost(ctx, u, uses), unreported); err != nil {
 			return fmt.Errorf("spec.hostnames[%d]: %w", i, err)
 		}
 	}

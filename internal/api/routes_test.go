@@ -617,6 +617,9 @@ func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
 	if err := claim("a.pay.example"); errcode.ReasonOf(err) != reasonGatewayUnreported {
 		t.Errorf("before the lost route is recorded: %v", err)
 	}
+	if _, err := scoped.apply(resources(`{"name": "web", "service": {"exposure": {"tcpPort": 6000}}}`)); errcode.ReasonOf(err) != reasonGatewayUnreported {
+		t.Errorf("a TCP port, before the gateways have reported: %v", err)
+	}
 	w.mustApply(resources(httpRoute("admin", onHost("admin.example"), toBackend("web"))))
 	w.put(rules.Kind.Name, "httproute.pay", rules.Set{Name: "httproute.pay", Lost: lost})
 	report(routing.GatewayState{})
