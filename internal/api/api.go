@@ -314,10 +314,7 @@ func newDeps(c Config) *deps {
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations, Leader: c.Leader,
 		Standby: func() bool { return !c.Leader.Leading() },
 	}
-	d.authorizer.state = d.state
-	d.authorizer.unreportedGateway = func(ctx context.Context) (string, error) {
-		return d.state.GatewayUnreportedSinceRestore(ctx, c.Leader.Epoch().Number)
-	}
+	d.authorizer.state, d.authorizer.leader = d.state, c.Leader
 	d.artifacts = &artifact.Store{
 		Records: c.Store, Bucket: c.Bucket, Now: time.Now,
 		MaxSize: cmp.Or(c.MaxArtifactSize, 4<<30), MaxTotalSize: c.MaxArtifactsTotal,

@@ -38,9 +38,9 @@ type authorizer struct {
 	store     *table.DB
 	registry  image.Client
 	artifacts *artifact.Store
-	state     *state.Reader // may be nil
-	// unreportedGateway, if set, is [state.Reader.GatewayUnreportedSinceRestore].
-	unreportedGateway func(context.Context) (string, error)
+	// Both or neither are set.
+	state  *state.Reader
+	leader Leader
 }
 
 func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {

@@ -191,22 +191,13 @@ func (p *permissions) checkNewHost(ctx context.Context, u hostUse, uses []hostUs
 	return cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses), p.checkIntercepted(ctx, u, uses))
 }
 
-// reasonGatewayUnreported refuses a scoped user's change while it cannot be checked against the routes that a restore has lost.
-const reasonGatewayUnreported = "GatewayUnreported"
-
 // checkLostRoutesKnown requires a permission for every service until the gateways have reported after a restore.
 // Call it before reading the names in use, or a report that arrives in between is missed by both checks.
 func (p *permissions) checkLostRoutesKnown(ctx context.Context) error {
-	if p.deploysAnything() || p.unreportedGateway == nil {
+	if p.deploysAnything() || p.state == nil {
 		return nil
 	}
-	gateway, err := p.unreportedGateway(ctx)
-	if gateway == "" {
-		return err
-	}
-	return errcode.New(errcode.Conflict, "try again once it has connected, or ask an administrator to make the change or retire the gateway",
-		"cannot change routes, host names or TCP ports yet: the store was restored, and gateway %s has not reported which routes it has",
-		gateway).WithReason(reasonGatewayUnreported)
+	return p.state.CheckLostRoutesKnown(ctx, p.leader.Epoch().Number)
 }
 
 // reasonHostNameIntercepted refuses a host name, because another team would get some of its requests.

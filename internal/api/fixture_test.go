@@ -72,6 +72,7 @@ type fixture struct {
 	config    Config
 	api       *API
 	handler   atomic.Value // http.Handler
+	cluster   atomic.Pointer[service.ClusterState]
 	url       string
 	services  fairleadv1connect.ServiceAPIServiceClient
 	admin     fairleadv1connect.AdminAPIServiceClient
@@ -149,7 +150,7 @@ func (w *fixture) Logs(_ context.Context, q service.LogQuery, emit func(service.
 	return emit(service.LogBatch{Lines: w.lines})
 }
 
-func (w *fixture) ClusterState() *service.ClusterState { return nil }
+func (w *fixture) ClusterState() *service.ClusterState { return w.cluster.Load() }
 func (w *fixture) Leading() bool                       { return true }
 func (w *fixture) Epoch() view.Epoch                   { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }
 func (w *fixture) RetryAt(string) time.Time            { return w.retryAt }

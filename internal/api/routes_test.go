@@ -14,9 +14,11 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -607,17 +609,25 @@ func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
 		w.gateways = []routing.GatewayState{g}
 	}
 	w.put(service.KindRestore.Name, service.RestoreName, service.LostPeriod{To: ulid.Make().String()})
+	if err := claim("web.example"); errcode.ReasonOf(err) != rpcauth.ReasonLeaderRequired {
+		t.Errorf("on a standby: %v", err)
+	}
+	w.cluster.Store(&service.ClusterState{})
+	if err := claim("web.example"); errcode.ReasonOf(err) != state.ReasonGatewayUnreported {
+		t.Errorf("before unknown gateways have had time to connect: %v", err)
+	}
+	w.cluster.Store(&service.ClusterState{TermAge: time.Minute})
 	w.put(service.KindGateway.Name, "g", service.Gateway{Name: "g", Serving: view.Version{Epoch: 3}})
-	for epoch, want := range map[uint64]string{4: "", 1003: "g"} {
-		if got, err := w.api.deps.state.GatewayUnreportedSinceRestore(w.ctx, epoch); got != want || err != nil {
-			t.Errorf("in epoch %d, the unreported gateway is %q (%v), want %q", epoch, got, err, want)
+	for epoch, want := range map[uint64]string{4: "", 1003: state.ReasonGatewayUnreported} {
+		if err := w.api.deps.state.CheckLostRoutesKnown(w.ctx, epoch); errcode.ReasonOf(err) != want || (err == nil) != (want == "") {
+			t.Errorf("in epoch %d: %v, want reason %q", epoch, err, want)
 		}
 	}
 	report(routing.GatewayState{Denials: map[string]string{"httproute.pay": lost}})
-	if err := claim("a.pay.example"); errcode.ReasonOf(err) != reasonGatewayUnreported {
+	if err := claim("a.pay.example"); errcode.ReasonOf(err) != state.ReasonGatewayUnreported {
 		t.Errorf("before the lost route is recorded: %v", err)
 	}
-	if _, err := scoped.apply(resources(`{"name": "web", "service": {"exposure": {"tcpPort": 6000}}}`)); errcode.ReasonOf(err) != reasonGatewayUnreported {
+	if _, err := scoped.apply(resources(`{"name": "web", "service": {"exposure": {"tcpPort": 6000}}}`)); errcode.ReasonOf(err) != state.ReasonGatewayUnreported {
 		t.Errorf("a TCP port, before the gateways have reported: %v", err)
 	}
 	w.mustApply(resources(httpRoute("admin", onHost("admin.example"), toBackend("web"))))

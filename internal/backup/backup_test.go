@@ -38,6 +38,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 func must[T any](value T, err error) T {
@@ -423,6 +424,7 @@ func TestRestore_KeepsLaterFactsAndListsTheRest(t *testing.T) {
 			for i, r := range log {
 				write(t, s.Store, audit.Kind.Name, fmt.Sprint(i), r)
 			}
+			write(t, s.Store, service.KindGateway.Name, "new", service.Gateway{Name: "new", Serving: view.Version{Counter: 9}})
 			d = old
 		}
 		stop()
@@ -455,6 +457,10 @@ func TestRestore_KeepsLaterFactsAndListsTheRest(t *testing.T) {
 		hosts := must(records.List(ctx, s.Store, service.KindHost, ""))
 		if hasLog := tc.survivor == "bucket" || tc.survivor == "store"; (peerErr != nil) != hasLog || (len(hosts) == 1) != hasLog {
 			t.Errorf("with %s, the removed peer gives %v, and the hosts are %v", tc.survivor, peerErr, hosts)
+		}
+		gateways := must(records.List(ctx, s.Store, service.KindGateway, ""))
+		if (len(gateways) == 1 && gateways[0].Serving.IsZero()) != (tc.survivor == "store") {
+			t.Errorf("with %s, the gateways are %v", tc.survivor, gateways)
 		}
 	}
 }

@@ -19,10 +19,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // keepLaterFacts applies what the replaced store, this replica's disk and the audit log know of the time since the backup:
-// tokens and peers stay revoked, and exclusive services wait for the hosts that have joined. It sets r.Trusted.
+// tokens and peers stay revoked, and the hosts and gateways that have joined stay members. It sets r.Trusted.
 func (r *Restore) keepLaterFacts(ctx context.Context, t Target, b bucket.Bucket) error {
 	endings, hosts, rootRetired := users.ReadEndings(t.EndedTokensFile), map[string]fleet.Host{}, false
 	note := func(a audit.Record) {
@@ -56,8 +57,16 @@ func (r *Restore) keepLaterFacts(ctx context.Context, t Target, b bucket.Bucket)
 
 	r.amended, r.Trusted = nil, nil
 	for name, h := range hosts {
-		if key := records.Key(service.KindHost, name); !r.hostNames[name] && !h.Retired && key.Validate() == nil {
+		if key := records.Key(service.KindHost, name); !r.members[key] && !h.Retired && key.Validate() == nil {
 			body, _ := json.Marshal(h) // cannot fail
+			r.amended = append(r.amended, store.Document{Key: key, Body: body})
+		}
+	}
+	for _, name := range replacedNames(ctx, t, service.KindGateway.Name) {
+		key := records.Key(service.KindGateway, name)
+		if g, _, found, err := records.Get(ctx, t.Store, service.KindGateway, name); found && err == nil && !r.members[key] {
+			g.Serving, g.Persisted = view.Version{}, view.Version{} // the restored store will reuse these versions
+			body, _ := json.Marshal(g)                              // cannot fail
 			r.amended = append(r.amended, store.Document{Key: key, Body: body})
 		}
 	}

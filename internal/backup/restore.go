@@ -92,10 +92,10 @@ type Restore struct {
 	peerRemovals map[string]bool  // the names of its documents of kind peering.KindRemoval
 	removedPeers peering.Removals // since the backup
 
-	accounts  []store.Document
-	peers     []store.Key
-	hostNames map[string]bool
-	amended   []store.Document // by keepLaterFacts, and restored like the suspended ones
+	accounts []store.Document
+	peers    []store.Key
+	members  map[store.Key]bool
+	amended  []store.Document // by keepLaterFacts, and restored like the suspended ones
 
 	highestSecretVersion int
 }
@@ -104,7 +104,7 @@ type Restore struct {
 func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) {
 	r := &Restore{
 		file: file, Staged: memory.Open(memory.Options{}),
-		numbers: map[string][sha256.Size]byte{}, peerRemovals: map[string]bool{}, hostNames: map[string]bool{},
+		numbers: map[string][sha256.Size]byte{}, peerRemovals: map[string]bool{}, members: map[store.Key]bool{},
 	}
 	stagedBytes, work := 0, suspender{statuses: map[string]job.Status{}, jobNames: map[string]bool{}}
 	r.Summary, err = file.Read(ctx, backupfile.Visitor{
@@ -116,8 +116,8 @@ func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) 
 			switch {
 			case d.Kind == peering.KindRemoval.Name:
 				r.peerRemovals[d.Name] = true
-			case d.Kind == service.KindHost.Name:
-				r.hostNames[d.Name] = true
+			case d.Kind == service.KindHost.Name, d.Kind == service.KindGateway.Name:
+				r.members[key] = true
 			case peering.IsPeer(key):
 				r.peers = append(r.peers, key)
 			case users.IsAccount(key):

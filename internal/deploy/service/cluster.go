@@ -35,6 +35,8 @@ type ClusterState struct {
 	OnlyRuntimes bool
 	// HostsArriving is set while hosts may still be looking for a new leader.
 	HostsArriving bool
+	// TermAge is how long hosts and gateways have been able to connect to this leader.
+	TermAge time.Duration
 	// Gateways lists the registered gateways, sorted by name.
 	Gateways []KnownGateway
 	// GatewayByHost maps a host to a reachable gateway that it is connected to.

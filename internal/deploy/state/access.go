@@ -2,11 +2,15 @@ package state
 
 import (
 	"context"
+	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -81,23 +85,39 @@ func (rd *Reader) AwaitGateways(ctx context.Context, sequence uint64, timeout ti
 	}
 }
 
-// GatewayUnreportedSinceRestore names a gateway that may have protection that a recent restore has lost, and that the
-// store does not record yet. It returns "" if there is none. epoch is the leader's.
-func (rd *Reader) GatewayUnreportedSinceRestore(ctx context.Context, epoch uint64) (string, error) {
+// gatewayArrivalTime is how long a leader waits after a restore for the gateways that the store has no record of.
+const gatewayArrivalTime = 30 * time.Second
+
+// ReasonGatewayUnreported refuses a change while it cannot be checked against the routes that a restore has lost.
+const ReasonGatewayUnreported = "GatewayUnreported"
+
+// CheckLostRoutesKnown returns an error while a gateway may have routes that a recent restore has lost, and that the
+// leader does not know yet. epoch is the leader's. A standby cannot tell, and asks for the leader.
+func (rd *Reader) CheckLostRoutesKnown(ctx context.Context, epoch uint64) error {
 	lost, _, _, err := records.Get(ctx, rd.Store, service.KindRestore, service.RestoreName)
 	if err != nil || !lost.AwaitsGateways() {
-		return "", records.IgnoreCorrupt(err)
+		return records.IgnoreCorrupt(err)
+	}
+	const refusal = "cannot change routes, host names or TCP ports yet: the store was restored, and "
+	cluster := rd.Leader.ClusterState()
+	if cluster == nil || epoch == 0 {
+		return errcode.New(errcode.Unavailable, "send the request to the leader", refusal+"only the leader knows which routes gateways have").
+			WithReason(rpcauth.ReasonLeaderRequired)
+	}
+	if wait := gatewayArrivalTime - cluster.TermAge; wait > 0 {
+		return errcode.New(errcode.Conflict, fmt.Sprintf("try again in %.0f s, or ask an administrator to make the change", math.Ceil(wait.Seconds())),
+			refusal+"gateways may still be connecting").WithReason(ReasonGatewayUnreported)
 	}
 	members, err := records.List(ctx, rd.Store, service.KindGateway, "")
 	for _, g := range service.KnownGateways(members, rd.Gateways.States(), 0) {
-		if serving, _ := g.TableVersions(); routing.PrecedesRestore(serving, epoch) {
-			return g.Name, nil
-		}
-		if g.State != nil && slices.ContainsFunc(slices.Collect(maps.Values(g.State.Denials)), func(d string) bool { return d != "" }) {
-			return g.Name, nil
+		serving, _ := g.TableVersions()
+		unrecorded := g.State != nil && slices.ContainsFunc(slices.Collect(maps.Values(g.State.Denials)), func(d string) bool { return d != "" })
+		if unrecorded || routing.PrecedesRestore(serving, epoch) {
+			return errcode.New(errcode.Conflict, "try again once it has connected, or ask an administrator to make the change or retire the gateway",
+				refusal+"gateway %s has not reported which routes it has", g.Name).WithReason(ReasonGatewayUnreported)
 		}
 	}
-	return "", err
+	return err
 }
 
 // LostAddresses returns, by service, the addresses that [service.LostAddresses] reserves or is about to.
