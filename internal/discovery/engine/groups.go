@@ -286,7 +286,10 @@ func (sh *shard) checkRevisionShares(name string, s *serviceState) (changed bool
 	var failed []string
 	inOutage := time.Since(sh.lastOutage) < rollbackGrace
 	if (inOutage || len(s.failedGroups) > 0) && sh.inputs.policy(name).Guard.Mode != policy.HoldForOperator {
-		failed = slices.DeleteFunc(s.route.FailedGroups(sh.eval.View(name)), func(g string) bool { return !inOutage && !slices.Contains(s.failedGroups, g) })
+		v := sh.eval.View(name)
+		failed = slices.DeleteFunc(s.route.FailedGroups(v), func(g string) bool {
+			return !slices.Contains(s.failedGroups, g) && !(inOutage && listsGroup(v, s.route, g))
+		})
 	}
 	if slices.Equal(failed, s.failedGroups) {
 		return false
@@ -307,4 +310,13 @@ func (sh *shard) checkRevisionShares(name string, s *serviceState) (changed bool
 	sh.alerts.raise(name, alert.New(ReasonRevisionBypassed, "These revisions lost all healthy instances while the store was unavailable, "+
 		"so the others serve their share of the traffic: {revisions}.", revisions))
 	return true
+}
+
+// listsGroup reports whether v has a share for a revision of one of r's request groups. It has none while it lags
+// behind a new route, as it does under overload, and then says nothing about the group's health.
+func listsGroup(v *view.Service, r routing.Route, group string) bool {
+	return slices.ContainsFunc(r.Splits, func(split routing.Split) bool {
+		lists := func(share view.Share) bool { return slices.Contains(share.Revisions, split.Revision) }
+		return split.Group == group && slices.ContainsFunc(v.Shares, lists)
+	})
 }

@@ -22,7 +22,8 @@ func (e *Engine) Compare(key canary.Key, o canary.Options) (r canary.Result) {
 		for _, split := range s.route.Splits {
 			hasInstances := func(z view.ZoneStatus) bool { return z.Group == split.Group && z.Counted > 0 } // it is not just asleep
 			if split.Revision == key.Revision && slices.Contains(s.failedGroups, split.Group) {
-				r.Bypassed = slices.ContainsFunc(sh.eval.View(key.Service).Zones, hasInstances)
+				v := sh.eval.View(key.Service) // it can be newer than failedGroups
+				r.Bypassed = slices.ContainsFunc(v.Zones, hasInstances) && slices.Contains(s.route.FailedGroups(v), split.Group)
 			}
 		}
 	})

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -328,5 +329,35 @@ func TestRoutes_DoNotWaitForAnotherShard(t *testing.T) {
 				t.Errorf("the shard has the route to %s", got)
 			}
 		})
+	})
+}
+
+// Under overload, the view follows a new route with a delay, and meanwhile says nothing about the new revision's health.
+func TestOutage_NewRevisionKeepsItsShare(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		c := newFakeClient(t)
+		e, l, end := r.startUnrouted(c)
+		defer end()
+		r.hosts.start(newInstance("i1", "s-00001", fleet.InstanceLive))
+		r.hosts.start(newInstance("i2", "s-00002", fleet.InstanceLive))
+		route := routeTo("s-00001")
+		l.setRoutes(route)
+		time.Sleep(5 * time.Second)
+		c.saturate(true)
+		l.outage.Store(true)
+		time.Sleep(20 * time.Second)
+		l.outage.Store(false)
+		route.Splits = slices.Concat(route.Splits, routeTo("s-00002").Splits)
+		route.Splits[0].Percent, route.Splits[1].Percent = 75, 25
+		l.setRoutes(route)
+		for range 400 {
+			time.Sleep(100 * time.Millisecond)
+			var alerts bool
+			e.query("s", func(sh *shard) { _, alerts = sh.alerts.active[alertKey{"s", ReasonRevisionBypassed}] })
+			result := e.Compare(canary.Key{Service: "s", Revision: "s-00002", Baseline: "s-00001"}, canary.Options{})
+			if alerts || result.Bypassed {
+				t.Fatalf("alert: %t, Bypassed: %t; want neither", alerts, result.Bypassed)
+			}
+		}
 	})
 }
