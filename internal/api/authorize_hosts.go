@@ -28,7 +28,7 @@ type hostUse struct {
 	name       string     // of the service or route
 	route      *rules.Set // nil for a service
 	alias      bool       // the public listeners do not serve it
-	orphaned   bool       // see [service.LostAddresses]
+	lost       bool       // see [service.LostAddresses]
 	tenant     string     // see [service.HostNameClaim]; for a route, it is read on demand
 	version    uint64     // of its record
 }
@@ -52,7 +52,7 @@ func (u hostUse) matches(host string) bool {
 // intercepts reports whether u can get requests that would otherwise go to later.
 func (u hostUse) intercepts(later hostUse) bool {
 	switch {
-	case u.alias || u.host != later.host && !u.isAbove(later.host) && !later.isAbove(u.host):
+	case u.alias || u.lost || u.host != later.host && !u.isAbove(later.host) && !later.isAbove(u.host):
 		return false
 	case u.String() == later.String():
 		return false
@@ -100,7 +100,7 @@ func hostUses(ctx context.Context, db *table.DB) ([]hostUse, error) {
 	return uses, cmp.Or(err, policiesErr, setsErr)
 }
 
-// hostUses is like the function of that name, but includes the names that are reserved for lost services.
+// hostUses is like the function of that name, but includes the names that are reserved after a restore.
 func (p *permissions) hostUses(ctx context.Context) ([]hostUse, error) {
 	uses, err := hostUses(ctx, p.store)
 	if err != nil || p.state == nil {
@@ -108,9 +108,14 @@ func (p *permissions) hostUses(ctx context.Context) ([]hostUse, error) {
 	}
 	lost, err := p.state.LostAddresses(ctx)
 	for name, addresses := range lost {
-		for _, text := range addresses { // a port overlaps no host name
-			host, path := naming.CutPath(text)
-			uses = append(uses, hostUse{host: host, path: path, name: name, orphaned: true})
+		for text := range addresses { // a port overlaps no host name
+			u := hostUse{name: name}
+			if strings.Contains(name, ".") {
+				u = routeUse(&rules.Set{Name: name}, "")
+			}
+			u.host, u.path = naming.CutPath(text)
+			u.lost = true
+			uses = append(uses, u)
 		}
 	}
 	return uses, err
@@ -383,8 +388,12 @@ func (p *permissions) checkOverlaps(ctx context.Context, u hostUse, uses []hostU
 		} else if visible, _ := p.allows(ctx, rbac.ReadServices, other.name); visible { // it is not after an error
 			owner = other.name
 		}
-		return fmt.Errorf("cannot use host name %s, because another %s has %s: %w",
-			u.host, what, other.host, p.denied(rbac.DeployServices, "for "+owner))
+		if !other.lost {
+			what += " has " + other.host
+		} else {
+			what += " had " + other.host + " before the store was restored"
+		}
+		return fmt.Errorf("cannot use host name %s, because another %s: %w", u.host, what, p.denied(rbac.DeployServices, "for "+owner))
 	}
 	return nil
 }

@@ -647,23 +647,31 @@ func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {
 		w := newResourceFixture(t)
 		w.mustApply(deploys("web", `"instances": 1`))
 		w.mustApply(`"deploys": [{"service": "db", "template": {"command": ["app"], "protocol": "tcp"}}]`)
-		lost, want, wantPort := service.LostAddresses{Service: "pay", Addresses: addresses}, errcode.Forbidden, "TCPPortTaken"
-		switch known {
-		case "reported":
-			w.mu.Lock()
-			w.gateways = []routing.GatewayState{{Name: "g", Orphaned: []string{"pay"}, OrphanedAddresses: map[string][]string{"pay": addresses}}}
-			w.mu.Unlock()
-		case "stored":
-			lost.Reported = time.Now()
-		default:
-			want, wantPort = errcode.CodeOf(nil), ""
+		want, wantPort, age := errcode.Forbidden, "TCPPortTaken", time.Minute
+		if known == "expired" {
+			want, wantPort, age = errcode.CodeOf(nil), "", routing.LostAddressPeriod+time.Minute
 		}
-		w.put(service.KindLostAddresses.Name, "pay", lost)
+		g := routing.GatewayState{Name: "g"}
+		for name, addresses := range map[string][]string{"pay": addresses, "httproute.docs": {"*.docs.example"}} {
+			lost := service.LostAddresses{Service: name, Until: map[string]time.Time{}}
+			for _, address := range addresses {
+				g.LostAddresses = append(g.LostAddresses, routing.LostAddress{Service: name, Address: address, Removed: time.Now().Add(-age)})
+				lost.Until[address] = time.Now().Add(routing.LostAddressPeriod - age)
+			}
+			if known != "reported" {
+				w.put(service.KindLostAddresses.Name, name, lost)
+			}
+		}
+		if known != "stored" {
+			w.mu.Lock()
+			w.gateways = []routing.GatewayState{g}
+			w.mu.Unlock()
+		}
 		apply := func(scope, request string) error {
 			_, err := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{scope}}).apply(request)
 			return err
 		}
-		for _, host := range []string{"pay.example", "shop.example", "a.cards.example", "*.corp.example"} {
+		for _, host := range []string{"pay.example", "shop.example", "a.cards.example", "*.corp.example", "a.b.docs.example"} {
 			if err := apply("web", resources(httpRoute("web", onHost(host), toBackend("web")))); errcode.CodeOf(err) != want {
 				t.Errorf("%s: a route for %s: %v", known, host, err)
 			}
@@ -677,6 +685,10 @@ func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {
 		}
 		if err := apply("pay", deploys("pay", `"hostNames": ["pay.example"]`)); err != nil && known != "expired" {
 			t.Errorf("%s: the lost service itself: %v", known, err)
+		}
+		w.mustApply(deploys("docs", `"instances": 1`))
+		if err := apply("docs", resources(httpRoute("docs", onHost("*.docs.example"), toBackend("docs")))); err != nil && known != "expired" {
+			t.Errorf("%s: the lost route itself: %v", known, err)
 		}
 	}
 }

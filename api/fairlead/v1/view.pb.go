@@ -442,7 +442,8 @@ type RouteAck struct {
 	// Why the active table could not be persisted. Empty on success.
 	PersistError string `protobuf:"bytes,4,opt,name=persist_error,json=persistError,proto3" json:"persist_error,omitempty"`
 	// Set if the disk is so full that the gateway has less than its reserve for route tables.
-	DiskFull      bool `protobuf:"varint,5,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
+	DiskFull      bool           `protobuf:"varint,5,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
+	LostAddresses []*LostAddress `protobuf:"bytes,6,rep,name=lost_addresses,json=lostAddresses,proto3" json:"lost_addresses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -512,6 +513,87 @@ func (x *RouteAck) GetDiskFull() bool {
 	return false
 }
 
+func (x *RouteAck) GetLostAddresses() []*LostAddress {
+	if x != nil {
+		return x.LostAddresses
+	}
+	return nil
+}
+
+// LostAddress is a host name or TCP port that a gateway served before the store was restored or replaced, and that
+// the store has not given to the same service or route again.
+type LostAddress struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The route table entry that had it.
+	Service string `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// A host name with its path, if any, or a TCP port as ":PORT".
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// The time since the gateway stopped serving it for that entry. Unset if it still does.
+	Age *durationpb.Duration `protobuf:"bytes,3,opt,name=age,proto3" json:"age,omitempty"`
+	// Another entry that has gained it since, if there is one.
+	Successor     string `protobuf:"bytes,4,opt,name=successor,proto3" json:"successor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LostAddress) Reset() {
+	*x = LostAddress{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LostAddress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LostAddress) ProtoMessage() {}
+
+func (x *LostAddress) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LostAddress.ProtoReflect.Descriptor instead.
+func (*LostAddress) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *LostAddress) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *LostAddress) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *LostAddress) GetAge() *durationpb.Duration {
+	if x != nil {
+		return x.Age
+	}
+	return nil
+}
+
+func (x *LostAddress) GetSuccessor() string {
+	if x != nil {
+		return x.Successor
+	}
+	return ""
+}
+
 // ServiceRejection explains why a service's route, or a subscription to its view, was rejected.
 type ServiceRejection struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -524,8 +606,6 @@ type ServiceRejection struct {
 	Orphaned bool `protobuf:"varint,4,opt,name=orphaned,proto3" json:"orphaned,omitempty"`
 	// If that route has rules with protection: encoded rules that refuse the same requests.
 	Denials string `protobuf:"bytes,5,opt,name=denials,proto3" json:"denials,omitempty"`
-	// The host names of that route, each with its path, if any, and its TCP port as ":PORT".
-	Addresses []string `protobuf:"bytes,6,rep,name=addresses,proto3" json:"addresses,omitempty"`
 	// Set if the region denies by default. The rejection does not imply that the service exists, and
 	// an agent must not reveal it to its workloads.
 	Concealed     bool `protobuf:"varint,120,opt,name=concealed,proto3" json:"concealed,omitempty"`
@@ -535,7 +615,7 @@ type ServiceRejection struct {
 
 func (x *ServiceRejection) Reset() {
 	*x = ServiceRejection{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[4]
+	mi := &file_fairlead_v1_view_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -547,7 +627,7 @@ func (x *ServiceRejection) String() string {
 func (*ServiceRejection) ProtoMessage() {}
 
 func (x *ServiceRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[4]
+	mi := &file_fairlead_v1_view_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -560,7 +640,7 @@ func (x *ServiceRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceRejection.ProtoReflect.Descriptor instead.
 func (*ServiceRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ServiceRejection) GetService() string {
@@ -596,13 +676,6 @@ func (x *ServiceRejection) GetDenials() string {
 		return x.Denials
 	}
 	return ""
-}
-
-func (x *ServiceRejection) GetAddresses() []string {
-	if x != nil {
-		return x.Addresses
-	}
-	return nil
 }
 
 func (x *ServiceRejection) GetConcealed() bool {
@@ -643,7 +716,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[5]
+	mi := &file_fairlead_v1_view_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -655,7 +728,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[5]
+	mi := &file_fairlead_v1_view_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -668,7 +741,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Heartbeat) GetHosts() []string {
@@ -760,7 +833,7 @@ type TCPPortState struct {
 
 func (x *TCPPortState) Reset() {
 	*x = TCPPortState{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	mi := &file_fairlead_v1_view_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -772,7 +845,7 @@ func (x *TCPPortState) String() string {
 func (*TCPPortState) ProtoMessage() {}
 
 func (x *TCPPortState) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	mi := &file_fairlead_v1_view_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -785,7 +858,7 @@ func (x *TCPPortState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPPortState.ProtoReflect.Descriptor instead.
 func (*TCPPortState) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TCPPortState) GetService() string {
@@ -824,7 +897,7 @@ type RegionTraffic struct {
 
 func (x *RegionTraffic) Reset() {
 	*x = RegionTraffic{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -836,7 +909,7 @@ func (x *RegionTraffic) String() string {
 func (*RegionTraffic) ProtoMessage() {}
 
 func (x *RegionTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -849,7 +922,7 @@ func (x *RegionTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionTraffic.ProtoReflect.Descriptor instead.
 func (*RegionTraffic) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RegionTraffic) GetService() string {
@@ -893,7 +966,7 @@ type HTTPSReport struct {
 
 func (x *HTTPSReport) Reset() {
 	*x = HTTPSReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[8]
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -905,7 +978,7 @@ func (x *HTTPSReport) String() string {
 func (*HTTPSReport) ProtoMessage() {}
 
 func (x *HTTPSReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[8]
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -918,7 +991,7 @@ func (x *HTTPSReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPSReport.ProtoReflect.Descriptor instead.
 func (*HTTPSReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *HTTPSReport) GetPort() uint32 {
@@ -959,7 +1032,7 @@ type HostCertificate struct {
 
 func (x *HostCertificate) Reset() {
 	*x = HostCertificate{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1044,7 @@ func (x *HostCertificate) String() string {
 func (*HostCertificate) ProtoMessage() {}
 
 func (x *HostCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1057,7 @@ func (x *HostCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostCertificate.ProtoReflect.Descriptor instead.
 func (*HostCertificate) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *HostCertificate) GetService() string {
@@ -1036,7 +1109,7 @@ type Saturation struct {
 
 func (x *Saturation) Reset() {
 	*x = Saturation{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1048,7 +1121,7 @@ func (x *Saturation) String() string {
 func (*Saturation) ProtoMessage() {}
 
 func (x *Saturation) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1061,7 +1134,7 @@ func (x *Saturation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saturation.ProtoReflect.Descriptor instead.
 func (*Saturation) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Saturation) GetService() string {
@@ -1099,7 +1172,7 @@ type HandshakeFailure struct {
 
 func (x *HandshakeFailure) Reset() {
 	*x = HandshakeFailure{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1111,7 +1184,7 @@ func (x *HandshakeFailure) String() string {
 func (*HandshakeFailure) ProtoMessage() {}
 
 func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1124,7 +1197,7 @@ func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandshakeFailure.ProtoReflect.Descriptor instead.
 func (*HandshakeFailure) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *HandshakeFailure) GetService() string {
@@ -1165,7 +1238,7 @@ type WaitingRequests struct {
 
 func (x *WaitingRequests) Reset() {
 	*x = WaitingRequests{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1177,7 +1250,7 @@ func (x *WaitingRequests) String() string {
 func (*WaitingRequests) ProtoMessage() {}
 
 func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1190,7 +1263,7 @@ func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRequests.ProtoReflect.Descriptor instead.
 func (*WaitingRequests) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WaitingRequests) GetService() string {
@@ -1216,7 +1289,7 @@ type RouteGoodbye struct {
 
 func (x *RouteGoodbye) Reset() {
 	*x = RouteGoodbye{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1228,7 +1301,7 @@ func (x *RouteGoodbye) String() string {
 func (*RouteGoodbye) ProtoMessage() {}
 
 func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1241,7 +1314,7 @@ func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteGoodbye.ProtoReflect.Descriptor instead.
 func (*RouteGoodbye) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
 }
 
 type WatchRoutesResponse struct {
@@ -1260,7 +1333,7 @@ type WatchRoutesResponse struct {
 
 func (x *WatchRoutesResponse) Reset() {
 	*x = WatchRoutesResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1345,7 @@ func (x *WatchRoutesResponse) String() string {
 func (*WatchRoutesResponse) ProtoMessage() {}
 
 func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1358,7 @@ func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesResponse.ProtoReflect.Descriptor instead.
 func (*WatchRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WatchRoutesResponse) GetMessage() isWatchRoutesResponse_Message {
@@ -1385,7 +1458,7 @@ type RouteWelcome struct {
 
 func (x *RouteWelcome) Reset() {
 	*x = RouteWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1397,7 +1470,7 @@ func (x *RouteWelcome) String() string {
 func (*RouteWelcome) ProtoMessage() {}
 
 func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1410,7 +1483,7 @@ func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteWelcome.ProtoReflect.Descriptor instead.
 func (*RouteWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RouteWelcome) GetEpoch() *Epoch {
@@ -1436,7 +1509,7 @@ type StreamRejection struct {
 
 func (x *StreamRejection) Reset() {
 	*x = StreamRejection{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1521,7 @@ func (x *StreamRejection) String() string {
 func (*StreamRejection) ProtoMessage() {}
 
 func (x *StreamRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1534,7 @@ func (x *StreamRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRejection.ProtoReflect.Descriptor instead.
 func (*StreamRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StreamRejection) GetReason() string {
@@ -1508,7 +1581,7 @@ type RouteDelta struct {
 
 func (x *RouteDelta) Reset() {
 	*x = RouteDelta{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1520,7 +1593,7 @@ func (x *RouteDelta) String() string {
 func (*RouteDelta) ProtoMessage() {}
 
 func (x *RouteDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1533,7 +1606,7 @@ func (x *RouteDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteDelta.ProtoReflect.Descriptor instead.
 func (*RouteDelta) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RouteDelta) GetBase() *Version {
@@ -1599,7 +1672,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1611,7 +1684,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +1697,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SubscribeRequest) GetMessage() isSubscribeRequest_Message {
@@ -1767,7 +1840,7 @@ type RelayState struct {
 
 func (x *RelayState) Reset() {
 	*x = RelayState{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1779,7 +1852,7 @@ func (x *RelayState) String() string {
 func (*RelayState) ProtoMessage() {}
 
 func (x *RelayState) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1792,7 +1865,7 @@ func (x *RelayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayState.ProtoReflect.Descriptor instead.
 func (*RelayState) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RelayState) GetAddress() string {
@@ -1837,7 +1910,7 @@ type SubscribeHello struct {
 
 func (x *SubscribeHello) Reset() {
 	*x = SubscribeHello{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1849,7 +1922,7 @@ func (x *SubscribeHello) String() string {
 func (*SubscribeHello) ProtoMessage() {}
 
 func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1862,7 +1935,7 @@ func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeHello.ProtoReflect.Descriptor instead.
 func (*SubscribeHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SubscribeHello) GetName() string {
@@ -1922,7 +1995,7 @@ type OutageReport struct {
 
 func (x *OutageReport) Reset() {
 	*x = OutageReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1934,7 +2007,7 @@ func (x *OutageReport) String() string {
 func (*OutageReport) ProtoMessage() {}
 
 func (x *OutageReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1947,7 +2020,7 @@ func (x *OutageReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutageReport.ProtoReflect.Descriptor instead.
 func (*OutageReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *OutageReport) GetDurationMs() uint64 {
@@ -1990,7 +2063,7 @@ type SubscriptionEdit struct {
 
 func (x *SubscriptionEdit) Reset() {
 	*x = SubscriptionEdit{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2002,7 +2075,7 @@ func (x *SubscriptionEdit) String() string {
 func (*SubscriptionEdit) ProtoMessage() {}
 
 func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2015,7 +2088,7 @@ func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionEdit.ProtoReflect.Descriptor instead.
 func (*SubscriptionEdit) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SubscriptionEdit) GetAdd() []*Subscription {
@@ -2043,7 +2116,7 @@ type Subscription struct {
 
 func (x *Subscription) Reset() {
 	*x = Subscription{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2055,7 +2128,7 @@ func (x *Subscription) String() string {
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2068,7 +2141,7 @@ func (x *Subscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subscription.ProtoReflect.Descriptor instead.
 func (*Subscription) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Subscription) GetService() string {
@@ -2101,7 +2174,7 @@ type ViewsApplied struct {
 
 func (x *ViewsApplied) Reset() {
 	*x = ViewsApplied{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2113,7 +2186,7 @@ func (x *ViewsApplied) String() string {
 func (*ViewsApplied) ProtoMessage() {}
 
 func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2126,7 +2199,7 @@ func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewsApplied.ProtoReflect.Descriptor instead.
 func (*ViewsApplied) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ViewsApplied) GetViews() []*AppliedView {
@@ -2164,7 +2237,7 @@ type ServiceUse struct {
 
 func (x *ServiceUse) Reset() {
 	*x = ServiceUse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2176,7 +2249,7 @@ func (x *ServiceUse) String() string {
 func (*ServiceUse) ProtoMessage() {}
 
 func (x *ServiceUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2189,7 +2262,7 @@ func (x *ServiceUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceUse.ProtoReflect.Descriptor instead.
 func (*ServiceUse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ServiceUse) GetService() string {
@@ -2240,7 +2313,7 @@ type DownstreamClient struct {
 
 func (x *DownstreamClient) Reset() {
 	*x = DownstreamClient{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2252,7 +2325,7 @@ func (x *DownstreamClient) String() string {
 func (*DownstreamClient) ProtoMessage() {}
 
 func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2265,7 +2338,7 @@ func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DownstreamClient.ProtoReflect.Descriptor instead.
 func (*DownstreamClient) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DownstreamClient) GetId() uint64 {
@@ -2340,7 +2413,7 @@ type AppliedView struct {
 
 func (x *AppliedView) Reset() {
 	*x = AppliedView{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2352,7 +2425,7 @@ func (x *AppliedView) String() string {
 func (*AppliedView) ProtoMessage() {}
 
 func (x *AppliedView) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2365,7 +2438,7 @@ func (x *AppliedView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedView.ProtoReflect.Descriptor instead.
 func (*AppliedView) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AppliedView) GetService() string {
@@ -2425,7 +2498,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2437,7 +2510,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2450,7 +2523,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SubscribeResponse) GetMessage() isSubscribeResponse_Message {
@@ -2602,7 +2675,7 @@ type ViewChanges struct {
 
 func (x *ViewChanges) Reset() {
 	*x = ViewChanges{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2614,7 +2687,7 @@ func (x *ViewChanges) String() string {
 func (*ViewChanges) ProtoMessage() {}
 
 func (x *ViewChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2627,7 +2700,7 @@ func (x *ViewChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChanges.ProtoReflect.Descriptor instead.
 func (*ViewChanges) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ViewChanges) GetChanges() []*ViewChange {
@@ -2656,7 +2729,7 @@ type AdmissionParams struct {
 
 func (x *AdmissionParams) Reset() {
 	*x = AdmissionParams{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2668,7 +2741,7 @@ func (x *AdmissionParams) String() string {
 func (*AdmissionParams) ProtoMessage() {}
 
 func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2681,7 +2754,7 @@ func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmissionParams.ProtoReflect.Descriptor instead.
 func (*AdmissionParams) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AdmissionParams) GetRelays() []string {
@@ -2737,7 +2810,7 @@ type SubscribeWelcome struct {
 
 func (x *SubscribeWelcome) Reset() {
 	*x = SubscribeWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2749,7 +2822,7 @@ func (x *SubscribeWelcome) String() string {
 func (*SubscribeWelcome) ProtoMessage() {}
 
 func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2762,7 +2835,7 @@ func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeWelcome.ProtoReflect.Descriptor instead.
 func (*SubscribeWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SubscribeWelcome) GetEpoch() *Epoch {
@@ -2809,7 +2882,7 @@ type SubscriptionsRejected struct {
 
 func (x *SubscriptionsRejected) Reset() {
 	*x = SubscriptionsRejected{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2821,7 +2894,7 @@ func (x *SubscriptionsRejected) String() string {
 func (*SubscriptionsRejected) ProtoMessage() {}
 
 func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2834,7 +2907,7 @@ func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionsRejected.ProtoReflect.Descriptor instead.
 func (*SubscriptionsRejected) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SubscriptionsRejected) GetServices() []*ServiceRejection {
@@ -2879,7 +2952,7 @@ type ViewChange struct {
 
 func (x *ViewChange) Reset() {
 	*x = ViewChange{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2891,7 +2964,7 @@ func (x *ViewChange) String() string {
 func (*ViewChange) ProtoMessage() {}
 
 func (x *ViewChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2904,7 +2977,7 @@ func (x *ViewChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChange.ProtoReflect.Descriptor instead.
 func (*ViewChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ViewChange) GetService() string {
@@ -3081,7 +3154,7 @@ type ViewAttributes struct {
 
 func (x *ViewAttributes) Reset() {
 	*x = ViewAttributes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3093,7 +3166,7 @@ func (x *ViewAttributes) String() string {
 func (*ViewAttributes) ProtoMessage() {}
 
 func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3106,7 +3179,7 @@ func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewAttributes.ProtoReflect.Descriptor instead.
 func (*ViewAttributes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ViewAttributes) GetProtocol() string {
@@ -3332,7 +3405,7 @@ type ViewPort struct {
 
 func (x *ViewPort) Reset() {
 	*x = ViewPort{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3344,7 +3417,7 @@ func (x *ViewPort) String() string {
 func (*ViewPort) ProtoMessage() {}
 
 func (x *ViewPort) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3357,7 +3430,7 @@ func (x *ViewPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewPort.ProtoReflect.Descriptor instead.
 func (*ViewPort) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ViewPort) GetName() string {
@@ -3392,7 +3465,7 @@ type RevisionProtocol struct {
 
 func (x *RevisionProtocol) Reset() {
 	*x = RevisionProtocol{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3404,7 +3477,7 @@ func (x *RevisionProtocol) String() string {
 func (*RevisionProtocol) ProtoMessage() {}
 
 func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3417,7 +3490,7 @@ func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionProtocol.ProtoReflect.Descriptor instead.
 func (*RevisionProtocol) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RevisionProtocol) GetRevision() string {
@@ -3453,7 +3526,7 @@ type DirectoryEntry struct {
 
 func (x *DirectoryEntry) Reset() {
 	*x = DirectoryEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3465,7 +3538,7 @@ func (x *DirectoryEntry) String() string {
 func (*DirectoryEntry) ProtoMessage() {}
 
 func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3478,7 +3551,7 @@ func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DirectoryEntry.ProtoReflect.Descriptor instead.
 func (*DirectoryEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DirectoryEntry) GetName() string {
@@ -3537,7 +3610,7 @@ type ViewFailureCodes struct {
 
 func (x *ViewFailureCodes) Reset() {
 	*x = ViewFailureCodes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3549,7 +3622,7 @@ func (x *ViewFailureCodes) String() string {
 func (*ViewFailureCodes) ProtoMessage() {}
 
 func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3562,7 +3635,7 @@ func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailureCodes.ProtoReflect.Descriptor instead.
 func (*ViewFailureCodes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ViewFailureCodes) GetHttp() []uint32 {
@@ -3594,7 +3667,7 @@ type ViewSlowThreshold struct {
 
 func (x *ViewSlowThreshold) Reset() {
 	*x = ViewSlowThreshold{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3606,7 +3679,7 @@ func (x *ViewSlowThreshold) String() string {
 func (*ViewSlowThreshold) ProtoMessage() {}
 
 func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3619,7 +3692,7 @@ func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewSlowThreshold.ProtoReflect.Descriptor instead.
 func (*ViewSlowThreshold) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ViewSlowThreshold) GetDisabled() bool {
@@ -3658,7 +3731,7 @@ type ViewFailover struct {
 
 func (x *ViewFailover) Reset() {
 	*x = ViewFailover{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3670,7 +3743,7 @@ func (x *ViewFailover) String() string {
 func (*ViewFailover) ProtoMessage() {}
 
 func (x *ViewFailover) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3683,7 +3756,7 @@ func (x *ViewFailover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailover.ProtoReflect.Descriptor instead.
 func (*ViewFailover) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ViewFailover) GetRegions() []*RegionStatus {
@@ -3723,7 +3796,7 @@ type RegionStatus struct {
 
 func (x *RegionStatus) Reset() {
 	*x = RegionStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3735,7 +3808,7 @@ func (x *RegionStatus) String() string {
 func (*RegionStatus) ProtoMessage() {}
 
 func (x *RegionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3748,7 +3821,7 @@ func (x *RegionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionStatus.ProtoReflect.Descriptor instead.
 func (*RegionStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RegionStatus) GetName() string {
@@ -3791,7 +3864,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3803,7 +3876,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3816,7 +3889,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -3844,7 +3917,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3856,7 +3929,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3869,7 +3942,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RouteTag) GetName() string {
@@ -3901,7 +3974,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3913,7 +3986,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3926,7 +3999,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -3971,7 +4044,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3983,7 +4056,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3996,7 +4069,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -4040,7 +4113,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4052,7 +4125,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4065,7 +4138,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -4143,7 +4216,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4155,7 +4228,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4168,7 +4241,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -4206,7 +4279,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4218,7 +4291,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4231,7 +4304,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -4270,7 +4343,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[49]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4282,7 +4355,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[49]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4295,7 +4368,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -4351,7 +4424,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[50]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4363,7 +4436,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[50]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4376,7 +4449,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -4498,7 +4571,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[51]
+	mi := &file_fairlead_v1_view_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4510,7 +4583,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[51]
+	mi := &file_fairlead_v1_view_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4523,7 +4596,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Endpoint) GetId() string {
@@ -4647,7 +4720,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[52]
+	mi := &file_fairlead_v1_view_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4659,7 +4732,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[52]
+	mi := &file_fairlead_v1_view_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4672,7 +4745,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -4735,20 +4808,25 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\fpeer_address\x18\x96\x01 \x01(\tR\vpeerAddress\"U\n" +
 	"\vSnapshotRef\x12.\n" +
 	"\aversion\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\aversion\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xf3\x01\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xb4\x02\n" +
 	"\bRouteAck\x122\n" +
 	"\aserving\x18\x01 \x01(\v2\x18.fairlead.v1.SnapshotRefR\aserving\x126\n" +
 	"\tpersisted\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x129\n" +
 	"\brejected\x18\x03 \x03(\v2\x1d.fairlead.v1.ServiceRejectionR\brejected\x12#\n" +
 	"\rpersist_error\x18\x04 \x01(\tR\fpersistError\x12\x1b\n" +
-	"\tdisk_full\x18\x05 \x01(\bR\bdiskFull\"\xe7\x01\n" +
+	"\tdisk_full\x18\x05 \x01(\bR\bdiskFull\x12?\n" +
+	"\x0elost_addresses\x18\x06 \x03(\v2\x18.fairlead.v1.LostAddressR\rlostAddresses\"\x8c\x01\n" +
+	"\vLostAddress\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12+\n" +
+	"\x03age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03age\x12\x1c\n" +
+	"\tsuccessor\x18\x04 \x01(\tR\tsuccessor\"\xc9\x01\n" +
 	"\x10ServiceRejection\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
 	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x1a\n" +
 	"\borphaned\x18\x04 \x01(\bR\borphaned\x12\x18\n" +
 	"\adenials\x18\x05 \x01(\tR\adenials\x12\x1c\n" +
-	"\taddresses\x18\x06 \x03(\tR\taddresses\x12\x1c\n" +
 	"\tconcealed\x18x \x01(\bR\tconcealed\"\x86\x04\n" +
 	"\tHeartbeat\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x126\n" +
@@ -5119,7 +5197,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -5127,157 +5205,160 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*RouteHello)(nil),            // 3: fairlead.v1.RouteHello
 	(*SnapshotRef)(nil),           // 4: fairlead.v1.SnapshotRef
 	(*RouteAck)(nil),              // 5: fairlead.v1.RouteAck
-	(*ServiceRejection)(nil),      // 6: fairlead.v1.ServiceRejection
-	(*Heartbeat)(nil),             // 7: fairlead.v1.Heartbeat
-	(*TCPPortState)(nil),          // 8: fairlead.v1.TCPPortState
-	(*RegionTraffic)(nil),         // 9: fairlead.v1.RegionTraffic
-	(*HTTPSReport)(nil),           // 10: fairlead.v1.HTTPSReport
-	(*HostCertificate)(nil),       // 11: fairlead.v1.HostCertificate
-	(*Saturation)(nil),            // 12: fairlead.v1.Saturation
-	(*HandshakeFailure)(nil),      // 13: fairlead.v1.HandshakeFailure
-	(*WaitingRequests)(nil),       // 14: fairlead.v1.WaitingRequests
-	(*RouteGoodbye)(nil),          // 15: fairlead.v1.RouteGoodbye
-	(*WatchRoutesResponse)(nil),   // 16: fairlead.v1.WatchRoutesResponse
-	(*RouteWelcome)(nil),          // 17: fairlead.v1.RouteWelcome
-	(*StreamRejection)(nil),       // 18: fairlead.v1.StreamRejection
-	(*RouteDelta)(nil),            // 19: fairlead.v1.RouteDelta
-	(*SubscribeRequest)(nil),      // 20: fairlead.v1.SubscribeRequest
-	(*RelayState)(nil),            // 21: fairlead.v1.RelayState
-	(*SubscribeHello)(nil),        // 22: fairlead.v1.SubscribeHello
-	(*OutageReport)(nil),          // 23: fairlead.v1.OutageReport
-	(*SubscriptionEdit)(nil),      // 24: fairlead.v1.SubscriptionEdit
-	(*Subscription)(nil),          // 25: fairlead.v1.Subscription
-	(*ViewsApplied)(nil),          // 26: fairlead.v1.ViewsApplied
-	(*ServiceUse)(nil),            // 27: fairlead.v1.ServiceUse
-	(*DownstreamClient)(nil),      // 28: fairlead.v1.DownstreamClient
-	(*AppliedView)(nil),           // 29: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),     // 30: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),           // 31: fairlead.v1.ViewChanges
-	(*AdmissionParams)(nil),       // 32: fairlead.v1.AdmissionParams
-	(*SubscribeWelcome)(nil),      // 33: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRejected)(nil), // 34: fairlead.v1.SubscriptionsRejected
-	(*ViewChange)(nil),            // 35: fairlead.v1.ViewChange
-	(*ViewAttributes)(nil),        // 36: fairlead.v1.ViewAttributes
-	(*ViewPort)(nil),              // 37: fairlead.v1.ViewPort
-	(*RevisionProtocol)(nil),      // 38: fairlead.v1.RevisionProtocol
-	(*DirectoryEntry)(nil),        // 39: fairlead.v1.DirectoryEntry
-	(*ViewFailureCodes)(nil),      // 40: fairlead.v1.ViewFailureCodes
-	(*ViewSlowThreshold)(nil),     // 41: fairlead.v1.ViewSlowThreshold
-	(*ViewFailover)(nil),          // 42: fairlead.v1.ViewFailover
-	(*RegionStatus)(nil),          // 43: fairlead.v1.RegionStatus
-	(*EndpointRemoval)(nil),       // 44: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 45: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 46: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 47: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 48: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 49: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 50: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 51: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 52: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 53: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 54: fairlead.v1.ZoneStatus
-	nil,                           // 55: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 56: fairlead.v1.Epoch
-	(*Version)(nil),               // 57: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 58: google.protobuf.Duration
-	(*TCPPort)(nil),               // 59: fairlead.v1.TCPPort
-	(*timestamppb.Timestamp)(nil), // 60: google.protobuf.Timestamp
-	(*Route)(nil),                 // 61: fairlead.v1.Route
+	(*LostAddress)(nil),           // 6: fairlead.v1.LostAddress
+	(*ServiceRejection)(nil),      // 7: fairlead.v1.ServiceRejection
+	(*Heartbeat)(nil),             // 8: fairlead.v1.Heartbeat
+	(*TCPPortState)(nil),          // 9: fairlead.v1.TCPPortState
+	(*RegionTraffic)(nil),         // 10: fairlead.v1.RegionTraffic
+	(*HTTPSReport)(nil),           // 11: fairlead.v1.HTTPSReport
+	(*HostCertificate)(nil),       // 12: fairlead.v1.HostCertificate
+	(*Saturation)(nil),            // 13: fairlead.v1.Saturation
+	(*HandshakeFailure)(nil),      // 14: fairlead.v1.HandshakeFailure
+	(*WaitingRequests)(nil),       // 15: fairlead.v1.WaitingRequests
+	(*RouteGoodbye)(nil),          // 16: fairlead.v1.RouteGoodbye
+	(*WatchRoutesResponse)(nil),   // 17: fairlead.v1.WatchRoutesResponse
+	(*RouteWelcome)(nil),          // 18: fairlead.v1.RouteWelcome
+	(*StreamRejection)(nil),       // 19: fairlead.v1.StreamRejection
+	(*RouteDelta)(nil),            // 20: fairlead.v1.RouteDelta
+	(*SubscribeRequest)(nil),      // 21: fairlead.v1.SubscribeRequest
+	(*RelayState)(nil),            // 22: fairlead.v1.RelayState
+	(*SubscribeHello)(nil),        // 23: fairlead.v1.SubscribeHello
+	(*OutageReport)(nil),          // 24: fairlead.v1.OutageReport
+	(*SubscriptionEdit)(nil),      // 25: fairlead.v1.SubscriptionEdit
+	(*Subscription)(nil),          // 26: fairlead.v1.Subscription
+	(*ViewsApplied)(nil),          // 27: fairlead.v1.ViewsApplied
+	(*ServiceUse)(nil),            // 28: fairlead.v1.ServiceUse
+	(*DownstreamClient)(nil),      // 29: fairlead.v1.DownstreamClient
+	(*AppliedView)(nil),           // 30: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),     // 31: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),           // 32: fairlead.v1.ViewChanges
+	(*AdmissionParams)(nil),       // 33: fairlead.v1.AdmissionParams
+	(*SubscribeWelcome)(nil),      // 34: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRejected)(nil), // 35: fairlead.v1.SubscriptionsRejected
+	(*ViewChange)(nil),            // 36: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),        // 37: fairlead.v1.ViewAttributes
+	(*ViewPort)(nil),              // 38: fairlead.v1.ViewPort
+	(*RevisionProtocol)(nil),      // 39: fairlead.v1.RevisionProtocol
+	(*DirectoryEntry)(nil),        // 40: fairlead.v1.DirectoryEntry
+	(*ViewFailureCodes)(nil),      // 41: fairlead.v1.ViewFailureCodes
+	(*ViewSlowThreshold)(nil),     // 42: fairlead.v1.ViewSlowThreshold
+	(*ViewFailover)(nil),          // 43: fairlead.v1.ViewFailover
+	(*RegionStatus)(nil),          // 44: fairlead.v1.RegionStatus
+	(*EndpointRemoval)(nil),       // 45: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 46: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 47: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 48: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 49: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 50: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 51: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 52: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 53: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 54: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 55: fairlead.v1.ZoneStatus
+	nil,                           // 56: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Epoch)(nil),                 // 57: fairlead.v1.Epoch
+	(*Version)(nil),               // 58: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 59: google.protobuf.Duration
+	(*TCPPort)(nil),               // 60: fairlead.v1.TCPPort
+	(*timestamppb.Timestamp)(nil), // 61: google.protobuf.Timestamp
+	(*Route)(nil),                 // 62: fairlead.v1.Route
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
 	5,  // 1: fairlead.v1.WatchRoutesRequest.ack:type_name -> fairlead.v1.RouteAck
-	7,  // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	15, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
+	8,  // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	16, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	56, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	57, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	57, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	58, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
-	6,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	58, // 11: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
-	14, // 12: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	58, // 13: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
-	10, // 14: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
-	12, // 15: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
-	13, // 16: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
-	9,  // 17: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
-	8,  // 18: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
-	59, // 19: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
-	11, // 20: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	60, // 21: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
-	17, // 22: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
-	19, // 23: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
-	7,  // 24: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	18, // 25: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	56, // 26: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	58, // 27: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	57, // 28: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	57, // 29: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	56, // 30: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	61, // 31: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
-	22, // 32: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
-	24, // 33: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
-	26, // 34: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	7,  // 35: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	47, // 36: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	51, // 37: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
-	21, // 38: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	23, // 39: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
-	25, // 40: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	4,  // 41: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	29, // 42: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	28, // 43: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
-	27, // 44: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
-	29, // 45: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
-	33, // 46: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	35, // 47: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	34, // 48: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	7,  // 49: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	18, // 50: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	50, // 51: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	32, // 52: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	31, // 53: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	35, // 54: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	58, // 55: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	56, // 56: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	58, // 57: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	32, // 58: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	6,  // 59: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	53, // 60: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	44, // 61: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	54, // 62: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	36, // 63: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	56, // 64: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	55, // 65: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	45, // 66: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	46, // 67: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	42, // 68: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
-	40, // 69: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
-	41, // 70: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
-	37, // 71: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
-	38, // 72: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
-	39, // 73: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
-	43, // 74: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
-	0,  // 75: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	48, // 76: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	58, // 77: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	49, // 78: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	29, // 79: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
-	52, // 80: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	23, // 81: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 82: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 83: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 84: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	20, // 85: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	16, // 86: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	30, // 87: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	86, // [86:88] is the sub-list for method output_type
-	84, // [84:86] is the sub-list for method input_type
-	84, // [84:84] is the sub-list for extension type_name
-	84, // [84:84] is the sub-list for extension extendee
-	0,  // [0:84] is the sub-list for field type_name
+	7,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
+	6,  // 11: fairlead.v1.RouteAck.lost_addresses:type_name -> fairlead.v1.LostAddress
+	59, // 12: fairlead.v1.LostAddress.age:type_name -> google.protobuf.Duration
+	59, // 13: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	15, // 14: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	59, // 15: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	11, // 16: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
+	13, // 17: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
+	14, // 18: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
+	10, // 19: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
+	9,  // 20: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
+	60, // 21: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
+	12, // 22: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
+	61, // 23: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	18, // 24: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
+	20, // 25: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
+	8,  // 26: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	19, // 27: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	57, // 28: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	59, // 29: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	58, // 30: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	58, // 31: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	57, // 32: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	62, // 33: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	23, // 34: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
+	25, // 35: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
+	27, // 36: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
+	8,  // 37: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	48, // 38: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	52, // 39: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	22, // 40: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
+	24, // 41: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
+	26, // 42: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
+	4,  // 43: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
+	30, // 44: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	29, // 45: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
+	28, // 46: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
+	30, // 47: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
+	34, // 48: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	36, // 49: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	35, // 50: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	8,  // 51: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	19, // 52: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	51, // 53: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	33, // 54: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	32, // 55: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	36, // 56: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	59, // 57: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	57, // 58: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	59, // 59: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	33, // 60: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	7,  // 61: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	54, // 62: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	45, // 63: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	55, // 64: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	37, // 65: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	57, // 66: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	56, // 67: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	46, // 68: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	47, // 69: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	43, // 70: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	41, // 71: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	42, // 72: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	38, // 73: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
+	39, // 74: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
+	40, // 75: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
+	44, // 76: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 77: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	49, // 78: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	59, // 79: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	50, // 80: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	30, // 81: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
+	53, // 82: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	24, // 83: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 84: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 85: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 86: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	21, // 87: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	17, // 88: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	31, // 89: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	88, // [88:90] is the sub-list for method output_type
+	86, // [86:88] is the sub-list for method input_type
+	86, // [86:86] is the sub-list for extension type_name
+	86, // [86:86] is the sub-list for extension extendee
+	0,  // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -5292,14 +5373,14 @@ func file_fairlead_v1_view_proto_init() {
 		(*WatchRoutesRequest_Heartbeat)(nil),
 		(*WatchRoutesRequest_Goodbye)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[14].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[15].OneofWrappers = []any{
 		(*WatchRoutesResponse_Welcome)(nil),
 		(*WatchRoutesResponse_Routes)(nil),
 		(*WatchRoutesResponse_Heartbeat)(nil),
 		(*WatchRoutesResponse_Rejection)(nil),
 		(*WatchRoutesResponse_Federation)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[18].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[19].OneofWrappers = []any{
 		(*SubscribeRequest_Hello)(nil),
 		(*SubscribeRequest_Edit)(nil),
 		(*SubscribeRequest_Applied)(nil),
@@ -5308,7 +5389,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*SubscribeRequest_Roster)(nil),
 		(*SubscribeRequest_Relay)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[28].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[29].OneofWrappers = []any{
 		(*SubscribeResponse_Welcome)(nil),
 		(*SubscribeResponse_Change)(nil),
 		(*SubscribeResponse_Rejected)(nil),
@@ -5324,7 +5405,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   54,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

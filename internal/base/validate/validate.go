@@ -52,7 +52,7 @@ var stringRules = map[string]stringRule{
 	"library":                        singleLine(maxIdentifierBytes),
 	"nack_reason":                    singleLine(maxIdentifierBytes),
 	"token":                          singleLine(maxIdentifierBytes),
-	"ServiceRejection.addresses":     singleLine(maxTextBytes),
+	"LostAddress.address":            singleLine(maxTextBytes),
 	"Condition.message":              multiLine(maxTextBytes),
 	"IntegrationProblem.message":     multiLine(maxTextBytes),
 	"Rollout.message":                multiLine(maxTextBytes),

@@ -155,6 +155,7 @@ var classes = map[alert.Reason]class{
 	"JobUnreadable":        {Warning, 0, "job", "store-problem"},
 	"QueueCorrupt":         {Warning, 0, "queue", "store-problem"},
 	"StoreRestored":        {Warning, 0, "", "store-restored"},
+	"AddressReassigned":    {Warning, 0, "address successor", "store-restored"},
 	"ScheduleRestored":     {Warning, 0, "job", "store-restored"},
 	"RunSuspended":         {Warning, 0, "run", "store-restored"},
 	"TasksSuspended":       {Warning, 0, "queue", "store-restored"},

@@ -222,7 +222,7 @@ func (m *membership) runPeriodicChecks(ctx context.Context) {
 		m.expireGateways(ctx, min(now.Sub(last), 5*memberCheckInterval)) // the time spent waiting for the store does not count
 		m.readmitGateways(ctx)
 		m.recovery.recordLostRules(ctx)
-		m.recovery.recordLostAddresses(ctx)
+		m.recovery.recordLostAddresses(ctx, now.Sub(recorded) >= ackPersistInterval)
 		m.recovery.surveyHosts(ctx)
 		m.recovery.recordVolumes(ctx)
 		m.recovery.releaseRestoredRoutes(ctx)

@@ -8,6 +8,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -38,19 +40,66 @@ func TestOrphan_KeepsServingAndRaisesAlert(t *testing.T) {
 	})
 }
 
+// publishHostNames sets a service's host names, and waits until gateway g1 has them.
+func (r *fixture) publishHostNames(name string, hosts ...string) {
+	r.t.Helper()
+	r.write(name, func(d *service.Desired) { d.HostNames = hosts })
+	r.within(time.Minute, "the host names are published", func() bool {
+		route, _ := r.gateways.Gateway("g1").Table().Route(name)
+		return len(route.Hosts) > 0 && slices.Equal(slices.DeleteFunc(slices.Clone(route.Hosts), naming.IsLocalHost), hosts)
+	})
+}
+
+func (r *fixture) isReserved(address, name string) bool {
+	lost, _ := get[service.LostAddresses](r, service.KindLostAddresses.Name, name)
+	return !lost.Until[address].IsZero()
+}
+
+func TestOrphan_ReassignedHostNameRaisesAnAlert(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		a := r.start(options{})
+		r.publishHostNames("hello", "shop.example")
+		a.stop()
+		r.resetStore()
+		b := r.start(options{})
+		r.publishHostNames("web", "shop.example")
+		r.within(10*time.Second, "the alert is raised", func() bool {
+			return b.hasAlert(controller.ReasonAddressReassigned, "address", "shop.example", "previous", "hello", "successor", "web")
+		})
+		r.publishHostNames("web")
+		r.within(10*time.Second, "the alert ends", func() bool { return !b.hasAlert(controller.ReasonAddressReassigned) })
+		if !r.isReserved("shop.example", "hello") {
+			t.Error("the host name is no longer reserved")
+		}
+	})
+}
+
+func TestOrphan_EndedReservationIsRemoved(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		until := map[string]time.Time{"old.example": time.Now().Add(time.Minute), ":6000": time.Now().Add(3 * time.Minute)}
+		r.put(store.Key{Kind: service.KindLostAddresses.Name, Name: "hello"}, 0, service.LostAddresses{Service: "hello", Until: until})
+		r.start(options{})
+		time.Sleep(2 * time.Minute)
+		if r.isReserved("old.example", "hello") || !r.isReserved(":6000", "hello") {
+			t.Error("want only the port to be reserved")
+		}
+		r.within(2*time.Minute, "the record is removed", func() bool {
+			_, found := get[service.LostAddresses](r, service.KindLostAddresses.Name, "hello")
+			return !found
+		})
+	})
+}
+
 func TestOrphan_CanBeDeleted(t *testing.T) {
 	withCluster(t, 2, func(r *fixture) {
 		a := r.start(options{})
 		r.deploy("hello", "one")
-		r.awaitServing(10*time.Second, "hello", "hello-00001")
+		r.publishHostNames("hello", "shop.example")
 		a.stop()
 		r.resetStore()
 		b := r.start(options{})
 		r.within(10*time.Second, "the alert is raised", func() bool { return b.hasAlert(controller.ReasonOrphanedService, "service", "hello") })
-		reserved := func() bool {
-			lost, found := get[service.LostAddresses](r, service.KindLostAddresses.Name, "hello")
-			return found && !lost.Expired() && slices.Equal(lost.Addresses, []string{"hello.localhost"})
-		}
+		reserved := func() bool { return r.isReserved("shop.example", "hello") }
 		r.within(10*time.Second, "its host name is reserved", reserved)
 		r.write("hello", func(d *service.Desired) { d.Deleted = true })
 		r.within(time.Minute, "the gateways drop the route", func() bool {

@@ -3,6 +3,7 @@ package controller
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -12,7 +13,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
-	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -150,29 +150,52 @@ func (r *recovery) recordLostRules(ctx context.Context) {
 	}
 }
 
-// recordLostAddresses maintains the [service.LostAddresses] of the orphaned routes that gateways report.
-func (r *recovery) recordLostAddresses(ctx context.Context) {
-	reported := service.OrphanedAddresses(r.gateways.States())
-	if len(reported) == 0 {
+// recordLostAddresses maintains the [service.LostAddresses]. Unless prune is set, it does so only while gateways report any.
+func (r *recovery) recordLostAddresses(ctx context.Context, prune bool) {
+	gateways := r.gateways.States()
+	if !prune && !slices.ContainsFunc(gateways, func(g routing.GatewayState) bool { return len(g.LostAddresses) > 0 }) {
 		return
 	}
 	stored, err := records.List(ctx, r.leadership.Reader(), service.KindLostAddresses, "")
-	for _, old := range stored {
-		if slices.Equal(old.Addresses, reported[old.Service]) && time.Since(old.Reported) < time.Hour {
-			delete(reported, old.Service)
+	reserved := service.ReservedAddresses(stored, gateways)
+	for name, addresses := range reserved {
+		for _, claim := range r.cache.snapshot(name).Claims {
+			delete(addresses, claim.Value)
 		}
 	}
 	var writes []any
-	for name, addresses := range reported {
-		lost := service.LostAddresses{Service: name, Addresses: addresses, Reported: time.Now()}
-		if naming.CheckServiceName(name) == nil {
-			writes = append(writes, records.Replacement(service.KindLostAddresses, name, lost))
+	for _, old := range stored {
+		if len(reserved[old.Service]) == 0 {
+			writes = append(writes, records.Removal(service.KindLostAddresses, old.Service))
+		} else if maps.EqualFunc(old.Until, reserved[old.Service], time.Time.Equal) {
+			delete(reserved, old.Service)
+		}
+	}
+	for name, addresses := range reserved {
+		if len(addresses) > 0 && records.Key(service.KindLostAddresses, name).Validate() == nil {
+			writes = append(writes, records.Replacement(service.KindLostAddresses, name, service.LostAddresses{Service: name, Until: addresses}))
 		}
 	}
 	if err == nil {
 		err = r.writer.commit(ctx, writes[:min(len(writes), maxBatchSize)]...) // the rest follows at the next check
 	}
-	r.warn(ctx, err, "cannot record the host names and ports of services that the store lacks")
+	r.warn(ctx, err, "cannot record the host names and ports that a restore has removed")
+}
+
+// reassignmentAlerts returns an alert for each address that a restore has taken from one service or route, and that another has.
+func reassignmentAlerts(gateways []routing.GatewayState) (out alert.List) {
+	seen := map[[2]string]bool{}
+	for _, g := range gateways {
+		for _, a := range g.LostAddresses {
+			if key := [2]string{a.Address, a.Successor}; a.Successor != "" && !a.Expired(time.Now()) && !seen[key] {
+				seen[key] = true
+				out.Add(ReasonAddressReassigned, "{address} now leads to {successor}, but led to {previous} before the store was restored. "+
+					"If that is not intended, remove it from {successor}, and add it to {previous} again.",
+					a.Address, strings.Replace(a.Successor, ".", "/", 1), strings.Replace(a.Service, ".", "/", 1))
+			}
+		}
+	}
+	return out
 }
 
 // forgetDeletedRules removes the records of routes that were deleted long ago.

@@ -133,7 +133,7 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 		return err
 	}
 	for name, addresses := range lost {
-		if name == e.Service || e.TCPPort == oldPort || !slices.Contains(addresses, ":"+port) {
+		if name == e.Service || e.TCPPort == oldPort || addresses[":"+port].IsZero() {
 			continue
 		}
 		if by.Tenant != "" || w.State.GatewayWithOrphanedRoute(name) != "" { // an unscoped user may take a port that is merely reserved

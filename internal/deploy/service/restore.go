@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -30,7 +31,7 @@ func (p LostPeriod) Created(uid string) bool { return p.From <= uid && uid < p.T
 
 // EndedAfter reports whether t is set, and the store was restored after it.
 func (p LostPeriod) EndedAfter(t time.Time) bool {
-	return p.To != "" && !t.IsZero() && t.Before(timeOfULID(p.To))
+	return !t.IsZero() && t.Before(p.End())
 }
 
 // timeOfULID returns the time in an ID that begins like a ULID.
@@ -341,31 +342,39 @@ func (p LostPeriod) End() time.Time {
 // AwaitsGateways reports whether gateways may still report routes that the restore has lost.
 func (p LostPeriod) AwaitsGateways() bool { return time.Since(p.End()) <= lostRulesPeriod }
 
-// KindLostAddresses is stored by service.
+// KindLostAddresses is stored by [LostAddresses.Service].
 var KindLostAddresses = kind.New[LostAddresses]("lost-addresses")
 
-// LostAddresses reserves the addresses of a service that the store has lost, and that gateways still serve. The record
-// covers restarts of those gateways and of the leader, and the time that the owner needs to declare the addresses again.
+// LostAddresses reserves the addresses that a restore has taken from a service or route. The record covers restarts of the
+// leader, and of the gateways that reported them.
 type LostAddresses struct {
+	// Service is the [routing.LostAddress.Service].
 	Service string `json:"service"`
-	// Addresses are sorted, and have the format of [routing.TableCache.OrphanedAddresses].
-	Addresses []string `json:"addresses"`
-	// Reported is when a gateway last had them, to within an hour.
-	Reported time.Time `json:"reported"`
+	// Until has, by [routing.LostAddress.Address], when its reservation ends.
+	Until map[string]time.Time `json:"until"`
 }
 
-// Expired reports whether the addresses are no longer reserved.
-func (a LostAddresses) Expired() bool { return time.Since(a.Reported) > lostRulesPeriod }
-
-// OrphanedAddresses returns, by service, the sorted addresses of the gateways' orphaned routes.
-func OrphanedAddresses(gateways []routing.GatewayState) map[string][]string {
-	byService := map[string][]string{}
+// ReservedAddresses returns, by service, the [LostAddresses.Until] of the stored and reported reservations that have not ended.
+// A report extends a stored one only by more than an hour, so that the record need not be written often.
+func ReservedAddresses(stored []LostAddresses, gateways []routing.GatewayState) map[string]map[string]time.Time {
+	now, byService := time.Now(), map[string]map[string]time.Time{}
+	reserve := func(name, address string, until time.Time) {
+		if until.Before(now) || until.Sub(byService[name][address]) <= time.Hour {
+			return
+		}
+		if byService[name] == nil {
+			byService[name] = map[string]time.Time{}
+		}
+		byService[name][address] = until
+	}
+	for _, lost := range stored {
+		for address, until := range lost.Until {
+			reserve(lost.Service, address, until)
+		}
+	}
 	for _, g := range gateways {
-		for name, addresses := range g.OrphanedAddresses {
-			if all := slices.Concat(byService[name], addresses); len(all) > 0 {
-				slices.Sort(all)
-				byService[name] = slices.Compact(all)
-			}
+		for _, a := range g.LostAddresses {
+			reserve(a.Service, a.Address, cmp.Or(a.Removed, now).Add(routing.LostAddressPeriod))
 		}
 	}
 	return byService

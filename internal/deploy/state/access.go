@@ -88,7 +88,7 @@ func (rd *Reader) AwaitGateways(ctx context.Context, sequence uint64, timeout ti
 // gatewayArrivalTime is how long a leader waits after a restore for the gateways that the store has no record of.
 const gatewayArrivalTime = 30 * time.Second
 
-// ReasonGatewayUnreported refuses a change while it cannot be checked against the routes that a restore has lost.
+// ReasonGatewayUnreported is the reason code for a change that cannot yet be checked against the routes that a restore has lost.
 const ReasonGatewayUnreported = "GatewayUnreported"
 
 // CheckLostRoutesKnown returns an error while a gateway may have routes that a recent restore has lost, and that the
@@ -120,16 +120,11 @@ func (rd *Reader) CheckLostRoutesKnown(ctx context.Context, epoch uint64) error 
 	return err
 }
 
-// LostAddresses returns, by service, the addresses that [service.LostAddresses] reserves or is about to.
-func (rd *Reader) LostAddresses(ctx context.Context) (map[string][]string, error) {
-	byService := service.OrphanedAddresses(rd.Gateways.States())
+// LostAddresses returns the current [service.ReservedAddresses].
+func (rd *Reader) LostAddresses(ctx context.Context) (map[string]map[string]time.Time, error) {
+	gateways := rd.Gateways.States() // first, because a report may be stored and then withdrawn
 	stored, err := records.List(ctx, rd.Store, service.KindLostAddresses, "")
-	for _, lost := range stored {
-		if byService[lost.Service] == nil && !lost.Expired() {
-			byService[lost.Service] = lost.Addresses
-		}
-	}
-	return byService, err
+	return service.ReservedAddresses(stored, gateways), err
 }
 
 // RequiresMTLS reports whether the region gives every new revision of a service mutual TLS.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
@@ -20,13 +21,14 @@ import (
 //     The store that issued a route may just omit it if it holds rules or is dispatched from a view.
 //   - Rules with protection also become an orphan if a restore of the store removes or changes that protection.
 //   - If a route is invalid, the service's previous route is served. Other routes still apply.
-//   - An old route that is still served loses any host name that another service claims.
+//   - An old route that is still served loses any host name or TCP port that another service claims.
 type TableCache struct {
 	received *Table
 	serving  *Table
 	rejected map[string]string       // validation error, by service
 	orphaned map[string]view.Version // last table version that listed each orphan
 	marks    viewdiff.HighestEpochs  // highest epoch and version accepted per incarnation
+	lost     []LostAddress
 }
 
 var emptyCache TableCache
@@ -68,18 +70,6 @@ func (c *TableCache) Denials() (byName map[string]string) {
 	return byName
 }
 
-// OrphanedAddresses returns the [Route.Hosts] of each orphan, followed by its TCP port, if any, as ":PORT".
-func (c *TableCache) OrphanedAddresses() map[string][]string {
-	byName := map[string][]string{}
-	for _, name := range c.Orphaned() {
-		r, _ := c.serving.Route(name)
-		if byName[name] = slices.Clone(r.Hosts); r.TCP.Number != 0 {
-			byName[name] = append(byName[name], fmt.Sprintf(":%d", r.TCP.Number))
-		}
-	}
-	return byName
-}
-
 // DropOrphan returns a cache without a service's route, if that is an orphan from the given incarnation.
 // Otherwise it returns c.
 func (c *TableCache) DropOrphan(service, incarnation string) *TableCache {
@@ -89,7 +79,7 @@ func (c *TableCache) DropOrphan(service, incarnation string) *TableCache {
 	s := newServingBuilder(c)
 	s.drop(service)
 	delete(s.orphaned, service)
-	return s.cache(c.received, c.marks)
+	return s.cache(c.received, c.marks, slices.DeleteFunc(slices.Clone(c.lost), func(a LostAddress) bool { return a.Service == service }))
 }
 
 // ReasonOrphaned starts the message for a route that is still served although the table omits it.
@@ -119,6 +109,8 @@ type ApplyOptions struct {
 	Authenticated bool
 	// Validate, if set, returns an error for a route that cannot be served. Deletions skip it.
 	Validate func(Route) error
+	// Now becomes the [LostAddress.Removed] of the addresses that the update removes.
+	Now time.Time
 }
 
 // ApplyResult describes the effects of an update that a client should report.
@@ -172,9 +164,11 @@ func (c *TableCache) Apply(d Delta, opts ApplyOptions) (*TableCache, ApplyResult
 		maps.DeleteFunc(s.rejected, func(service, _ string) bool { return received.entry(service) == nil })
 	}
 	orphans := s.dropOrOrphan(gone, c.Received(), d.To)
-	s.releaseClaimedHosts(d.Changed)
+	s.releaseClaimedAddresses(d.Changed)
 	marks := c.orEmpty().marks.With(viewdiff.HighestEpoch{Epoch: d.Epoch, Version: d.To})
-	return s.cache(received, marks), ApplyResult{NewIncarnation: foreign, Orphaned: orphans}, nil
+	next := s.cache(received, marks, nil)
+	next.lost = c.orEmpty().lostAfter(next, opts.Now)
+	return next, ApplyResult{NewIncarnation: foreign, Orphaned: orphans}, nil
 }
 
 func validateDelta(d Delta) error {

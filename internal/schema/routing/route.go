@@ -86,6 +86,9 @@ type TCPPort struct {
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
+// address returns the port in the format of [LostAddress.Address].
+func (p TCPPort) address() string { return ":" + strconv.Itoa(p.Number) }
+
 // FromView reports whether gateways dispatch the route's requests from the service's view alone.
 func (r Route) FromView() bool { return r.ViewConcurrency > 0 }
 

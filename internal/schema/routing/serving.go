@@ -29,8 +29,8 @@ func newServingBuilder(c *TableCache) *servingBuilder {
 }
 
 // cache returns the cache that serves the builder's routes in place of received.
-func (s *servingBuilder) cache(received *Table, marks viewdiff.HighestEpochs) *TableCache {
-	return &TableCache{received, s.build(received.Version, received.Epoch), s.rejected, s.orphaned, marks}
+func (s *servingBuilder) cache(received *Table, marks viewdiff.HighestEpochs, lost []LostAddress) *TableCache {
+	return &TableCache{received, s.build(received.Version, received.Epoch), s.rejected, s.orphaned, marks, lost}
 }
 
 // add serves a received route if it is valid. Otherwise the service keeps its previous route.
@@ -188,33 +188,41 @@ func (s *servingBuilder) protectsOrphan(text string) bool {
 	return false
 }
 
-// releaseClaimedHosts removes the host names of changedRoutes from the outdated routes that are still
-// being served. This keeps each host name mapped to one service.
-func (s *servingBuilder) releaseClaimedHosts(changedRoutes []Route) {
+// releaseClaimedAddresses removes the host names and TCP ports of changedRoutes from the outdated routes that are still
+// being served. This keeps each of them mapped to one service.
+func (s *servingBuilder) releaseClaimedAddresses(changedRoutes []Route) {
 	if len(s.rejected)+len(s.orphaned) == 0 {
 		return
 	}
-	serviceByHost := map[string]string{} // service by host name
+	owners := map[string]string{} // service by address
 	for _, r := range changedRoutes {
 		if _, rejected := s.rejected[r.Service]; rejected {
 			continue
 		}
 		for _, h := range r.Hosts {
-			serviceByHost[h] = r.Service
+			owners[h] = r.Service
+		}
+		if r.TCP.Number != 0 {
+			owners[r.TCP.address()] = r.Service
 		}
 	}
 	for service := range s.rejected {
-		s.removeHosts(service, serviceByHost)
+		s.removeAddresses(service, owners)
 	}
 	for service := range s.orphaned {
-		s.removeHosts(service, serviceByHost)
+		s.removeAddresses(service, owners)
 	}
 }
 
-// removeHosts strips from a service's route the host names that now belong to another service.
-func (s *servingBuilder) removeHosts(service string, serviceByHost map[string]string) {
-	claimedByOther := func(h string) bool { owner, ok := serviceByHost[h]; return ok && owner != service }
-	if r, _ := s.t.Route(service); slices.ContainsFunc(r.Hosts, claimedByOther) {
+// removeAddresses strips from a service's route the addresses that now belong to another service.
+func (s *servingBuilder) removeAddresses(service string, owners map[string]string) {
+	claimedByOther := func(address string) bool { owner, ok := owners[address]; return ok && owner != service }
+	r, _ := s.t.Route(service)
+	losesPort := claimedByOther(r.TCP.address())
+	if losesPort {
+		r.TCP = TCPPort{}
+	}
+	if losesPort || slices.ContainsFunc(r.Hosts, claimedByOther) {
 		r.Hosts = slices.DeleteFunc(slices.Clone(r.Hosts), claimedByOther)
 		s.put(&entry{route: r, digest: DigestOf(r)})
 	}

@@ -151,8 +151,8 @@ type GatewayState struct {
 	Orphaned []string
 	// Denials has, for those of them that are rules with protection, encoded rules that refuse the same requests.
 	Denials map[string]string
-	// OrphanedAddresses is the gateway's [TableCache.OrphanedAddresses].
-	OrphanedAddresses map[string][]string
+	// LostAddresses is the gateway's [TableCache.LostAddresses], with times on the leader's clock.
+	LostAddresses []LostAddress
 	// PersistError is set if the gateway cannot write its table to disk.
 	PersistError string
 	// DiskFull is true while the gateway has less than its reserve of disk space for tables.

@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
@@ -300,14 +301,20 @@ func (c *Client) ackMessage() *pb.WatchRoutesRequest {
 	defer c.mu.Unlock()
 	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), DiskFull: c.diskFull}
 	nacks, orphaned, denials, size := c.applied.NackReasons(), c.applied.Orphaned(), c.applied.Denials(), 0
-	addresses := c.applied.OrphanedAddresses()
 	for _, service := range slices.Sorted(maps.Keys(nacks)) {
 		_, isOrphan := slices.BinarySearch(orphaned, service)
-		r := &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan, Addresses: addresses[service]}
+		r := &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan}
 		if size+len(denials[service]) <= maxDenialBytes { // the rest follow when the leader has recorded these
 			r.Denials, size = denials[service], size+len(denials[service])
 		}
 		m.Rejected = append(m.Rejected, r)
+	}
+	for _, a := range c.applied.LostAddresses() {
+		lost := &pb.LostAddress{Service: a.Service, Address: a.Address, Successor: a.Successor}
+		if !a.Removed.IsZero() {
+			lost.Age = durationpb.New(max(time.Since(a.Removed), 0))
+		}
+		m.LostAddresses = append(m.LostAddresses, lost)
 	}
 	if c.persistErr != nil {
 		m.PersistError = c.persistErr.Error()

@@ -77,7 +77,14 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	s.checkDriftLocked(g, wasDrifted)
 	g.Persisted = wire.Version(a.GetPersisted().GetVersion())
 	g.PersistError, g.DiskFull = a.GetPersistError(), a.GetDiskFull()
-	g.Rejected, g.Orphaned, g.Denials, g.OrphanedAddresses = nil, nil, nil, map[string][]string{}
+	g.Rejected, g.Orphaned, g.Denials, g.LostAddresses = nil, nil, nil, nil
+	for _, m := range a.GetLostAddresses() {
+		lost := routing.LostAddress{Service: m.GetService(), Address: m.GetAddress(), Successor: m.GetSuccessor()}
+		if m.GetAge() != nil {
+			lost.Removed = s.cfg.Clock().Add(-max(m.GetAge().AsDuration(), 0))
+		}
+		g.LostAddresses = append(g.LostAddresses, lost)
+	}
 	for _, r := range a.GetRejected() {
 		if g.Rejected == nil {
 			g.Rejected = map[string]string{}
@@ -85,7 +92,6 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 		g.Rejected[r.GetService()] = r.GetReason()
 		if r.GetOrphaned() {
 			g.Orphaned = append(g.Orphaned, r.GetService())
-			g.OrphanedAddresses[r.GetService()] = r.GetAddresses()
 		}
 		if r.GetDenials() != "" {
 			if g.Denials == nil {

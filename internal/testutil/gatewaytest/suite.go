@@ -137,7 +137,7 @@ func (l fakeLeader) table(versionCounter uint64, pairs ...string) *routing.Table
 	var routes []routing.Route
 	for i := 0; i < len(pairs); i += 2 {
 		routes = append(routes, routing.Route{
-			Service: pairs[i], Sequence: versionCounter, Hosts: []string{pairs[i] + ".localhost"},
+			Service: pairs[i], Sequence: versionCounter, Hosts: []string{pairs[i] + ".localhost", pairs[i] + ".example"},
 			Splits: []routing.Split{{Revision: pairs[i+1], Percent: 100, Group: pairs[i+1], Allowed: []string{pairs[i+1]}}},
 		})
 	}

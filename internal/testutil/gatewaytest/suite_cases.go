@@ -254,7 +254,8 @@ func testRoutesSurviveStoreLoss(s *suite) {
 	c.Offer(empty)
 	s.awaitSynced(c, "g", empty.Version)
 	s.assertRoute(g, "a", "a-1")
-	if st := c.States()[0]; len(st.Orphaned) != 1 || st.Orphaned[0] != "a" || !slices.Equal(st.OrphanedAddresses["a"], []string{"a.localhost"}) {
+	lost := []routing.LostAddress{{Service: "a", Address: "a.example"}}
+	if st := c.States()[0]; !slices.Equal(st.Orphaned, []string{"a"}) || !slices.Equal(st.LostAddresses, lost) {
 		s.Errorf("service a is not reported as orphaned: %+v", st)
 	}
 	named := l.table(2, "a", "a-1", "b", "b-1")
@@ -262,6 +263,18 @@ func testRoutesSurviveStoreLoss(s *suite) {
 	s.awaitSynced(c, "g", named.Version)
 	if st := c.States()[0]; len(st.Rejected) != 0 {
 		s.Errorf("routes are rejected after the orphaned service was republished: %+v", st)
+	}
+
+	c.Close()
+	l = newFakeLeader("k", 1)
+	c = s.Server(PublisherConfig{Admit: l.admit})
+	routes := l.table(1, "a", "a-1", "b", "b-1").Routes()
+	routes[0].Hosts, routes[1].Hosts = nil, []string{"a.example", "b.example"}
+	moved := routing.NewTable(l.table(1).Version, view.Epoch(l), routes)
+	c.Offer(moved)
+	s.awaitSynced(c, "g", moved.Version)
+	if lost = c.States()[0].LostAddresses; len(lost) != 1 || lost[0].Service != "a" || lost[0].Successor != "b" || lost[0].Removed.IsZero() {
+		s.Errorf("the host name of a is not reported as moved to b: %+v", lost)
 	}
 }
 
