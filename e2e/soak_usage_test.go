@@ -75,7 +75,8 @@ func growthTable(early, quiet, last usage) string {
 
 // addProcess records a process's usage, after forcing a garbage collection through pprof.
 func (l usage) addProcess(name string, pid int, ops string) error {
-	// The text profile ends with the heap's size just after the collection. The metric would add the garbage from writing the profile.
+	// The text profile ends with the heap's size just after the collection.
+	// The metric go_memstats_heap_alloc_bytes would add the garbage from writing the profile.
 	for range 2 { // the contents of a sync.Pool survive one collection
 		profile, err := fetch("http://" + ops + "/debug/pprof/heap?gc=1&debug=1")
 		if err != nil {
