@@ -107,11 +107,11 @@ func (p *permissions) hostUses(ctx context.Context) ([]hostUse, error) {
 		return uses, err
 	}
 	lost, err := p.state.LostAddresses(ctx)
-	for name, addresses := range lost {
-		for text := range addresses { // a port overlaps no host name
+	for name, reserved := range lost {
+		for text := range reserved.Until { // a port overlaps no host name
 			u := hostUse{name: name}
 			if strings.Contains(name, ".") {
-				u = routeUse(&rules.Set{Name: name}, "")
+				u = routeUse(&rules.Set{Name: name, Services: reserved.Backends}, "")
 			}
 			u.host, u.path = naming.CutPath(text)
 			u.lost = true
@@ -182,7 +182,7 @@ func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []s
 		host, path := naming.CutPath(text)
 		u := hostUse{host: host, path: path, name: name}
 		if err == nil && !slices.ContainsFunc(uses, func(other hostUse) bool { other.tenant, other.version = "", 0; return other == u }) {
-			err = cmp.Or(p.checkNewHost(ctx, u, uses), unreported)
+			err = cmp.Or(p.checkNewHost(ctx, u, uses), unreported, p.checkKnownAfterRestore(ctx, u, uses))
 		}
 	}
 	return err
@@ -194,6 +194,16 @@ func (p *permissions) checkNewHost(ctx context.Context, u hostUse, uses []hostUs
 		return p.checkIntercepted(ctx, u, uses)
 	}
 	return cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses), p.checkIntercepted(ctx, u, uses))
+}
+
+// checkKnownAfterRestore lets a scoped user add only a name that is in use or reserved, for a day after a restore.
+// checkNewHost decides whether it is that user's.
+func (p *permissions) checkKnownAfterRestore(ctx context.Context, u hostUse, uses []hostUse) error {
+	known := func(other hostUse) bool { return other.host == u.host && (other.path == "" || other.path == u.path) }
+	if p.deploysAnything() || p.state == nil || naming.IsLocalHost(u.host) || naming.IsInternalHost(u.host) || slices.ContainsFunc(uses, known) {
+		return nil
+	}
+	return p.state.CheckNoRecentRestore(ctx, "host name "+u.host+u.path)
 }
 
 // checkLostRoutesKnown requires a permission for every service until the gateways have reported after a restore.
@@ -289,7 +299,7 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 	}
 	s := &route.Set
 	if !same {
-		if err := p.checkKeptHosts(ctx, old); err != nil {
+		if err := p.checkKeptHosts(ctx, old, s.Hosts); err != nil {
 			return err
 		}
 	}
@@ -305,7 +315,7 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 		if len(old.Listeners) > 0 && slices.Contains(old.Hosts, u.host) {
 			continue
 		}
-		if err = cmp.Or(p.checkNewHost(ctx, u, uses), unreported); err != nil {
+		if err = cmp.Or(p.checkNewHost(ctx, u, uses), unreported, p.checkKnownAfterRestore(ctx, u, uses)); err != nil {
 			return fmt.Errorf("spec.hostnames[%d]: %w", i, err)
 		}
 	}
@@ -314,8 +324,8 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 
 // checkKeptHosts authorizes a change to a route for the host names that it has. Like a service, it may keep them.
 // But other rules could take the requests, or end the protection, of whatever shares one of the names, and
-// authenticate the requests for the paths and routes below a wildcard.
-func (p *permissions) checkKeptHosts(ctx context.Context, s *rules.Set) error {
+// authenticate the requests for the paths and routes below a wildcard. next has its host names after the change.
+func (p *permissions) checkKeptHosts(ctx context.Context, s *rules.Set, next []string) error {
 	if len(s.Listeners) == 0 || p.deploysAnything() {
 		return nil
 	} else if len(s.Hosts) == 0 {
@@ -328,8 +338,9 @@ func (p *permissions) checkKeptHosts(ctx context.Context, s *rules.Set) error {
 		}
 		watchHostName(ctx, host)
 		u := routeUse(s, host)
+		releases := !slices.Contains(next, host) && rules.DenyProtected(rules.Encode(s)) == "" // that cannot harm a lost user of the name
 		sharing := slices.DeleteFunc(slices.Clone(uses), func(other hostUse) bool {
-			return other.host != host && !(u.isAbove(other.host) && (other.route != nil || other.path != ""))
+			return releases && other.lost || other.host != host && !(u.isAbove(other.host) && (other.route != nil || other.path != ""))
 		})
 		err = cmp.Or(err, p.checkOverlaps(ctx, u, sharing))
 	}
@@ -374,7 +385,7 @@ func (p *permissions) checkOverlaps(ctx context.Context, u hostUse, uses []hostU
 	}
 	for _, other := range uses {
 		takes := other.host == u.host || u.matches(other.host) || other.isAbove(u.host) && rules.Specificity(other.host) >= closest
-		if !takes || u.route != nil && other.route != nil && u.route.Name == other.route.Name {
+		if !takes || u.route != nil && other.route != nil && !other.lost && u.route.Name == other.route.Name {
 			continue
 		}
 		if ok, err := p.controls(ctx, other); err != nil {

@@ -136,7 +136,7 @@ func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) erro
 	name := workloadpb.RouteSetName(c.Name, c.Old)
 	old, version, err := h.storedSet(ctx, name)
 	if user := h.authorizer.permissions(ctx); err == nil {
-		err = cmp.Or(user.checkKeptHosts(ctx, &old), user.checkLostRoutesKnown(ctx))
+		err = cmp.Or(user.checkKeptHosts(ctx, &old, nil), user.checkLostRoutesKnown(ctx))
 	}
 	if err != nil || version == 0 {
 		return err

@@ -633,12 +633,61 @@ func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
 	w.mustApply(resources(httpRoute("admin", onHost("admin.example"), toBackend("web"))))
 	w.put(rules.Kind.Name, "httproute.pay", rules.Set{Name: "httproute.pay", Lost: lost})
 	report(routing.GatewayState{})
-	if err := claim("a.pay.example"); errcode.CodeOf(err) != errcode.Forbidden {
+	if err := claim("a.pay.example"); errcode.CodeOf(err) != errcode.Forbidden || errcode.ReasonOf(err) == state.ReasonRecentRestore {
 		t.Errorf("afterwards: %v", err)
 	}
-	if err := claim("web.example"); err != nil {
-		t.Errorf("a free name: %v", err)
+	if err := claim("web.localhost"); err != nil {
+		t.Errorf("its default name: %v", err)
 	}
+}
+
+func TestRoutes_ScopedUserAddsOnlyOwnAddressesAfterARestore(t *testing.T) {
+	w := newResourceFixture(t)
+	w.mustApply(deploys("web", `"instances": 1`))
+	w.mustApply(`"deploys": [{"service": "db", "template": {"command": ["app"], "protocol": "tcp"}}]`)
+	w.mustApply(resources(httpRoute("web", onHost("moved.example"), toBackend("web"))))
+	w.cluster.Store(&service.ClusterState{TermAge: time.Minute})
+	backup := view.Version{Incarnation: "i", Epoch: 1001, Counter: 10}
+	restoredAgo := func(d time.Duration) {
+		w.put(service.KindRestore.Name, service.RestoreName, service.LostPeriod{To: ulid.MustNewDefault(time.Now().Add(-d)).String(), Backup: backup})
+	}
+	restoredAgo(time.Hour)
+	w.mu.Lock()
+	w.gateways = []routing.GatewayState{{Name: "g", LostAddresses: []routing.LostAddress{
+		{Service: "httproute.web", Address: "own.example", Backends: []string{"web"}},
+		{Service: "httproute.db", Address: "pay.example", Backends: []string{"pay"}},
+		{Service: "pay", Address: "moved.example"},
+		{Service: "db", Address: ":6000"},
+		{Service: "pay", Address: "outdated.example", Listed: view.Version{Incarnation: "i", Epoch: 1001, Counter: 9}},
+		{Service: "pay", Address: "earlier.example", Listed: view.Version{Incarnation: "i", Epoch: 1, Counter: 9}},
+	}}}
+	w.mu.Unlock()
+	scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web", "db"}})
+	check := func(request string, allowed bool) error {
+		t.Helper()
+		_, err := scoped.apply(request)
+		if allowed && err != nil || !allowed && errcode.CodeOf(err) != errcode.Forbidden {
+			t.Errorf("%s: %v, want allowed = %v", request, err, allowed)
+		}
+		return err
+	}
+	route := func(host string) string { return resources(httpRoute("web", onHost(host), toBackend("web"))) }
+	port := func(n string) string {
+		return resources(`{"name": "db", "service": {"exposure": {"tcpPort": ` + n + `}}}`)
+	}
+	check(route("own.example"), true) // this also gives up moved.example
+	check(port("6000"), true)
+	check(route("pay.example"), false)
+	for _, request := range []string{route("free.example"), deploys("web", `"hostNames": ["free.example"]`), port("6001")} {
+		if err := check(request, false); errcode.ReasonOf(err) != state.ReasonRecentRestore {
+			t.Errorf("%s: the reason is %q", request, errcode.ReasonOf(err))
+		}
+	}
+	restoredAgo(25 * time.Hour)
+	check(route("free.example"), true)
+	check(port("6001"), true)
+	check(route("outdated.example"), true)
+	check(route("earlier.example"), false)
 }
 
 func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {

@@ -35,6 +35,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Reasons for which a restore is refused, besides those of package backupfile.
@@ -300,14 +301,18 @@ func (r *Restore) copyBlobs(ctx context.Context, b bucket.Bucket) error {
 
 // stage writes the records that a restore adds or changes.
 func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
-	if err := leader.PrepareRestore(ctx, r.Staged, t.Store); err != nil {
+	epoch, err := leader.PrepareRestore(ctx, r.Staged, t.Store)
+	if err != nil {
 		return err
 	}
 	if err := secret.PrepareRestore(ctx, r.Staged, r.highestSecretVersion, time.Since(r.Time)); err != nil {
 		return err
 	}
 	var lost records.Tx
-	records.Overwrite(&lost, service.KindRestore, service.RestoreName, service.LostPeriod{From: r.ID, To: ulid.Make().String(), Jobs: r.lostJobs(ctx, t)})
+	records.Overwrite(&lost, service.KindRestore, service.RestoreName, service.LostPeriod{
+		From: r.ID, To: ulid.Make().String(), Jobs: r.lostJobs(ctx, t),
+		Backup: view.Version{Incarnation: r.Incarnation, Epoch: epoch, Counter: r.Sequence},
+	})
 	lost.Add(r.lostUserNumbers(ctx, t)...)
 	carotation.KeepLaterRotation(ctx, t.Store, r.ca, &lost)
 	r.removedPeers = peering.Removals{}
@@ -332,7 +337,7 @@ func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
 	ctx, end := audit.NewRecorder(r.Staged, nil).Begin(ctx, audit.Record{
 		Actor: audit.Actor(identity.Operator, t.Operator), Address: "local", Action: "RestoreBackup", Object: r.ID, Request: request,
 	}, false)
-	err := put(ctx, audit.Store{Store: r.Staged}, nameRestored, attempt)
+	err = put(ctx, audit.Store{Store: r.Staged}, nameRestored, attempt)
 	end(err)
 	return err
 }

@@ -530,8 +530,12 @@ type LostAddress struct {
 	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	// The time since the gateway stopped serving it for that entry. Unset if it still does.
 	Age *durationpb.Duration `protobuf:"bytes,3,opt,name=age,proto3" json:"age,omitempty"`
-	// Another entry that has gained it since, if there is one.
-	Successor     string `protobuf:"bytes,4,opt,name=successor,proto3" json:"successor,omitempty"`
+	// Another entry that gets its requests now, if there is one.
+	Successor string `protobuf:"bytes,4,opt,name=successor,proto3" json:"successor,omitempty"`
+	// The services that the entry named, if it is an HTTPRoute or GRPCRoute.
+	Backends []string `protobuf:"bytes,5,rep,name=backends,proto3" json:"backends,omitempty"`
+	// The gateway's table version before the loss. A backup that is newer has not lost the address.
+	Listed        *Version `protobuf:"bytes,6,opt,name=listed,proto3" json:"listed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -592,6 +596,20 @@ func (x *LostAddress) GetSuccessor() string {
 		return x.Successor
 	}
 	return ""
+}
+
+func (x *LostAddress) GetBackends() []string {
+	if x != nil {
+		return x.Backends
+	}
+	return nil
+}
+
+func (x *LostAddress) GetListed() *Version {
+	if x != nil {
+		return x.Listed
+	}
+	return nil
 }
 
 // ServiceRejection explains why a service's route, or a subscription to its view, was rejected.
@@ -4815,12 +4833,14 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\brejected\x18\x03 \x03(\v2\x1d.fairlead.v1.ServiceRejectionR\brejected\x12#\n" +
 	"\rpersist_error\x18\x04 \x01(\tR\fpersistError\x12\x1b\n" +
 	"\tdisk_full\x18\x05 \x01(\bR\bdiskFull\x12?\n" +
-	"\x0elost_addresses\x18\x06 \x03(\v2\x18.fairlead.v1.LostAddressR\rlostAddresses\"\x8c\x01\n" +
+	"\x0elost_addresses\x18\x06 \x03(\v2\x18.fairlead.v1.LostAddressR\rlostAddresses\"\xd6\x01\n" +
 	"\vLostAddress\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12+\n" +
 	"\x03age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03age\x12\x1c\n" +
-	"\tsuccessor\x18\x04 \x01(\tR\tsuccessor\"\xc9\x01\n" +
+	"\tsuccessor\x18\x04 \x01(\tR\tsuccessor\x12\x1a\n" +
+	"\bbackends\x18\x05 \x03(\tR\bbackends\x12,\n" +
+	"\x06listed\x18\x06 \x01(\v2\x14.fairlead.v1.VersionR\x06listed\"\xc9\x01\n" +
 	"\x10ServiceRejection\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12/\n" +
@@ -5277,88 +5297,89 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	7,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
 	6,  // 11: fairlead.v1.RouteAck.lost_addresses:type_name -> fairlead.v1.LostAddress
 	59, // 12: fairlead.v1.LostAddress.age:type_name -> google.protobuf.Duration
-	59, // 13: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
-	15, // 14: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	59, // 15: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
-	11, // 16: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
-	13, // 17: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
-	14, // 18: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
-	10, // 19: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
-	9,  // 20: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
-	60, // 21: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
-	12, // 22: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	61, // 23: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
-	18, // 24: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
-	20, // 25: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
-	8,  // 26: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	19, // 27: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	57, // 28: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	59, // 29: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	58, // 30: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	58, // 31: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	57, // 32: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	62, // 33: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
-	23, // 34: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
-	25, // 35: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
-	27, // 36: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	8,  // 37: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	48, // 38: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	52, // 39: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
-	22, // 40: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	24, // 41: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
-	26, // 42: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	4,  // 43: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	30, // 44: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	29, // 45: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
-	28, // 46: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
-	30, // 47: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
-	34, // 48: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	36, // 49: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	35, // 50: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	8,  // 51: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	19, // 52: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	51, // 53: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	33, // 54: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	32, // 55: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	36, // 56: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	59, // 57: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	57, // 58: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	59, // 59: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	33, // 60: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	7,  // 61: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	54, // 62: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	45, // 63: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	55, // 64: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	37, // 65: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	57, // 66: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	56, // 67: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	46, // 68: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	47, // 69: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	43, // 70: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
-	41, // 71: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
-	42, // 72: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
-	38, // 73: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
-	39, // 74: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
-	40, // 75: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
-	44, // 76: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
-	0,  // 77: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	49, // 78: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	59, // 79: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	50, // 80: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	30, // 81: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
-	53, // 82: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	24, // 83: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 84: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 85: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 86: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	21, // 87: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	17, // 88: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	31, // 89: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	88, // [88:90] is the sub-list for method output_type
-	86, // [86:88] is the sub-list for method input_type
-	86, // [86:86] is the sub-list for extension type_name
-	86, // [86:86] is the sub-list for extension extendee
-	0,  // [0:86] is the sub-list for field type_name
+	58, // 13: fairlead.v1.LostAddress.listed:type_name -> fairlead.v1.Version
+	59, // 14: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	15, // 15: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	59, // 16: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	11, // 17: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
+	13, // 18: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
+	14, // 19: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
+	10, // 20: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
+	9,  // 21: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
+	60, // 22: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
+	12, // 23: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
+	61, // 24: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	18, // 25: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
+	20, // 26: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
+	8,  // 27: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	19, // 28: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	57, // 29: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	59, // 30: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	58, // 31: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	58, // 32: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	57, // 33: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	62, // 34: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	23, // 35: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
+	25, // 36: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
+	27, // 37: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
+	8,  // 38: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	48, // 39: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	52, // 40: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	22, // 41: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
+	24, // 42: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
+	26, // 43: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
+	4,  // 44: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
+	30, // 45: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	29, // 46: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
+	28, // 47: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
+	30, // 48: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
+	34, // 49: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	36, // 50: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	35, // 51: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	8,  // 52: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	19, // 53: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	51, // 54: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	33, // 55: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	32, // 56: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	36, // 57: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	59, // 58: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	57, // 59: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	59, // 60: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	33, // 61: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	7,  // 62: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	54, // 63: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	45, // 64: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	55, // 65: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	37, // 66: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	57, // 67: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	56, // 68: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	46, // 69: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	47, // 70: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	43, // 71: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	41, // 72: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	42, // 73: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	38, // 74: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
+	39, // 75: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
+	40, // 76: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
+	44, // 77: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 78: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	49, // 79: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	59, // 80: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	50, // 81: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	30, // 82: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
+	53, // 83: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	24, // 84: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 85: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 86: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 87: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	21, // 88: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	17, // 89: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	31, // 90: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	89, // [89:91] is the sub-list for method output_type
+	87, // [87:89] is the sub-list for method input_type
+	87, // [87:87] is the sub-list for extension type_name
+	87, // [87:87] is the sub-list for extension extendee
+	0,  // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }

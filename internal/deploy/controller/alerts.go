@@ -48,7 +48,7 @@ func (c *Controller) Alerts() alert.List {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
 		cs := t.cluster.clusterState()
 		out = slices.Concat(out, unschedulableAlerts(cs), t.cache.volumeAlerts(cs), loopbackAlerts(cs))
-		out = append(t.recovery.addOrphanAlerts(out), reassignmentAlerts(t.recovery.gateways.States())...)
+		out = append(t.recovery.addOrphanAlerts(out), t.recovery.reassignmentAlerts()...)
 		unhealthy := t.cluster.unhealthyHosts()
 		out = append(out, slices.DeleteFunc(t.cluster.failures.Alerts(""), func(a alert.Alert) bool { return unhealthy[a.Details["host"]] != "" })...)
 		for host, message := range unhealthy {

@@ -152,28 +152,28 @@ func (r *recovery) recordLostRules(ctx context.Context) {
 
 // recordLostAddresses maintains the [service.LostAddresses]. Unless prune is set, it does so only while gateways report any.
 func (r *recovery) recordLostAddresses(ctx context.Context, prune bool) {
-	gateways := r.gateways.States()
-	if !prune && !slices.ContainsFunc(gateways, func(g routing.GatewayState) bool { return len(g.LostAddresses) > 0 }) {
+	reported := r.cache.lastRestore().Reported(r.gateways.States())
+	if !prune && len(reported) == 0 {
 		return
 	}
 	stored, err := records.List(ctx, r.leadership.Reader(), service.KindLostAddresses, "")
-	reserved := service.ReservedAddresses(stored, gateways)
-	for name, addresses := range reserved {
+	reserved := service.ReservedAddresses(stored, reported)
+	for name, lost := range reserved {
 		for _, claim := range r.cache.snapshot(name).Claims {
-			delete(addresses, claim.Value)
+			delete(lost.Until, claim.Value)
 		}
 	}
 	var writes []any
 	for _, old := range stored {
-		if len(reserved[old.Service]) == 0 {
+		if next := reserved[old.Service]; len(next.Until) == 0 {
 			writes = append(writes, records.Removal(service.KindLostAddresses, old.Service))
-		} else if maps.EqualFunc(old.Until, reserved[old.Service], time.Time.Equal) {
+		} else if maps.EqualFunc(old.Until, next.Until, time.Time.Equal) && slices.Equal(old.Backends, next.Backends) {
 			delete(reserved, old.Service)
 		}
 	}
-	for name, addresses := range reserved {
-		if len(addresses) > 0 && records.Key(service.KindLostAddresses, name).Validate() == nil {
-			writes = append(writes, records.Replacement(service.KindLostAddresses, name, service.LostAddresses{Service: name, Until: addresses}))
+	for name, lost := range reserved {
+		if len(lost.Until) > 0 && records.Key(service.KindLostAddresses, name).Validate() == nil {
+			writes = append(writes, records.Replacement(service.KindLostAddresses, name, lost))
 		}
 	}
 	if err == nil {
@@ -183,16 +183,14 @@ func (r *recovery) recordLostAddresses(ctx context.Context, prune bool) {
 }
 
 // reassignmentAlerts returns an alert for each address that a restore has taken from one service or route, and that another has.
-func reassignmentAlerts(gateways []routing.GatewayState) (out alert.List) {
+func (r *recovery) reassignmentAlerts() (out alert.List) {
 	seen := map[[2]string]bool{}
-	for _, g := range gateways {
-		for _, a := range g.LostAddresses {
-			if key := [2]string{a.Address, a.Successor}; a.Successor != "" && !a.Expired(time.Now()) && !seen[key] {
-				seen[key] = true
-				out.Add(ReasonAddressReassigned, "{address} now leads to {successor}, but led to {previous} before the store was restored. "+
-					"If that is not intended, remove it from {successor}, and add it to {previous} again.",
-					a.Address, strings.Replace(a.Successor, ".", "/", 1), strings.Replace(a.Service, ".", "/", 1))
-			}
+	for _, a := range r.cache.lastRestore().Reported(r.gateways.States()) {
+		if key := [2]string{a.Address, a.Successor}; a.Successor != "" && !seen[key] {
+			seen[key] = true
+			out.Add(ReasonAddressReassigned, "{address} now leads to {successor}, but led to {previous} before the store was restored. "+
+				"If that is not intended, add it to {previous} again. If {successor} has exactly that address, first remove it there.",
+				a.Address, strings.Replace(a.Successor, ".", "/", 1), strings.Replace(a.Service, ".", "/", 1))
 		}
 	}
 	return out

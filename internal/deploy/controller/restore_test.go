@@ -611,7 +611,7 @@ func TestRestore_ExclusiveRevisionWaitsAlthoughNoPeerRevealsIt(t *testing.T) {
 			r.gateways.Gateway("g1").Stop()
 			r.gateways.Gateway("g1").LoseDisk()
 			r.gateways.Gateway("g1").Start()
-			if err := leader.PrepareRestore(r.t.Context(), r.store, r.store); err != nil {
+			if _, err := leader.PrepareRestore(r.t.Context(), r.store, r.store); err != nil {
 				r.t.Fatal(err)
 			}
 			defer r.forbidOverlap(1)()

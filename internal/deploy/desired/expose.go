@@ -132,8 +132,8 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 	if err != nil {
 		return err
 	}
-	for name, addresses := range lost {
-		if name == e.Service || e.TCPPort == oldPort || addresses[":"+port].IsZero() {
+	for name, reserved := range lost {
+		if name == e.Service || e.TCPPort == oldPort || reserved.Until[":"+port].IsZero() {
 			continue
 		}
 		if by.Tenant != "" || w.State.GatewayWithOrphanedRoute(name) != "" { // an unscoped user may take a port that is merely reserved
@@ -145,6 +145,11 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 		var other policy.Exposure
 		if other, _, _, err = records.Get(ctx, w.Store, policy.KindExposure, holder); other.TCPPort == e.TCPPort {
 			return taken
+		}
+	}
+	if by.Tenant != "" && e.TCPPort != oldPort && lost[e.Service].Until[":"+port].IsZero() {
+		if err := w.State.CheckNoRecentRestore(ctx, "TCP port "+port); err != nil {
+			return err
 		}
 	}
 	records.Put(tx, policy.KindTCPPort, port, version, e.Service)

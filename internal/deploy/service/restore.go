@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // KindRestore and RestoreName are the key of the [LostPeriod] of the latest restore.
@@ -22,6 +23,8 @@ var KindRestore, RestoreName = kind.New[LostPeriod]("restore"), "latest"
 type LostPeriod struct {
 	From string `json:"from"`
 	To   string `json:"to"`
+	// Backup identifies the backup's leader term and last commit.
+	Backup view.Version `json:"backup,omitzero"`
 	// Jobs lists the jobs that the replaced store had and the backup lacks.
 	Jobs []string `json:"jobs,omitempty"`
 }
@@ -350,32 +353,49 @@ var KindLostAddresses = kind.New[LostAddresses]("lost-addresses")
 type LostAddresses struct {
 	// Service is the [routing.LostAddress.Service].
 	Service string `json:"service"`
+	// Backends has the sorted [routing.LostAddress.Backends].
+	Backends []string `json:"backends,omitempty"`
 	// Until has, by [routing.LostAddress.Address], when its reservation ends.
 	Until map[string]time.Time `json:"until"`
 }
 
-// ReservedAddresses returns, by service, the [LostAddresses.Until] of the stored and reported reservations that have not ended.
+// Reported returns the gateways' lost addresses, except those that have expired or are from a table that preceded the backup.
+func (p LostPeriod) Reported(gateways []routing.GatewayState) (all []routing.LostAddress) {
+	for _, g := range gateways {
+		all = append(all, g.LostAddresses...)
+	}
+	return slices.DeleteFunc(all, func(a routing.LostAddress) bool {
+		v, b := a.Listed, p.Backup
+		outdated := !b.IsZero() && v.Incarnation == b.Incarnation && v.Epoch <= b.Epoch && v.Counter <= b.Counter
+		return outdated && !routing.PrecedesRestore(v, b.Epoch) || a.Expired(time.Now()) // an earlier restore's losses still count
+	})
+}
+
+// ReservedAddresses merges, by service, the stored and reported reservations that have not ended.
 // A report extends a stored one only by more than an hour, so that the record need not be written often.
-func ReservedAddresses(stored []LostAddresses, gateways []routing.GatewayState) map[string]map[string]time.Time {
-	now, byService := time.Now(), map[string]map[string]time.Time{}
-	reserve := func(name, address string, until time.Time) {
-		if until.Before(now) || until.Sub(byService[name][address]) <= time.Hour {
+func ReservedAddresses(stored []LostAddresses, reported []routing.LostAddress) map[string]LostAddresses {
+	now, byService := time.Now(), map[string]LostAddresses{}
+	reserve := func(name, address string, backends []string, until time.Time) {
+		if until.Before(now) {
 			return
 		}
-		if byService[name] == nil {
-			byService[name] = map[string]time.Time{}
+		lost, found := byService[name]
+		if !found {
+			lost = LostAddresses{Service: name, Until: map[string]time.Time{}}
 		}
-		byService[name][address] = until
+		if until.Sub(lost.Until[address]) > time.Hour {
+			lost.Until[address] = until
+		}
+		lost.Backends = slices.Compact(slices.Sorted(slices.Values(append(lost.Backends, backends...))))
+		byService[name] = lost
 	}
 	for _, lost := range stored {
 		for address, until := range lost.Until {
-			reserve(lost.Service, address, until)
+			reserve(lost.Service, address, lost.Backends, until)
 		}
 	}
-	for _, g := range gateways {
-		for _, a := range g.LostAddresses {
-			reserve(a.Service, a.Address, cmp.Or(a.Removed, now).Add(routing.LostAddressPeriod))
-		}
+	for _, a := range reported {
+		reserve(a.Service, a.Address, a.Backends, cmp.Or(a.Removed, now).Add(routing.LostAddressPeriod))
 	}
 	return byService
 }

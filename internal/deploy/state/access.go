@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -121,10 +122,26 @@ func (rd *Reader) CheckLostRoutesKnown(ctx context.Context, epoch uint64) error 
 }
 
 // LostAddresses returns the current [service.ReservedAddresses].
-func (rd *Reader) LostAddresses(ctx context.Context) (map[string]map[string]time.Time, error) {
+func (rd *Reader) LostAddresses(ctx context.Context) (map[string]service.LostAddresses, error) {
 	gateways := rd.Gateways.States() // first, because a report may be stored and then withdrawn
 	stored, err := records.List(ctx, rd.Store, service.KindLostAddresses, "")
-	return service.ReservedAddresses(stored, gateways), err
+	restore, _, _, restoreErr := records.Get(ctx, rd.Store, service.KindRestore, service.RestoreName)
+	return service.ReservedAddresses(stored, restore.Reported(gateways)), cmp.Or(err, records.IgnoreCorrupt(restoreErr))
+}
+
+// ReasonRecentRestore is the reason code for a host name or TCP port that a scoped user cannot add yet after a restore.
+const ReasonRecentRestore = "RecentRestore"
+
+// CheckNoRecentRestore returns an error for a day after a restore. An address that seems free may then be another team's,
+// because gateways do not know every name, and may have been lost too. what names the address in the message.
+func (rd *Reader) CheckNoRecentRestore(ctx context.Context, what string) error {
+	lost, _, _, err := records.Get(ctx, rd.Store, service.KindRestore, service.RestoreName)
+	if err != nil || !lost.AwaitsGateways() {
+		return records.IgnoreCorrupt(err)
+	}
+	return errcode.New(errcode.Forbidden, "ask an administrator to add it, or wait until a day after the restore",
+		"cannot add %s yet: the store was restored at %s, and another team may have had it", what, lost.End().UTC().Format(time.RFC3339)).
+		WithReason(ReasonRecentRestore)
 }
 
 // RequiresMTLS reports whether the region gives every new revision of a service mutual TLS.

@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // LostAddressPeriod is how long a gateway reports a [LostAddress] after it has stopped serving it.
@@ -20,9 +23,13 @@ type LostAddress struct {
 	Service string `json:"service"`
 	// Address is a host name with its path, if any, or a TCP port as ":PORT".
 	Address string `json:"address"`
+	// Backends has the [rules.Set.References] of Service, if that is an HTTPRoute or GRPCRoute.
+	Backends []string `json:"backends,omitempty"`
+	// Listed is the gateway's table version before the loss. A backup that is newer has not lost the address.
+	Listed view.Version `json:"listed"`
 	// Removed is when the gateway stopped serving it for Service. It is zero while an orphan has it.
 	Removed time.Time `json:"removed,omitzero"`
-	// Successor is the [Route.Service] of another route that has gained it since, if there is one.
+	// Successor is the [Route.Service] of another route that gets its requests now, if there is one.
 	Successor string `json:"successor,omitempty"`
 }
 
@@ -34,19 +41,20 @@ func (a LostAddress) Expired(now time.Time) bool {
 // LostAddresses returns the lost addresses, sorted by service and address. Some may have expired. The caller must not modify them.
 func (c *TableCache) LostAddresses() []LostAddress { return c.orEmpty().lost }
 
-// addresses returns r's values for [LostAddress.Address]. It omits the default names, which no other service can take.
-func (r Route) addresses() []string {
-	all := slices.Clone(r.Hosts)
+// addresses returns r's values for [LostAddress.Address] and [LostAddress.Backends]. It omits the default names, which no
+// other service can take.
+func (r Route) addresses() (all, backends []string) {
+	all = slices.Clone(r.Hosts)
 	sets, _ := rules.Decode(r.Rules) // they are being served, so they are valid
 	for _, set := range sets {
 		if len(set.Listeners) > 0 {
-			all = append(all, set.Hosts...)
+			all, backends = append(all, set.Hosts...), append(backends, set.References()...)
 		}
 	}
 	if r.TCP.Number != 0 {
 		all = append(all, r.TCP.address())
 	}
-	return slices.DeleteFunc(all, func(a string) bool { return r.Deleted || naming.IsLocalHost(a) || naming.IsInternalHost(a) })
+	return slices.DeleteFunc(all, func(a string) bool { return r.Deleted || naming.IsLocalHost(a) || naming.IsInternalHost(a) }), backends
 }
 
 type serviceAddress struct{ service, address string }
@@ -62,28 +70,30 @@ func (c *TableCache) lostAfter(next *TableCache, now time.Time) []LostAddress {
 		return nil
 	}
 	gainedBy, deleted := map[string]string{}, map[string]bool{}
-	changed, _ := next.serving.Diff(c.serving)
+	changed, dropped := next.serving.Diff(c.serving)
+	moved := len(dropped) > 0
 	for _, r := range changed {
 		deleted[r.Service] = r.Deleted && !restored // a tombstone from the backup is older than the loss
-		before := c.servedAddresses(r.Service)
-		for _, address := range r.addresses() {
+		before, after := c.servedAddresses(r.Service), next.servedAddresses(r.Service)
+		moved = moved || r.Rules != "" || !slices.Equal(before, after)
+		for _, address := range after {
 			if _, hadIt := lost[serviceAddress{r.Service, address}]; !hadIt && !slices.Contains(before, address) {
 				gainedBy[address] = r.Service
 			}
 		}
 	}
 	var out []LostAddress
+	holders := sync.OnceValue(next.serving.holders)
 	for _, a := range lost {
 		_, isOrphan := next.orphaned[a.Service]
 		served := slices.Contains(next.servedAddresses(a.Service), a.Address)
-		if deleted[a.Service] || served && !isOrphan {
+		switch {
+		case deleted[a.Service] || served && !isOrphan:
 			continue
-		}
-		if !served && a.Removed.IsZero() {
-			a.Removed = now
-		}
-		if !slices.Contains(next.servedAddresses(a.Successor), a.Address) {
-			a.Successor = gainedBy[a.Address]
+		case !served && moved:
+			a.Removed, a.Successor = cmp.Or(a.Removed, now), a.successorAmong(holders())
+		case served && !slices.Contains(next.servedAddresses(a.Successor), a.Address):
+			a.Successor = gainedBy[a.Address] // an HTTPRoute or GRPCRoute takes precedence over the orphan
 		}
 		out = append(out, a)
 	}
@@ -103,8 +113,10 @@ func (c *TableCache) possiblyLost(next *TableCache, restored bool, now time.Time
 		}
 	}
 	for _, service := range services {
-		for _, address := range c.servedAddresses(service) {
-			lost[serviceAddress{service, address}] = LostAddress{Service: service, Address: address}
+		r, _ := c.serving.Route(service)
+		addresses, backends := r.addresses()
+		for _, address := range addresses {
+			lost[serviceAddress{service, address}] = LostAddress{Service: service, Address: address, Backends: backends, Listed: c.received.Version}
 		}
 	}
 	for _, a := range c.lost {
@@ -117,5 +129,49 @@ func (c *TableCache) possiblyLost(next *TableCache, restored bool, now time.Time
 
 func (c *TableCache) servedAddresses(service string) []string {
 	r, _ := c.serving.Route(service)
-	return r.addresses()
+	all, _ := r.addresses()
+	return all
+}
+
+// holder is a service, or an HTTPRoute or GRPCRoute with its back ends.
+type holder struct {
+	name     string
+	backends []string
+}
+
+// holders returns the routes that have each address.
+func (t *Table) holders() map[string][]holder {
+	byAddress := map[string][]holder{}
+	for _, r := range t.Routes() {
+		addresses, backends := r.addresses()
+		for _, address := range addresses {
+			byAddress[address] = append(byAddress[address], holder{r.Service, backends})
+		}
+	}
+	return byAddress
+}
+
+// successorAmong returns the holder of a's address, or else of the closest shorter path or wildcard that covers it. It
+// returns "" if there is none, or if the requests reach the same service as before.
+func (a LostAddress) successorAmong(holders map[string][]holder) string {
+	host, fullPath := naming.CutPath(a.Address)
+	for depth, more := 0, true; more; depth++ {
+		for path := fullPath; ; path = path[:strings.LastIndexByte(path, '/')] {
+			for _, h := range holders[host+path] {
+				if depth > 1 && path == "" && !strings.Contains(h.name, ".") { // a service's wildcard stands for one label
+					continue
+				}
+				if h.name == a.Service || slices.Contains(a.Backends, h.name) || slices.Contains(h.backends, a.Service) {
+					return ""
+				}
+				return h.name
+			}
+			if path == "" {
+				break
+			}
+		}
+		_, host, more = strings.Cut(strings.TrimPrefix(host, "*."), ".")
+		host = "*." + host
+	}
+	return ""
 }

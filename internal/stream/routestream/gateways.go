@@ -79,7 +79,9 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	g.PersistError, g.DiskFull = a.GetPersistError(), a.GetDiskFull()
 	g.Rejected, g.Orphaned, g.Denials, g.LostAddresses = nil, nil, nil, nil
 	for _, m := range a.GetLostAddresses() {
-		lost := routing.LostAddress{Service: m.GetService(), Address: m.GetAddress(), Successor: m.GetSuccessor()}
+		lost := routing.LostAddress{
+			Service: m.GetService(), Address: m.GetAddress(), Successor: m.GetSuccessor(), Backends: m.GetBackends(), Listed: wire.Version(m.GetListed()),
+		}
 		if m.GetAge() != nil {
 			lost.Removed = s.cfg.Clock().Add(-max(m.GetAge().AsDuration(), 0))
 		}

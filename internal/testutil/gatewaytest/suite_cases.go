@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -254,8 +255,8 @@ func testRoutesSurviveStoreLoss(s *suite) {
 	c.Offer(empty)
 	s.awaitSynced(c, "g", empty.Version)
 	s.assertRoute(g, "a", "a-1")
-	lost := []routing.LostAddress{{Service: "a", Address: "a.example"}}
-	if st := c.States()[0]; !slices.Equal(st.Orphaned, []string{"a"}) || !slices.Equal(st.LostAddresses, lost) {
+	lost := []routing.LostAddress{{Service: "a", Address: "a.example", Listed: one.Version}}
+	if st := c.States()[0]; !slices.Equal(st.Orphaned, []string{"a"}) || !reflect.DeepEqual(st.LostAddresses, lost) {
 		s.Errorf("service a is not reported as orphaned: %+v", st)
 	}
 	named := l.table(2, "a", "a-1", "b", "b-1")
