@@ -108,10 +108,10 @@ func (p *permissions) hostUses(ctx context.Context) ([]hostUse, error) {
 	}
 	lost, err := p.state.LostAddresses(ctx)
 	for name, reserved := range lost {
-		for text := range reserved.Until { // a port overlaps no host name
+		for text, a := range reserved { // a port overlaps no host name
 			u := hostUse{name: name}
 			if strings.Contains(name, ".") {
-				u = routeUse(&rules.Set{Name: name, Services: reserved.Backends}, "")
+				u = routeUse(&rules.Set{Name: name, Services: a.Backends}, "")
 			}
 			u.host, u.path = naming.CutPath(text)
 			u.lost = true

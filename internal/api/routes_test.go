@@ -652,16 +652,19 @@ func TestRoutes_ScopedUserAddsOnlyOwnAddressesAfterARestore(t *testing.T) {
 		w.put(service.KindRestore.Name, service.RestoreName, service.LostPeriod{To: ulid.MustNewDefault(time.Now().Add(-d)).String(), Backup: backup})
 	}
 	restoredAgo(time.Hour)
+	givenUp := routing.LostAddress{Service: "web", Address: "former.example", Listed: view.Version{Incarnation: "i", Epoch: 1001, Counter: 20}}
 	w.mu.Lock()
-	w.gateways = []routing.GatewayState{{Name: "g", LostAddresses: []routing.LostAddress{
+	w.gateways = []routing.GatewayState{{Name: "g", Losses: routing.Losses{Addresses: []routing.LostAddress{
 		{Service: "httproute.web", Address: "own.example", Backends: []string{"web"}},
 		{Service: "httproute.db", Address: "pay.example", Backends: []string{"pay"}},
 		{Service: "pay", Address: "moved.example"},
 		{Service: "db", Address: ":6000"},
 		{Service: "pay", Address: "outdated.example", Listed: view.Version{Incarnation: "i", Epoch: 1001, Counter: 9}},
 		{Service: "pay", Address: "earlier.example", Listed: view.Version{Incarnation: "i", Epoch: 1, Counter: 9}},
-	}}}
+		givenUp,
+	}}}, {Name: "current", Losses: routing.Losses{Tables: []view.Version{{Incarnation: "i", Epoch: 1002, Counter: 30}}}}}
 	w.mu.Unlock()
+	w.put(service.KindLostAddresses.Name, "web", service.LostAddresses{Service: "web", Addresses: map[string]routing.LostAddress{givenUp.Address: givenUp}})
 	scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web", "db"}})
 	check := func(request string, allowed bool) error {
 		t.Helper()
@@ -678,6 +681,7 @@ func TestRoutes_ScopedUserAddsOnlyOwnAddressesAfterARestore(t *testing.T) {
 	check(route("own.example"), true) // this also gives up moved.example
 	check(port("6000"), true)
 	check(route("pay.example"), false)
+	check(route("former.example"), false)
 	for _, request := range []string{route("free.example"), deploys("web", `"hostNames": ["free.example"]`), port("6001")} {
 		if err := check(request, false); errcode.ReasonOf(err) != state.ReasonRecentRestore {
 			t.Errorf("%s: the reason is %q", request, errcode.ReasonOf(err))
@@ -702,10 +706,10 @@ func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {
 		}
 		g := routing.GatewayState{Name: "g"}
 		for name, addresses := range map[string][]string{"pay": addresses, "httproute.docs": {"*.docs.example"}} {
-			lost := service.LostAddresses{Service: name, Until: map[string]time.Time{}}
+			lost := service.LostAddresses{Service: name, Addresses: map[string]routing.LostAddress{}}
 			for _, address := range addresses {
-				g.LostAddresses = append(g.LostAddresses, routing.LostAddress{Service: name, Address: address, Removed: time.Now().Add(-age)})
-				lost.Until[address] = time.Now().Add(routing.LostAddressPeriod - age)
+				lost.Addresses[address] = routing.LostAddress{Service: name, Address: address, Removed: time.Now().Add(-age)}
+				g.Losses.Addresses = append(g.Losses.Addresses, lost.Addresses[address])
 			}
 			if known != "reported" {
 				w.put(service.KindLostAddresses.Name, name, lost)

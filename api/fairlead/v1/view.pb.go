@@ -444,6 +444,8 @@ type RouteAck struct {
 	// Set if the disk is so full that the gateway has less than its reserve for route tables.
 	DiskFull      bool           `protobuf:"varint,5,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
 	LostAddresses []*LostAddress `protobuf:"bytes,6,rep,name=lost_addresses,json=lostAddresses,proto3" json:"lost_addresses,omitempty"`
+	// The version of the table before each of the last restores, oldest first.
+	LostTables    []*Version `protobuf:"bytes,7,rep,name=lost_tables,json=lostTables,proto3" json:"lost_tables,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -520,6 +522,13 @@ func (x *RouteAck) GetLostAddresses() []*LostAddress {
 	return nil
 }
 
+func (x *RouteAck) GetLostTables() []*Version {
+	if x != nil {
+		return x.LostTables
+	}
+	return nil
+}
+
 // LostAddress is a host name or TCP port that a gateway served before the store was restored or replaced, and that
 // the store has not given to the same service or route again.
 type LostAddress struct {
@@ -534,7 +543,7 @@ type LostAddress struct {
 	Successor string `protobuf:"bytes,4,opt,name=successor,proto3" json:"successor,omitempty"`
 	// The services that the entry named, if it is an HTTPRoute or GRPCRoute.
 	Backends []string `protobuf:"bytes,5,rep,name=backends,proto3" json:"backends,omitempty"`
-	// The gateway's table version before the loss. A backup that is newer has not lost the address.
+	// The gateway's table version before the loss. A later backup or lost table knows better who had the address.
 	Listed        *Version `protobuf:"bytes,6,opt,name=listed,proto3" json:"listed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4826,14 +4835,16 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\fpeer_address\x18\x96\x01 \x01(\tR\vpeerAddress\"U\n" +
 	"\vSnapshotRef\x12.\n" +
 	"\aversion\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\aversion\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xb4\x02\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xeb\x02\n" +
 	"\bRouteAck\x122\n" +
 	"\aserving\x18\x01 \x01(\v2\x18.fairlead.v1.SnapshotRefR\aserving\x126\n" +
 	"\tpersisted\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x129\n" +
 	"\brejected\x18\x03 \x03(\v2\x1d.fairlead.v1.ServiceRejectionR\brejected\x12#\n" +
 	"\rpersist_error\x18\x04 \x01(\tR\fpersistError\x12\x1b\n" +
 	"\tdisk_full\x18\x05 \x01(\bR\bdiskFull\x12?\n" +
-	"\x0elost_addresses\x18\x06 \x03(\v2\x18.fairlead.v1.LostAddressR\rlostAddresses\"\xd6\x01\n" +
+	"\x0elost_addresses\x18\x06 \x03(\v2\x18.fairlead.v1.LostAddressR\rlostAddresses\x125\n" +
+	"\vlost_tables\x18\a \x03(\v2\x14.fairlead.v1.VersionR\n" +
+	"lostTables\"\xd6\x01\n" +
 	"\vLostAddress\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12+\n" +
@@ -5296,90 +5307,91 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	7,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
 	6,  // 11: fairlead.v1.RouteAck.lost_addresses:type_name -> fairlead.v1.LostAddress
-	59, // 12: fairlead.v1.LostAddress.age:type_name -> google.protobuf.Duration
-	58, // 13: fairlead.v1.LostAddress.listed:type_name -> fairlead.v1.Version
-	59, // 14: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
-	15, // 15: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	59, // 16: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
-	11, // 17: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
-	13, // 18: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
-	14, // 19: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
-	10, // 20: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
-	9,  // 21: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
-	60, // 22: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
-	12, // 23: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	61, // 24: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
-	18, // 25: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
-	20, // 26: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
-	8,  // 27: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	19, // 28: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	57, // 29: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	59, // 30: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	58, // 31: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	58, // 32: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	57, // 33: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	62, // 34: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
-	23, // 35: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
-	25, // 36: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
-	27, // 37: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	8,  // 38: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	48, // 39: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	52, // 40: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
-	22, // 41: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	24, // 42: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
-	26, // 43: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	4,  // 44: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	30, // 45: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	29, // 46: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
-	28, // 47: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
-	30, // 48: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
-	34, // 49: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	36, // 50: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	35, // 51: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	8,  // 52: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	19, // 53: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	51, // 54: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	33, // 55: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	32, // 56: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	36, // 57: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	59, // 58: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	57, // 59: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	59, // 60: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	33, // 61: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	7,  // 62: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	54, // 63: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	45, // 64: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	55, // 65: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	37, // 66: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	57, // 67: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	56, // 68: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	46, // 69: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	47, // 70: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	43, // 71: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
-	41, // 72: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
-	42, // 73: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
-	38, // 74: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
-	39, // 75: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
-	40, // 76: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
-	44, // 77: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
-	0,  // 78: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	49, // 79: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	59, // 80: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	50, // 81: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	30, // 82: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
-	53, // 83: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	24, // 84: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 85: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 86: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 87: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	21, // 88: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	17, // 89: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	31, // 90: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	89, // [89:91] is the sub-list for method output_type
-	87, // [87:89] is the sub-list for method input_type
-	87, // [87:87] is the sub-list for extension type_name
-	87, // [87:87] is the sub-list for extension extendee
-	0,  // [0:87] is the sub-list for field type_name
+	58, // 12: fairlead.v1.RouteAck.lost_tables:type_name -> fairlead.v1.Version
+	59, // 13: fairlead.v1.LostAddress.age:type_name -> google.protobuf.Duration
+	58, // 14: fairlead.v1.LostAddress.listed:type_name -> fairlead.v1.Version
+	59, // 15: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	15, // 16: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	59, // 17: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	11, // 18: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
+	13, // 19: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
+	14, // 20: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
+	10, // 21: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
+	9,  // 22: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
+	60, // 23: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
+	12, // 24: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
+	61, // 25: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	18, // 26: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
+	20, // 27: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
+	8,  // 28: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	19, // 29: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	57, // 30: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	59, // 31: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	58, // 32: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	58, // 33: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	57, // 34: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	62, // 35: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	23, // 36: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
+	25, // 37: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
+	27, // 38: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
+	8,  // 39: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	48, // 40: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	52, // 41: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	22, // 42: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
+	24, // 43: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
+	26, // 44: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
+	4,  // 45: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
+	30, // 46: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	29, // 47: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
+	28, // 48: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
+	30, // 49: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
+	34, // 50: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	36, // 51: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	35, // 52: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	8,  // 53: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	19, // 54: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	51, // 55: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	33, // 56: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	32, // 57: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	36, // 58: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	59, // 59: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	57, // 60: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	59, // 61: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	33, // 62: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	7,  // 63: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	54, // 64: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	45, // 65: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	55, // 66: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	37, // 67: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	57, // 68: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	56, // 69: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	46, // 70: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	47, // 71: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	43, // 72: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	41, // 73: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	42, // 74: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	38, // 75: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
+	39, // 76: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
+	40, // 77: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
+	44, // 78: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 79: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	49, // 80: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	59, // 81: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	50, // 82: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	30, // 83: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
+	53, // 84: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	24, // 85: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 86: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 87: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 88: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	21, // 89: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	17, // 90: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	31, // 91: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	90, // [90:92] is the sub-list for method output_type
+	88, // [88:90] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }

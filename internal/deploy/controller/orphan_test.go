@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
@@ -52,7 +53,7 @@ func (r *fixture) publishHostNames(name string, hosts ...string) {
 
 func (r *fixture) isReserved(address, name string) bool {
 	lost, _ := get[service.LostAddresses](r, service.KindLostAddresses.Name, name)
-	return !lost.Until[address].IsZero()
+	return !lost.Addresses[address].Removed.IsZero()
 }
 
 func TestOrphan_ReassignedHostNameRaisesAnAlert(t *testing.T) {
@@ -76,8 +77,11 @@ func TestOrphan_ReassignedHostNameRaisesAnAlert(t *testing.T) {
 
 func TestOrphan_EndedReservationIsRemoved(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		until := map[string]time.Time{"old.example": time.Now().Add(time.Minute), ":6000": time.Now().Add(3 * time.Minute)}
-		r.put(store.Key{Kind: service.KindLostAddresses.Name, Name: "hello"}, 0, service.LostAddresses{Service: "hello", Until: until})
+		lost := service.LostAddresses{Service: "hello", Addresses: map[string]routing.LostAddress{}}
+		for address, left := range map[string]time.Duration{"old.example": time.Minute, ":6000": 3 * time.Minute} {
+			lost.Addresses[address] = routing.LostAddress{Service: "hello", Address: address, Removed: time.Now().Add(left - routing.LostAddressPeriod)}
+		}
+		r.put(store.Key{Kind: service.KindLostAddresses.Name, Name: "hello"}, 0, lost)
 		r.start(options{})
 		time.Sleep(2 * time.Minute)
 		if r.isReserved("old.example", "hello") || !r.isReserved(":6000", "hello") {

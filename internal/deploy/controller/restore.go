@@ -152,28 +152,29 @@ func (r *recovery) recordLostRules(ctx context.Context) {
 
 // recordLostAddresses maintains the [service.LostAddresses]. Unless prune is set, it does so only while gateways report any.
 func (r *recovery) recordLostAddresses(ctx context.Context, prune bool) {
-	reported := r.cache.lastRestore().Reported(r.gateways.States())
-	if !prune && len(reported) == 0 {
+	restore, gateways := r.cache.lastRestore(), r.gateways.States()
+	if !prune && len(restore.Reported(gateways)) == 0 {
 		return
 	}
 	stored, err := records.List(ctx, r.leadership.Reader(), service.KindLostAddresses, "")
-	reserved := service.ReservedAddresses(stored, reported)
-	for name, lost := range reserved {
+	reserved := restore.Reserved(stored, gateways)
+	for name, addresses := range reserved {
 		for _, claim := range r.cache.snapshot(name).Claims {
-			delete(lost.Until, claim.Value)
+			delete(addresses, claim.Value)
 		}
 	}
 	var writes []any
+	same := func(a, b routing.LostAddress) bool { return a.Listed == b.Listed && a.Removed.Equal(b.Removed) }
 	for _, old := range stored {
-		if next := reserved[old.Service]; len(next.Until) == 0 {
+		if len(reserved[old.Service]) == 0 {
 			writes = append(writes, records.Removal(service.KindLostAddresses, old.Service))
-		} else if maps.EqualFunc(old.Until, next.Until, time.Time.Equal) && slices.Equal(old.Backends, next.Backends) {
+		} else if maps.EqualFunc(old.Addresses, reserved[old.Service], same) {
 			delete(reserved, old.Service)
 		}
 	}
-	for name, lost := range reserved {
-		if len(lost.Until) > 0 && records.Key(service.KindLostAddresses, name).Validate() == nil {
-			writes = append(writes, records.Replacement(service.KindLostAddresses, name, lost))
+	for name, addresses := range reserved {
+		if len(addresses) > 0 && records.Key(service.KindLostAddresses, name).Validate() == nil {
+			writes = append(writes, records.Replacement(service.KindLostAddresses, name, service.LostAddresses{Service: name, Addresses: addresses}))
 		}
 	}
 	if err == nil {

@@ -133,7 +133,7 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 		return err
 	}
 	for name, reserved := range lost {
-		if name == e.Service || e.TCPPort == oldPort || reserved.Until[":"+port].IsZero() {
+		if name == e.Service || e.TCPPort == oldPort || reserved[":"+port].Address == "" {
 			continue
 		}
 		if by.Tenant != "" || w.State.GatewayWithOrphanedRoute(name) != "" { // an unscoped user may take a port that is merely reserved
@@ -147,7 +147,7 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 			return taken
 		}
 	}
-	if by.Tenant != "" && e.TCPPort != oldPort && lost[e.Service].Until[":"+port].IsZero() {
+	if by.Tenant != "" && e.TCPPort != oldPort && lost[e.Service][":"+port].Address == "" {
 		if err := w.State.CheckNoRecentRestore(ctx, "TCP port "+port); err != nil {
 			return err
 		}

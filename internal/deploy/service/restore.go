@@ -353,49 +353,49 @@ var KindLostAddresses = kind.New[LostAddresses]("lost-addresses")
 type LostAddresses struct {
 	// Service is the [routing.LostAddress.Service].
 	Service string `json:"service"`
-	// Backends has the sorted [routing.LostAddress.Backends].
-	Backends []string `json:"backends,omitempty"`
-	// Until has, by [routing.LostAddress.Address], when its reservation ends.
-	Until map[string]time.Time `json:"until"`
+	// Addresses is its entry of [LostPeriod.Reserved].
+	Addresses map[string]routing.LostAddress `json:"addresses"`
 }
 
-// Reported returns the gateways' lost addresses, except those that have expired or are from a table that preceded the backup.
-func (p LostPeriod) Reported(gateways []routing.GatewayState) (all []routing.LostAddress) {
+// credible returns those of the addresses that have not expired, and that neither the backup nor a gateway's table makes outdated.
+func (p LostPeriod) credible(addresses []routing.LostAddress, gateways []routing.GatewayState) []routing.LostAddress {
+	later := []view.Version{p.Backup}
 	for _, g := range gateways {
-		all = append(all, g.LostAddresses...)
+		later = append(later, g.Losses.Tables...)
 	}
-	return slices.DeleteFunc(all, func(a routing.LostAddress) bool {
-		v, b := a.Listed, p.Backup
-		outdated := !b.IsZero() && v.Incarnation == b.Incarnation && v.Epoch <= b.Epoch && v.Counter <= b.Counter
-		return outdated && !routing.PrecedesRestore(v, b.Epoch) || a.Expired(time.Now()) // an earlier restore's losses still count
+	return slices.DeleteFunc(addresses, func(a routing.LostAddress) bool {
+		return a.Expired(time.Now()) || slices.ContainsFunc(later, a.OutdatedBy)
 	})
 }
 
-// ReservedAddresses merges, by service, the stored and reported reservations that have not ended.
-// A report extends a stored one only by more than an hour, so that the record need not be written often.
-func ReservedAddresses(stored []LostAddresses, reported []routing.LostAddress) map[string]LostAddresses {
-	now, byService := time.Now(), map[string]LostAddresses{}
-	reserve := func(name, address string, backends []string, until time.Time) {
-		if until.Before(now) {
-			return
-		}
-		lost, found := byService[name]
-		if !found {
-			lost = LostAddresses{Service: name, Until: map[string]time.Time{}}
-		}
-		if until.Sub(lost.Until[address]) > time.Hour {
-			lost.Until[address] = until
-		}
-		lost.Backends = slices.Compact(slices.Sorted(slices.Values(append(lost.Backends, backends...))))
-		byService[name] = lost
+// Reported returns the credible lost addresses of all gateways.
+func (p LostPeriod) Reported(gateways []routing.GatewayState) (all []routing.LostAddress) {
+	for _, g := range gateways {
+		all = append(all, g.Losses.Addresses...)
 	}
+	return p.credible(all, gateways)
+}
+
+// Reserved merges the stored and the reported addresses that are credible, by service and address. None has a successor, and
+// one that is still served counts as removed now. A report advances that time only by more than an hour, to save writes.
+func (p LostPeriod) Reserved(stored []LostAddresses, gateways []routing.GatewayState) map[string]map[string]routing.LostAddress {
+	var all []routing.LostAddress
 	for _, lost := range stored {
-		for address, until := range lost.Until {
-			reserve(lost.Service, address, lost.Backends, until)
-		}
+		all = slices.AppendSeq(all, maps.Values(lost.Addresses))
 	}
-	for _, a := range reported {
-		reserve(a.Service, a.Address, a.Backends, cmp.Or(a.Removed, now).Add(routing.LostAddressPeriod))
+	byService := map[string]map[string]routing.LostAddress{}
+	for _, a := range append(p.credible(all, gateways), p.Reported(gateways)...) {
+		if byService[a.Service] == nil {
+			byService[a.Service] = map[string]routing.LostAddress{}
+		}
+		merged, found := byService[a.Service][a.Address]
+		if !found || a.Listed.Compare(merged.Listed) == view.Newer {
+			merged = routing.LostAddress{Service: a.Service, Address: a.Address, Backends: a.Backends, Listed: a.Listed, Removed: merged.Removed}
+		}
+		if removed := cmp.Or(a.Removed, time.Now()); removed.Sub(merged.Removed) > time.Hour {
+			merged.Removed = removed
+		}
+		byService[a.Service][a.Address] = merged
 	}
 	return byService
 }

@@ -121,12 +121,12 @@ func (rd *Reader) CheckLostRoutesKnown(ctx context.Context, epoch uint64) error 
 	return err
 }
 
-// LostAddresses returns the current [service.ReservedAddresses].
-func (rd *Reader) LostAddresses(ctx context.Context) (map[string]service.LostAddresses, error) {
+// LostAddresses returns the current result of [service.LostPeriod.Reserved].
+func (rd *Reader) LostAddresses(ctx context.Context) (map[string]map[string]routing.LostAddress, error) {
 	gateways := rd.Gateways.States() // first, because a report may be stored and then withdrawn
 	stored, err := records.List(ctx, rd.Store, service.KindLostAddresses, "")
 	restore, _, _, restoreErr := records.Get(ctx, rd.Store, service.KindRestore, service.RestoreName)
-	return service.ReservedAddresses(stored, restore.Reported(gateways)), cmp.Or(err, records.IgnoreCorrupt(restoreErr))
+	return restore.Reserved(stored, gateways), cmp.Or(err, records.IgnoreCorrupt(restoreErr))
 }
 
 // ReasonRecentRestore is the reason code for a host name or TCP port that a scoped user cannot add yet after a restore.

@@ -28,7 +28,7 @@ type TableCache struct {
 	rejected map[string]string       // validation error, by service
 	orphaned map[string]view.Version // last table version that listed each orphan
 	marks    viewdiff.HighestEpochs  // highest epoch and version accepted per incarnation
-	lost     []LostAddress
+	losses   Losses
 }
 
 var emptyCache TableCache
@@ -79,7 +79,8 @@ func (c *TableCache) DropOrphan(service, incarnation string) *TableCache {
 	s := newServingBuilder(c)
 	s.drop(service)
 	delete(s.orphaned, service)
-	return s.cache(c.received, c.marks, slices.DeleteFunc(slices.Clone(c.lost), func(a LostAddress) bool { return a.Service == service }))
+	kept := slices.DeleteFunc(slices.Clone(c.losses.Addresses), func(a LostAddress) bool { return a.Service == service })
+	return s.cache(c.received, c.marks, Losses{kept, c.losses.Tables})
 }
 
 // ReasonOrphaned starts the message for a route that is still served although the table omits it.
@@ -166,8 +167,8 @@ func (c *TableCache) Apply(d Delta, opts ApplyOptions) (*TableCache, ApplyResult
 	orphans := s.dropOrOrphan(gone, c.Received(), d.To)
 	s.releaseClaimedAddresses(d.Changed)
 	marks := c.orEmpty().marks.With(viewdiff.HighestEpoch{Epoch: d.Epoch, Version: d.To})
-	next := s.cache(received, marks, nil)
-	next.lost = c.orEmpty().lostAfter(next, opts.Now)
+	next := s.cache(received, marks, Losses{})
+	next.losses = c.orEmpty().lossesAfter(next, opts.Now)
 	return next, ApplyResult{NewIncarnation: foreign, Orphaned: orphans}, nil
 }
 

@@ -25,7 +25,7 @@ type LostAddress struct {
 	Address string `json:"address"`
 	// Backends has the [rules.Set.References] of Service, if that is an HTTPRoute or GRPCRoute.
 	Backends []string `json:"backends,omitempty"`
-	// Listed is the gateway's table version before the loss. A backup that is newer has not lost the address.
+	// Listed is the gateway's table version before the loss. See [LostAddress.OutdatedBy].
 	Listed view.Version `json:"listed"`
 	// Removed is when the gateway stopped serving it for Service. It is zero while an orphan has it.
 	Removed time.Time `json:"removed,omitzero"`
@@ -38,8 +38,25 @@ func (a LostAddress) Expired(now time.Time) bool {
 	return !a.Removed.IsZero() && now.Sub(a.Removed) > LostAddressPeriod
 }
 
-// LostAddresses returns the lost addresses, sorted by service and address. Some may have expired. The caller must not modify them.
-func (c *TableCache) LostAddresses() []LostAddress { return c.orEmpty().lost }
+// OutdatedBy reports whether v, a backup or another gateway's table, is a later state of the history in which a was
+// listed. It then knows better who had the address.
+func (a LostAddress) OutdatedBy(v view.Version) bool {
+	return a.Listed.Incarnation == v.Incarnation && a.Listed.Epoch <= v.Epoch && a.Listed.Counter < v.Counter && !PrecedesRestore(a.Listed, v.Epoch)
+}
+
+// Losses is what a gateway knows of the tables that restores have replaced. It is immutable.
+type Losses struct {
+	// Addresses are sorted by service and address. Some may have expired.
+	Addresses []LostAddress `json:"addresses,omitempty"`
+	// Tables has the version of the gateway's table before each of the last restores, oldest first.
+	Tables []view.Version `json:"tables,omitempty"`
+}
+
+// maxLostTables limits [Losses.Tables].
+const maxLostTables = 8
+
+// Losses returns what restores have taken from the cache.
+func (c *TableCache) Losses() Losses { return c.orEmpty().losses }
 
 // addresses returns r's values for [LostAddress.Address] and [LostAddress.Backends]. It omits the default names, which no
 // other service can take.
@@ -59,12 +76,20 @@ func (r Route) addresses() (all, backends []string) {
 
 type serviceAddress struct{ service, address string }
 
-// lostAfter returns the lost addresses of next, which results from one update of c.
-func (c *TableCache) lostAfter(next *TableCache, now time.Time) []LostAddress {
+// lossesAfter returns the losses of next, which results from one update of c.
+func (c *TableCache) lossesAfter(next *TableCache, now time.Time) Losses {
 	if c.received == nil {
-		return nil
+		return Losses{}
 	}
-	restored := c.received.Version.Incarnation != next.received.Version.Incarnation || isRestored(c.received.Version, next.received.Version)
+	old, tables := c.received.Version, c.losses.Tables
+	restored := old.Incarnation != next.received.Version.Incarnation || isRestored(old, next.received.Version)
+	if restored {
+		tables = append(slices.Clip(tables[max(len(tables)-maxLostTables+1, 0):]), old)
+	}
+	return Losses{c.lostAddresses(next, restored, now), tables}
+}
+
+func (c *TableCache) lostAddresses(next *TableCache, restored bool, now time.Time) []LostAddress {
 	lost := c.possiblyLost(next, restored, now)
 	if len(lost) == 0 {
 		return nil
@@ -119,7 +144,7 @@ func (c *TableCache) possiblyLost(next *TableCache, restored bool, now time.Time
 			lost[serviceAddress{service, address}] = LostAddress{Service: service, Address: address, Backends: backends, Listed: c.received.Version}
 		}
 	}
-	for _, a := range c.lost {
+	for _, a := range c.losses.Addresses {
 		if !a.Expired(now) {
 			lost[serviceAddress{a.Service, a.Address}] = a
 		}

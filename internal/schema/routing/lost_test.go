@@ -79,7 +79,7 @@ func TestLostAddresses(t *testing.T) {
 				next, _, err := c.Apply(table.FullDelta(), ApplyOptions{Authenticated: true, Now: now})
 				c = RestoreTable(next.Snapshot(), nil)
 				var got []string
-				for _, a := range c.LostAddresses() {
+				for _, a := range c.Losses().Addresses {
 					text := a.Service + "=" + a.Address
 					if !a.Removed.IsZero() {
 						text += "-"

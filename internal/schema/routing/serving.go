@@ -29,8 +29,8 @@ func newServingBuilder(c *TableCache) *servingBuilder {
 }
 
 // cache returns the cache that serves the builder's routes in place of received.
-func (s *servingBuilder) cache(received *Table, marks viewdiff.HighestEpochs, lost []LostAddress) *TableCache {
-	return &TableCache{received, s.build(received.Version, received.Epoch), s.rejected, s.orphaned, marks, lost}
+func (s *servingBuilder) cache(received *Table, marks viewdiff.HighestEpochs, losses Losses) *TableCache {
+	return &TableCache{received, s.build(received.Version, received.Epoch), s.rejected, s.orphaned, marks, losses}
 }
 
 // add serves a received route if it is valid. Otherwise the service keeps its previous route.

@@ -18,7 +18,7 @@ type TableSnapshot struct {
 	Fallbacks []FallbackRoute `json:"retained,omitempty"`
 	// HighWaterMarks has the highest epoch and version accepted from each store, most recent last.
 	HighWaterMarks []viewdiff.HighestEpoch `json:"marks"`
-	LostAddresses  []LostAddress           `json:"lostAddresses,omitempty"`
+	Losses         Losses                  `json:"losses,omitzero"`
 }
 
 // FallbackRoute is an earlier route that is served in place of a rejected or missing one.
@@ -41,7 +41,7 @@ func (c *TableCache) SnapshotSince(base *Table) (s TableSnapshot, dropped []stri
 	if c == nil {
 		return TableSnapshot{}, nil
 	}
-	s.HighWaterMarks, s.LostAddresses = c.marks, c.lost
+	s.HighWaterMarks, s.Losses = c.marks, c.losses
 	s.Routes, dropped = c.received.Diff(base)
 	if c.received != nil {
 		s.Version, s.Epoch = c.received.Version, c.received.Epoch
@@ -68,7 +68,7 @@ func RestoreTable(s TableSnapshot, validate func(Route) error) *TableCache {
 	for _, fallback := range s.Fallbacks {
 		w.restoreFallback(fallback, received, validate)
 	}
-	return w.cache(received, s.HighWaterMarks, s.LostAddresses)
+	return w.cache(received, s.HighWaterMarks, s.Losses)
 }
 
 // restoreFallback resumes serving an older route that was saved to disk. It does nothing if that

@@ -151,8 +151,8 @@ type GatewayState struct {
 	Orphaned []string
 	// Denials has, for those of them that are rules with protection, encoded rules that refuse the same requests.
 	Denials map[string]string
-	// LostAddresses is the gateway's [TableCache.LostAddresses], with times on the leader's clock.
-	LostAddresses []LostAddress
+	// Losses is the gateway's [TableCache.Losses], with times on the leader's clock.
+	Losses Losses
 	// PersistError is set if the gateway cannot write its table to disk.
 	PersistError string
 	// DiskFull is true while the gateway has less than its reserve of disk space for tables.

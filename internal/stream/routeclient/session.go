@@ -309,7 +309,8 @@ func (c *Client) ackMessage() *pb.WatchRoutesRequest {
 		}
 		m.Rejected = append(m.Rejected, r)
 	}
-	for _, a := range c.applied.LostAddresses() {
+	m.LostTables = wire.MapSlice(c.applied.Losses().Tables, wire.VersionProto)
+	for _, a := range c.applied.Losses().Addresses {
 		lost := &pb.LostAddress{Service: a.Service, Address: a.Address, Successor: a.Successor, Backends: a.Backends, Listed: wire.VersionProto(a.Listed)}
 		if !a.Removed.IsZero() {
 			lost.Age = durationpb.New(max(time.Since(a.Removed), 0))

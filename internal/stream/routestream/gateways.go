@@ -77,7 +77,7 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	s.checkDriftLocked(g, wasDrifted)
 	g.Persisted = wire.Version(a.GetPersisted().GetVersion())
 	g.PersistError, g.DiskFull = a.GetPersistError(), a.GetDiskFull()
-	g.Rejected, g.Orphaned, g.Denials, g.LostAddresses = nil, nil, nil, nil
+	g.Rejected, g.Orphaned, g.Denials, g.Losses = nil, nil, nil, routing.Losses{Tables: wire.MapSlice(a.GetLostTables(), wire.Version)}
 	for _, m := range a.GetLostAddresses() {
 		lost := routing.LostAddress{
 			Service: m.GetService(), Address: m.GetAddress(), Successor: m.GetSuccessor(), Backends: m.GetBackends(), Listed: wire.Version(m.GetListed()),
@@ -85,7 +85,7 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 		if m.GetAge() != nil {
 			lost.Removed = s.cfg.Clock().Add(-max(m.GetAge().AsDuration(), 0))
 		}
-		g.LostAddresses = append(g.LostAddresses, lost)
+		g.Losses.Addresses = append(g.Losses.Addresses, lost)
 	}
 	for _, r := range a.GetRejected() {
 		if g.Rejected == nil {

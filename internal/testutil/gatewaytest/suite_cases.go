@@ -256,7 +256,7 @@ func testRoutesSurviveStoreLoss(s *suite) {
 	s.awaitSynced(c, "g", empty.Version)
 	s.assertRoute(g, "a", "a-1")
 	lost := []routing.LostAddress{{Service: "a", Address: "a.example", Listed: one.Version}}
-	if st := c.States()[0]; !slices.Equal(st.Orphaned, []string{"a"}) || !reflect.DeepEqual(st.LostAddresses, lost) {
+	if st := c.States()[0]; !slices.Equal(st.Orphaned, []string{"a"}) || !reflect.DeepEqual(st.Losses, routing.Losses{Addresses: lost, Tables: []view.Version{one.Version}}) {
 		s.Errorf("service a is not reported as orphaned: %+v", st)
 	}
 	named := l.table(2, "a", "a-1", "b", "b-1")
@@ -274,7 +274,7 @@ func testRoutesSurviveStoreLoss(s *suite) {
 	moved := routing.NewTable(l.table(1).Version, view.Epoch(l), routes)
 	c.Offer(moved)
 	s.awaitSynced(c, "g", moved.Version)
-	if lost = c.States()[0].LostAddresses; len(lost) != 1 || lost[0].Service != "a" || lost[0].Successor != "b" || lost[0].Removed.IsZero() {
+	if lost = c.States()[0].Losses.Addresses; len(lost) != 1 || lost[0].Service != "a" || lost[0].Successor != "b" || lost[0].Removed.IsZero() {
 		s.Errorf("the host name of a is not reported as moved to b: %+v", lost)
 	}
 }
