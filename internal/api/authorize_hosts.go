@@ -196,10 +196,12 @@ func (p *permissions) checkNewHost(ctx context.Context, u hostUse, uses []hostUs
 	return cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses), p.checkIntercepted(ctx, u, uses))
 }
 
-// checkKnownAfterRestore lets a scoped user add only a name that is in use or reserved, for a day after a restore.
-// checkNewHost decides whether it is that user's.
+// checkKnownAfterRestore lets a scoped user add only a name that the store has, for a day after a restore. checkNewHost
+// decides whether it is that user's. A reservation is not enough, because the name may have changed hands since a gateway had it.
 func (p *permissions) checkKnownAfterRestore(ctx context.Context, u hostUse, uses []hostUse) error {
-	known := func(other hostUse) bool { return other.host == u.host && (other.path == "" || other.path == u.path) }
+	known := func(other hostUse) bool {
+		return !other.lost && other.host == u.host && (other.path == "" || other.path == u.path)
+	}
 	if p.deploysAnything() || p.state == nil || naming.IsLocalHost(u.host) || naming.IsInternalHost(u.host) || slices.ContainsFunc(uses, known) {
 		return nil
 	}

@@ -652,7 +652,7 @@ func TestRoutes_ScopedUserAddsOnlyOwnAddressesAfterARestore(t *testing.T) {
 		w.put(service.KindRestore.Name, service.RestoreName, service.LostPeriod{To: ulid.MustNewDefault(time.Now().Add(-d)).String(), Backup: backup})
 	}
 	restoredAgo(time.Hour)
-	givenUp := routing.LostAddress{Service: "web", Address: "former.example", Listed: view.Version{Incarnation: "i", Epoch: 1001, Counter: 20}}
+	givenUp := routing.LostAddress{Service: "pay", Address: "former.example", Listed: view.Version{Incarnation: "i", Epoch: 1001, Counter: 20}}
 	w.mu.Lock()
 	w.gateways = []routing.GatewayState{{Name: "g", Losses: routing.Losses{Addresses: []routing.LostAddress{
 		{Service: "httproute.web", Address: "own.example", Backends: []string{"web"}},
@@ -664,8 +664,8 @@ func TestRoutes_ScopedUserAddsOnlyOwnAddressesAfterARestore(t *testing.T) {
 		givenUp,
 	}}}, {Name: "current", Losses: routing.Losses{Tables: []view.Version{{Incarnation: "i", Epoch: 1002, Counter: 30}}}}}
 	w.mu.Unlock()
-	w.put(service.KindLostAddresses.Name, "web", service.LostAddresses{Service: "web", Addresses: map[string]routing.LostAddress{givenUp.Address: givenUp}})
-	scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web", "db"}})
+	w.put(service.KindLostAddresses.Name, "pay", service.LostAddresses{Service: "pay", Addresses: map[string]routing.LostAddress{givenUp.Address: givenUp}})
+	scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web", "db", "new", "given"}})
 	check := func(request string, allowed bool) error {
 		t.Helper()
 		_, err := scoped.apply(request)
@@ -678,18 +678,20 @@ func TestRoutes_ScopedUserAddsOnlyOwnAddressesAfterARestore(t *testing.T) {
 	port := func(n string) string {
 		return resources(`{"name": "db", "service": {"exposure": {"tcpPort": ` + n + `}}}`)
 	}
-	check(route("own.example"), true) // this also gives up moved.example
-	check(port("6000"), true)
-	check(route("pay.example"), false)
-	check(route("former.example"), false)
-	for _, request := range []string{route("free.example"), deploys("web", `"hostNames": ["free.example"]`), port("6001")} {
+	check(deploys("new", `"hostNames": ["new.localhost"]`), true)
+	for _, request := range []string{route("free.example"), route("own.example"), deploys("web", `"hostNames": ["free.example"]`), port("6000"), port("6001")} {
 		if err := check(request, false); errcode.ReasonOf(err) != state.ReasonRecentRestore {
 			t.Errorf("%s: the reason is %q", request, errcode.ReasonOf(err))
 		}
 	}
+	w.mustApply(deploys("given", `"hostNames": ["given.example"]`))
+	check(route("given.example"), true) // this also gives up moved.example
 	restoredAgo(25 * time.Hour)
 	check(route("free.example"), true)
-	check(port("6001"), true)
+	check(port("6000"), true)
+	check(route("own.example"), true)
+	check(route("pay.example"), false)
+	check(route("former.example"), true)
 	check(route("outdated.example"), true)
 	check(route("earlier.example"), false)
 }

@@ -61,6 +61,7 @@ func TestOrphan_ReassignedHostNameRaisesAnAlert(t *testing.T) {
 		a := r.start(options{})
 		r.publishHostNames("hello", "shop.example")
 		a.stop()
+		before := r.gateways.Gateway("g1").Table().Version
 		r.resetStore()
 		b := r.start(options{})
 		r.publishHostNames("web", "shop.example")
@@ -71,6 +72,9 @@ func TestOrphan_ReassignedHostNameRaisesAnAlert(t *testing.T) {
 		r.within(10*time.Second, "the alert ends", func() bool { return !b.hasAlert(controller.ReasonAddressReassigned) })
 		if !r.isReserved("shop.example", "hello") {
 			t.Error("the host name is no longer reserved")
+		}
+		if restore, _ := get[service.LostPeriod](r, service.KindRestore.Name, service.RestoreName); restore.LatestTable != before {
+			t.Errorf("the latest table is recorded as %s, want %s", restore.LatestTable, before)
 		}
 	})
 }

@@ -153,6 +153,7 @@ func (r *recovery) recordLostRules(ctx context.Context) {
 // recordLostAddresses maintains the [service.LostAddresses]. Unless prune is set, it does so only while gateways report any.
 func (r *recovery) recordLostAddresses(ctx context.Context, prune bool) {
 	restore, gateways := r.cache.lastRestore(), r.gateways.States()
+	r.recordLatestTable(ctx, restore.LatestTable, gateways)
 	if !prune && len(restore.Reported(gateways)) == 0 {
 		return
 	}
@@ -181,6 +182,24 @@ func (r *recovery) recordLostAddresses(ctx context.Context, prune bool) {
 		err = r.writer.commit(ctx, writes[:min(len(writes), maxBatchSize)]...) // the rest follows at the next check
 	}
 	r.warn(ctx, err, "cannot record the host names and ports that a restore has removed")
+}
+
+// recordLatestTable maintains [service.LostPeriod.LatestTable], whose current value is stored.
+func (r *recovery) recordLatestTable(ctx context.Context, stored view.Version, gateways []routing.GatewayState) {
+	latest := stored
+	for _, g := range gateways {
+		if n := len(g.Losses.Tables); n > 0 && (latest.IsZero() || g.Losses.Tables[n-1].Compare(latest) == view.Newer) {
+			latest = g.Losses.Tables[n-1]
+		}
+	}
+	if latest == stored {
+		return
+	}
+	restore, version, _, err := records.Get(ctx, r.leadership.Reader(), service.KindRestore, service.RestoreName)
+	if restore.LatestTable = latest; err == nil {
+		err = r.writer.commit(ctx, put(service.KindRestore, service.RestoreName, version, restore))
+	}
+	r.warn(ctx, ignoreError(records.IgnoreCorrupt(err), saga.ErrStale), "cannot record the last route table before the restore")
 }
 
 // reassignmentAlerts returns an alert for each address that a restore has taken from one service or route, and that another has.

@@ -147,7 +147,7 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 			return taken
 		}
 	}
-	if by.Tenant != "" && e.TCPPort != oldPort && lost[e.Service][":"+port].Address == "" {
+	if by.Tenant != "" && e.TCPPort != oldPort {
 		if err := w.State.CheckNoRecentRestore(ctx, "TCP port "+port); err != nil {
 			return err
 		}

@@ -25,6 +25,8 @@ type LostPeriod struct {
 	To   string `json:"to"`
 	// Backup identifies the backup's leader term and last commit.
 	Backup view.Version `json:"backup,omitzero"`
+	// LatestTable is the latest of the [routing.Losses.Tables] that gateways have reported. It outlasts their membership.
+	LatestTable view.Version `json:"latestTable,omitzero"`
 	// Jobs lists the jobs that the replaced store had and the backup lacks.
 	Jobs []string `json:"jobs,omitempty"`
 }
@@ -359,7 +361,7 @@ type LostAddresses struct {
 
 // credible returns those of the addresses that have not expired, and that neither the backup nor a gateway's table makes outdated.
 func (p LostPeriod) credible(addresses []routing.LostAddress, gateways []routing.GatewayState) []routing.LostAddress {
-	later := []view.Version{p.Backup}
+	later := []view.Version{p.Backup, p.LatestTable}
 	for _, g := range gateways {
 		later = append(later, g.Losses.Tables...)
 	}
