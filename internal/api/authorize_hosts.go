@@ -401,12 +401,11 @@ func (p *permissions) checkOverlaps(ctx context.Context, u hostUse, uses []hostU
 		} else if visible, _ := p.allows(ctx, rbac.ReadServices, other.name); visible { // it is not after an error
 			owner = other.name
 		}
-		if !other.lost {
-			what += " has " + other.host
-		} else {
-			what += " had " + other.host + " before the store was restored"
+		denial, holds := p.denied(rbac.DeployServices, "for "+owner), "has "+other.host
+		if other.lost {
+			denial.Hint, holds = "ask an administrator to make this change", "had "+other.host+" before the store was restored"
 		}
-		return fmt.Errorf("cannot use host name %s, because another %s: %w", u.host, what, p.denied(rbac.DeployServices, "for "+owner))
+		return fmt.Errorf("cannot use host name %s, because another %s %s: %w", u.host, what, holds, denial)
 	}
 	return nil
 }

@@ -208,8 +208,8 @@ func (r *recovery) reassignmentAlerts() (out alert.List) {
 	for _, a := range r.cache.lastRestore().Reported(r.gateways.States()) {
 		if key := [2]string{a.Address, a.Successor}; a.Successor != "" && !seen[key] {
 			seen[key] = true
-			out.Add(ReasonAddressReassigned, "{address} now leads to {successor}, but led to {previous} before the store was restored. "+
-				"If that is not intended, add it to {previous} again. If {successor} has exactly that address, first remove it there.",
+			out.Add(ReasonAddressReassigned, "Requests for {address} can now reach {successor}, but {previous} had it before the store was restored. "+
+				"If that is not intended, add it to {previous} again. If that is refused, first remove it from {successor}.",
 				a.Address, strings.Replace(a.Successor, ".", "/", 1), strings.Replace(a.Service, ".", "/", 1))
 		}
 	}

@@ -136,8 +136,11 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 		if name == e.Service || e.TCPPort == oldPort || reserved[":"+port].Address == "" {
 			continue
 		}
-		if by.Tenant != "" || w.State.GatewayWithOrphanedRoute(name) != "" { // an unscoped user may take a port that is merely reserved
+		if w.State.GatewayWithOrphanedRoute(name) != "" {
 			return taken
+		} else if by.Tenant != "" { // an unscoped user may take a port that is merely reserved
+			return errcode.New(errcode.Invalid, "ask an administrator to add it",
+				"invalid exposure.tcpPort: another service had port %s before the store was restored", port).WithReason("TCPPortTaken")
 		}
 	}
 	holder, version, _, err := records.Get(ctx, w.Store, policy.KindTCPPort, port)
