@@ -66,8 +66,9 @@ func (p *Port) Listen(t testing.TB) net.Listener {
 	return l
 }
 
-// The ports that [Free] hands out. They are below those of instances (20000+) and ephemeral ports.
-const firstPort, numPorts = 10000, 9000
+// The ports that [Free] hands out. They are above those of the kubelet and kube-proxy (10248 to 10259), and below
+// those of instances (20000+) and ephemeral ports.
+const firstPort, numPorts = 10300, 8700
 
 var portCounter atomic.Int32
 
