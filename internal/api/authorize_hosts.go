@@ -196,14 +196,22 @@ func (p *permissions) checkNewHost(ctx context.Context, u hostUse, uses []hostUs
 	return cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses), p.checkIntercepted(ctx, u, uses))
 }
 
-// checkKnownAfterRestore lets a scoped user add only a name that the store has, for a day after a restore. checkNewHost
-// decides whether it is that user's. A reservation is not enough, because the name may have changed hands since a gateway had it.
+// checkKnownAfterRestore lets a scoped user add only a name whose requests a service in the store already gets, for a day after
+// a restore. checkNewHost decides whether it is that user's. A route or an alias is not enough, because another team may have
+// had the requests that it does not match. Nor is a reservation, because the name may have changed hands since a gateway had it.
 func (p *permissions) checkKnownAfterRestore(ctx context.Context, u hostUse, uses []hostUse) error {
 	known := func(other hostUse) bool {
-		return !other.lost && other.host == u.host && (other.path == "" || other.path == u.path)
+		if other.route != nil || other.alias || other.lost || other.host != u.host {
+			return false
+		}
+		// Under a wildcard, a route or a path matches deeper names than a service without a path does.
+		return u.route == nil && other.path == u.path || other.path == "" && !strings.HasPrefix(u.host, "*")
 	}
 	if p.deploysAnything() || p.state == nil || naming.IsLocalHost(u.host) || naming.IsInternalHost(u.host) || slices.ContainsFunc(uses, known) {
 		return nil
+	}
+	if u.route != nil {
+		return p.state.CheckNoRecentRestore(ctx, "requests for "+u.host+" to "+u.String())
 	}
 	return p.state.CheckNoRecentRestore(ctx, "host name "+u.host+u.path)
 }
@@ -314,10 +322,12 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 	uses, err := p.hostUses(ctx)
 	for i := 0; i < len(hostnames) && err == nil; i++ {
 		u := routeUse(s, strings.TrimSuffix(strings.ToLower(hostnames[i]), "."))
-		if len(old.Listeners) > 0 && slices.Contains(old.Hosts, u.host) {
-			continue
+		if len(old.Listeners) == 0 || !slices.Contains(old.Hosts, u.host) {
+			err = cmp.Or(p.checkNewHost(ctx, u, uses), unreported, p.checkKnownAfterRestore(ctx, u, uses))
+		} else if !same && !old.Covers(s) {
+			err = p.checkKnownAfterRestore(ctx, u, uses)
 		}
-		if err = cmp.Or(p.checkNewHost(ctx, u, uses), unreported, p.checkKnownAfterRestore(ctx, u, uses)); err != nil {
+		if err != nil {
 			return fmt.Errorf("spec.hostnames[%d]: %w", i, err)
 		}
 	}

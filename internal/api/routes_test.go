@@ -747,3 +747,58 @@ func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {
 		}
 	}
 }
+
+func TestRoutes_ScopedUserCannotWidenARouteAfterARestore(t *testing.T) {
+	const (
+		prefix = `"path": {"value": "/api"}`
+		header = `"headers": [{"name": "x-team", "value": "web"}]`
+		get    = `"method": "GET"`
+	)
+	route := func(name, host, match string, more ...string) string {
+		rule := `"rules": [{"matches": [{` + match + `}], "backendRefs": [{"name": "web"}]}]`
+		return resources(httpRoute(name, append(more, onHost(host), rule)...))
+	}
+	shop := func(match string, more ...string) string { return route("web", "shop.example", match, more...) }
+	for name, c := range map[string]struct {
+		backup, request string
+		allowed         bool
+	}{
+		"a longer path":         {shop(prefix), shop(`"path": {"type": "Exact", "value": "/api/v2"}`), true},
+		"another condition":     {shop(prefix + "," + header), shop(prefix + "," + header + "," + get), true},
+		"a service's host name": {route("web", "web.example", prefix), route("web", "web.example", ""), true},
+		"every path":            {shop(prefix), shop(""), false},
+		"a similar path":        {shop(prefix), shop(`"path": {"value": "/apis"}`), false},
+		"below an exact path":   {shop(`"path": {"type": "Exact", "value": "/api"}`), shop(prefix), false},
+		"an expression":         {shop(prefix), shop(`"path": {"type": "RegularExpression", "value": "/api/x|/pay"}`), false},
+		"any header":            {shop(header), shop(""), false},
+		"any query":             {shop(`"queryParams": [{"name": "a", "value": "b"}]`), shop(""), false},
+		"any method":            {shop(get), shop(""), false},
+		"the public listeners":  {shop(prefix, onInternal), shop(prefix), false},
+		"a second route":        {shop(prefix), route("new", "shop.example", ""), false},
+		"a service":             {shop(prefix), deploys("new", `"hostNames": ["shop.example"]`), false},
+		"a wildcard's depth":    {shop(prefix), route("new", "*.web.example", ""), false},
+		"a wildcard's path":     {shop(prefix), deploys("new", `"hostNames": ["*.web.example/api"]`), false},
+		"an alias": {
+			resources(`{"name": "web", "service": {"aliases": ["shop.example"]}}`), deploys("new", `"hostNames": ["shop.example"]`), false,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newResourceFixture(t)
+			w.mustApply(deploys("web", `"hostNames": ["web.example", "*.web.example"]`))
+			w.mustApply(c.backup)
+			w.cluster.Store(&service.ClusterState{TermAge: time.Minute})
+			scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web", "new"}})
+			applyAfter := func(d time.Duration) error {
+				w.put(service.KindRestore.Name, service.RestoreName, service.LostPeriod{To: ulid.MustNewDefault(time.Now().Add(-d)).String()})
+				_, err := scoped.apply(c.request)
+				return err
+			}
+			if err := applyAfter(time.Hour); c.allowed && err != nil || !c.allowed && errcode.ReasonOf(err) != state.ReasonRecentRestore {
+				t.Errorf("an hour after the restore: %v, want allowed = %v", err, c.allowed)
+			}
+			if err := applyAfter(25 * time.Hour); err != nil {
+				t.Errorf("after a day: %v", err)
+			}
+		})
+	}
+}

@@ -353,7 +353,7 @@ var KindLostAddresses = kind.New[LostAddresses]("lost-addresses")
 // LostAddresses reserves the addresses that a restore has taken from a service or route. The record covers restarts of the
 // leader, and of the gateways that reported them.
 type LostAddresses struct {
-	// Service is the [routing.LostAddress.Service].
+	// Service is the service or route that had the addresses.
 	Service string `json:"service"`
 	// Addresses is its entry of [LostPeriod.Reserved].
 	Addresses map[string]routing.LostAddress `json:"addresses"`

@@ -121,7 +121,8 @@ func (rd *Reader) CheckLostRoutesKnown(ctx context.Context, epoch uint64) error 
 	return err
 }
 
-// LostAddresses returns the current result of [service.LostPeriod.Reserved].
+// LostAddresses returns the host names and TCP ports that are reserved after a restore, by service and then address.
+// See [service.LostPeriod.Reserved].
 func (rd *Reader) LostAddresses(ctx context.Context) (map[string]map[string]routing.LostAddress, error) {
 	gateways := rd.Gateways.States() // first, because a report may be stored and then withdrawn
 	stored, err := records.List(ctx, rd.Store, service.KindLostAddresses, "")
@@ -139,8 +140,8 @@ func (rd *Reader) CheckNoRecentRestore(ctx context.Context, what string) error {
 	if err != nil || !lost.AwaitsGateways() {
 		return records.IgnoreCorrupt(err)
 	}
-	return errcode.New(errcode.Forbidden, "ask an administrator to add it, or wait until a day after the restore",
-		"cannot add %s yet: the store was restored at %s, and another team may have had it", what, lost.End().UTC().Format(time.RFC3339)).
+	return errcode.New(errcode.Forbidden, "ask an administrator to make this change, or wait until a day after the restore",
+		"cannot add %s yet: the store was restored at %s, and a lost change may have given that to another team", what, lost.End().UTC().Format(time.RFC3339)).
 		WithReason(ReasonRecentRestore)
 }
 

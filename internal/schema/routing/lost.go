@@ -44,7 +44,7 @@ func (a LostAddress) OutdatedBy(v view.Version) bool {
 	return a.Listed.Incarnation == v.Incarnation && a.Listed.Epoch <= v.Epoch && a.Listed.Counter < v.Counter && !PrecedesRestore(a.Listed, v.Epoch)
 }
 
-// Losses is what a gateway knows of the tables that restores have replaced. It is immutable.
+// Losses has the addresses that restores have removed from a gateway, and its table versions before them. It is immutable.
 type Losses struct {
 	// Addresses are sorted by service and address. Some may have expired.
 	Addresses []LostAddress `json:"addresses,omitempty"`

@@ -2,6 +2,7 @@ package rules
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -19,6 +20,36 @@ func (s *Set) References() []string {
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
+}
+
+// Covers reports whether s has all of next's listeners, and matches every request that next does, apart from its host
+// name. It can return false for conditions that are equivalent but written differently.
+func (s *Set) Covers(next *Set) bool {
+	for i := range next.Rules {
+		for _, m := range next.Rules[i].Matches {
+			covers := func(r Rule) bool { return slices.ContainsFunc(r.Matches, m.coveredBy) }
+			if !slices.ContainsFunc(s.Rules, covers) {
+				return false
+			}
+		}
+	}
+	return !slices.ContainsFunc(next.Listeners, func(l Listener) bool { return !slices.Contains(s.Listeners, l) })
+}
+
+func (m Match) coveredBy(wider Match) bool {
+	prefix := strings.TrimRight(wider.Path, "/")
+	below := wider.PathType == Prefix && (prefix == "" || m.PathType != Regexp && strings.HasPrefix(m.Path+"/", prefix+"/"))
+	return (below || m.PathType == wider.PathType && m.Path == wider.Path) && (wider.Method == "" || wider.Method == m.Method) &&
+		containsFields(m.Headers, wider.Headers) && containsFields(m.Query, wider.Query)
+}
+
+func containsFields(all, some []Field) bool {
+	for _, f := range some {
+		if !slices.ContainsFunc(all, func(g Field) bool { return f.Name == g.Name && f.Value == g.Value && f.Regexp == g.Regexp }) {
+			return false
+		}
+	}
+	return true
 }
 
 // Forget removes a service and its default host name from s, which must not be shared, so that the name's next owner
