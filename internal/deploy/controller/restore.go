@@ -208,9 +208,9 @@ func (r *recovery) reassignmentAlerts() (out alert.List) {
 	for _, a := range r.cache.lastRestore().Reported(r.gateways.States()) {
 		if key := [2]string{a.Address, a.Successor}; a.Successor != "" && !seen[key] {
 			seen[key] = true
-			out.Add(ReasonAddressReassigned, "Requests for {address} can now reach {successor}, but {previous} had it before the store was restored. "+
+			out.Add(ReasonAddressReassigned, "The restore took {address} from {previous}. If {successor} matches any of its requests, it gets them. "+
 				"If that is not intended, add it to {previous} again. If that is refused, first remove it from {successor}.",
-				a.Address, strings.Replace(a.Successor, ".", "/", 1), strings.Replace(a.Service, ".", "/", 1))
+				a.Address, strings.Replace(a.Service, ".", "/", 1), strings.Replace(a.Successor, ".", "/", 1))
 		}
 	}
 	return out
