@@ -56,7 +56,7 @@ func benchApplication(ctx context.Context, b *bench) (*section, error) {
 	}
 	defer c.close()
 	run := func(args ...string) (string, error) {
-		env := append(c.env(), "FAIRLEAD_BUILDER="+builder, "XDG_CACHE_HOME="+b.dir)
+		env := append(c.env(), "FAIRLEAD_BUILDER="+builder, "XDG_CACHE_HOME="+filepath.Join(b.dir, "cache"))
 		return runCommand(ctx, app, "sh", slices.Concat([]string{"-c", `exec env "$@" 2>&1`, "sh"}, env, []string{c.program}, args)...)
 	}
 	started := time.Now()
