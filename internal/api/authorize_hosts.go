@@ -204,7 +204,7 @@ func (p *permissions) checkKnownAfterRestore(ctx context.Context, u hostUse, use
 		if other.route != nil || other.alias || other.lost || other.host != u.host {
 			return false
 		}
-		// Under a wildcard, a route or a path matches deeper names than a service without a path does.
+		// A service's *.example matches one label. With a path, or in a route, it matches any number, and so is wider.
 		return u.route == nil && other.path == u.path || other.path == "" && !strings.HasPrefix(u.host, "*")
 	}
 	if p.deploysAnything() || p.state == nil || naming.IsLocalHost(u.host) || naming.IsInternalHost(u.host) || slices.ContainsFunc(uses, known) {

@@ -22,8 +22,8 @@ func (s *Set) References() []string {
 	return slices.Compact(names)
 }
 
-// Covers reports whether s has all of next's listeners, and matches every request that next does, apart from its host
-// name. It can return false for conditions that are equivalent but written differently.
+// Covers reports whether s has all of next's listeners, and matches every request that next does. It does not compare
+// host names. It can return false for conditions that are equivalent but written differently.
 func (s *Set) Covers(next *Set) bool {
 	for i := range next.Rules {
 		for _, m := range next.Rules[i].Matches {
