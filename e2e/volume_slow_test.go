@@ -89,6 +89,28 @@ func TestVolume_MovesBetweenHosts(t *testing.T) {
 	c.runScript("directory", "test -s data/data.tgz", "--volume", "other:data")
 }
 
+// A script does not pause between commands, so an import must not return before the leader knows of it.
+func TestVolume_IsAvailableAsSoonAsItIsImported(t *testing.T) {
+	t.Parallel()
+	w, archive := newFixture(t), filepath.Join(t.TempDir(), "data.tar")
+	w.up()
+	w.runScript("fill", "echo one >data/f", "--volume", "v:data")
+	w.must("volume", "export", "v", archive)
+	eventually(t, "the volume's record", func() bool { return strings.Contains(w.must("volume", "list", "-o", "json").stdout, `"createdAt": "`) })
+	for range 3 {
+		homes, _ := filepath.Glob(w.data + "/host/*/volumes/v")
+		if len(homes) != 1 || os.RemoveAll(homes[0]) != nil {
+			t.Fatalf("cannot remove the volume's data in %v", homes)
+		}
+		eventually(t, "the loss to be noticed", func() bool { return w.volumes()[0].Problem == "DataMissing" })
+		w.must("volume", "import", "v", archive, "--force")
+		if got := w.volumes()[0]; got.Problem != "" {
+			t.Fatalf("after the import, the volume is %+v", got)
+		}
+	}
+	w.runScript("check", "grep one data/f", "--volume", "v:data:ro")
+}
+
 func (p *cluster) stopHost(name string) {
 	for _, m := range p.hosts {
 		if m.name == name {

@@ -347,12 +347,24 @@ func (a volumeAPI) ImportVolume(ctx context.Context, stream *connect.ClientStrea
 	if err := a.recordImport(ctx, name, host, old.Host, force); err != nil {
 		return nil, fmt.Errorf("host %s has an unused copy of the archive, but the volume is unchanged: %w", host, err)
 	}
+	a.awaitImport(ctx, name, host)
 	if old.Managed && old.Host != host && !s.IsRetired(old.Host) {
 		if err := a.deleteData(ctx, old.Host, name); err != nil {
 			return nil, fmt.Errorf("volume %s is now on host %s, but its old data remains on host %s: %w", name, host, old.Host, err)
 		}
 	}
 	return &pb.ImportVolumeResponse{Host: host}, nil
+}
+
+// awaitImport waits until the leader knows that host has the volume's data. Until the host's next report, the leader would
+// tell the user's next command that the data is gone, and suggest deleting the volume.
+func (a volumeAPI) awaitImport(ctx context.Context, name, host string) {
+	for start := time.Now(); time.Since(start) < 5*volumeReportDelay; retry.Sleep(ctx, 50*time.Millisecond) {
+		cs := a.Leader.ClusterState()
+		if cs == nil || !cs.Hosts[host].Connected || cs.HostOfVolume(name) == host && slices.Contains(cs.Hosts[host].ManagedVolumes, name) {
+			return
+		}
+	}
 }
 
 // hostForImport returns the host of the volume or of those that are mounted with it, or else the one with the most
