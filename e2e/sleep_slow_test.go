@@ -104,7 +104,7 @@ func TestSleep_DormantSlotMovesToAnotherHost(t *testing.T) {
 	f.deploySleepy("web", "--", testapp)
 	f.waitAsleep("web")
 	h2 := f.start("host", "--no-isolate", "--name", "h2", "--zone", "a", "--data", f.data, "--control", f.api, "--ops", "127.0.0.1:0", "--token", f.token("host"))
-	h2.waitFor("host is up")
+	h2.waitFor(`msg="connected to the control plane"`)
 	waitDormantOn := func(host string) {
 		t.Helper()
 		eventually(t, "the slot is dormant on "+host, func() bool {
