@@ -3,7 +3,6 @@ package controller
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -234,11 +233,5 @@ func (r *resizer) stopLeaving(ctx context.Context, rev service.Revision) error {
 	if err := r.op.awaitReportsAfterElection(ctx, nil, rev.Leaving); err != nil {
 		return err
 	}
-	left, err := r.stopper.withdrawAndStop(ctx, nil, rev, service.StopScaledDown)
-	doc := r.op.snapshot().Revision(rev.Name) // it may have been resized meanwhile
-	if doc.Value.UID != rev.UID || len(left.Leaving) == len(rev.Leaving) {
-		return err
-	}
-	doc.Value = doc.Value.RemoveLeaving(service.SlotsExcept(rev.Leaving, left.Leaving))
-	return errors.Join(err, r.op.commit(ctx, putRevision(doc)))
+	return r.stopper.stopAndRemoveLeaving(ctx, nil, rev, service.StopScaledDown)
 }

@@ -175,13 +175,19 @@ func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reas
 	if err != nil {
 		return err
 	}
-	left, err := st.withdrawAndStop(ctx, r, st.op.snapshot().Revision(revision).Value, reason)
-	rev = st.op.snapshot().Revision(revision)
-	if len(left.Leaving) != len(rev.Value.Leaving) {
-		rev.Value = left
-		return errors.Join(err, st.op.commit(ctx, putRevision(rev)))
+	return st.stopAndRemoveLeaving(ctx, r, st.op.snapshot().Revision(revision).Value, reason)
+}
+
+// stopAndRemoveLeaving stops rev's leaving slots, and removes the stopped ones from its current record. That may have
+// changed during the stop, for example by the result of a release command.
+func (st *stopper) stopAndRemoveLeaving(ctx context.Context, r *saga.Run, rev service.Revision, reason string) error {
+	left, err := st.withdrawAndStop(ctx, r, rev, reason)
+	doc := st.op.snapshot().Revision(rev.Name)
+	if doc.Value.UID != rev.UID || len(left.Leaving) == len(rev.Leaving) {
+		return err
 	}
-	return err
+	doc.Value = doc.Value.RemoveLeaving(service.SlotsExcept(rev.Leaving, left.Leaving))
+	return errors.Join(err, st.op.commit(ctx, putRevision(doc)))
 }
 
 // evictWhenUnrouted waits until no gateway may route to the revision, then marks its slots to stop.

@@ -258,6 +258,27 @@ func TestReleaseCommand(t *testing.T) {
 	}
 }
 
+// The superseded deploy's cleanup waits for a stalled host, and the result arrives meanwhile.
+func TestReleaseCommand_ResultSurvivesASlowCleanup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newCluster(t, inMemory(t), crashpoints.New(nil), operation{})
+		defer w.close()
+		w.deployFirst(func(d *service.Desired) { d.Instances = 2 })
+		w.migrate("two", "3s")
+		w.awaitReleaseCommands(1)
+		rev := w.snapshot().revisions["hello-00002"]
+		other := slices.IndexFunc(rev.Slots, func(s service.Slot) bool { return s.Host != rev.Release.Slot.Host })
+		w.hosts.Stall(rev.Slots[other].Host)
+		w.migrate("three", "1s")
+		time.Sleep(time.Minute)
+		w.hosts.Connect(rev.Slots[other].Host)
+		time.Sleep(time.Minute)
+		if got := w.snapshot().revisions[rev.Name].Release.State; got != service.ReleaseSucceeded {
+			t.Errorf("the release command's state is %q", got)
+		}
+	})
+}
+
 // Hosts report a release command among their tasks, but no run has its slot.
 func TestReleaseCommand_IsNotStoppedAsAStrayTask(t *testing.T) {
 	runJobScenario(t, jobScenario{"release command", job.Spec{}, func(c *jobCluster) {
