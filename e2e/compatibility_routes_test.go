@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// matrixRoute has these arguments: its name, its parent, the service, and the service to which it moves requests.
+// matrixRoute has these arguments: its name, its parents, the service, and the service to which it moves requests.
 // It matches a header, because the gRPC client has only one method.
 const matrixRoute = `apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
@@ -34,13 +34,12 @@ spec:
 ---
 `
 
-// applyRoutes gives each service a route for its callers, and the same for a public host name.
+// applyRoutes gives each service one route, for both its callers and a public host name.
 func (m *matrix) applyRoutes() {
 	var text string
 	for _, s := range m.sources {
-		text += fmt.Sprintf(matrixRoute, s.service, "parentRefs: [{kind: Service, name: "+s.service+"}]", s.service, m.after(s).service)
-		text += fmt.Sprintf(matrixRoute, s.service+"-public", "parentRefs: [{name: fairlead}]\n  hostnames: ["+s.service+".example.test]",
-			s.service, m.after(s).service)
+		parents := fmt.Sprintf("parentRefs: [{kind: Service, name: %s}, {name: fairlead}]\n  hostnames: [%[1]s.example.test]", s.service)
+		text += fmt.Sprintf(matrixRoute, s.service, parents, s.service, m.after(s).service)
 	}
 	m.must("apply", "-f", (&xdsCluster{fixture: m.fixture}).writeTemp("routes.yaml", strings.TrimSuffix(text, "---\n")))
 }
@@ -68,7 +67,6 @@ func (m *matrix) checkRoutes() {
 	m.checkRouteHealth()
 	for _, s := range m.sources {
 		m.must("delete", "httproute/"+s.service)
-		m.must("delete", "httproute/"+s.service+"-public")
 		m.must("set", s.service, "policy.sessionAffinity=true")
 	}
 	m.check("affinity by cookie", func(t *testing.T, s *testSource, r route) { keepsSessions(t, s, r) })

@@ -348,12 +348,15 @@ func (d *deps) checkOtherRoutes(ctx context.Context, s, old *rules.Set) (notes a
 				}
 			}
 			for _, parent := range set.Services {
-				catchesAll[parent] = catchesAll[parent] || len(set.Hosts) == 0 && slices.ContainsFunc(r.Matches, matchesAll)
+				catchesAll[parent] = catchesAll[parent] || len(set.CallerHosts()) == 0 && slices.ContainsFunc(r.Matches, matchesAll)
 			}
 		}
 	}
 	for _, parent := range s.Services {
-		if !catchesAll[parent] {
+		if hosts := s.CallerHosts(); !catchesAll[parent] && len(hosts) > 0 {
+			notes.Add("CallsLimitedToHosts", "Calls to {service} get 404 unless their Host header is one of {hosts}. "+
+				"To route them all, remove spec.hostnames.", parent, hosts)
+		} else if !catchesAll[parent] {
 			notes.Add("NoCatchAll", "Calls to {service} that match no rule get 404. To pass them on, add a rule without matches.", parent)
 		}
 	}

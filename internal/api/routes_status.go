@@ -98,14 +98,17 @@ func shadowedRules(snapshot *table.Snapshot, s *rules.Set) func(func(int, string
 	}
 	earlier := map[string][]owned{} // by path
 	key := func(m rules.Match) string { return strings.TrimRight(m.Path, "/") }
+	sameHost := func(a, b []string) bool { return len(a)+len(b) == 0 || intersect(a, b) }
 	add := func(set string, r *rules.Rule) {
 		for _, m := range r.Matches {
 			earlier[key(m)] = append(earlier[key(m)], owned{m, set})
 		}
 	}
 	for row := range table.All(snapshot, rules.Kind, "") {
-		if o := &row.Value; (o.Created < s.Created || o.Created == s.Created && o.Name < s.Name) &&
-			(len(o.Hosts)+len(s.Hosts) == 0 || intersect(o.Hosts, s.Hosts)) && (intersect(o.Listeners, s.Listeners) || intersect(o.Services, s.Services)) {
+		o := &row.Value
+		atGateways := intersect(o.Listeners, s.Listeners) && sameHost(o.Hosts, s.Hosts)
+		atCallers := intersect(o.Services, s.Services) && sameHost(o.CallerHosts(), s.CallerHosts())
+		if (atGateways || atCallers) && (o.Created < s.Created || o.Created == s.Created && o.Name < s.Name) {
 			for i := range o.Rules {
 				add(o.Name, &o.Rules[i])
 			}

@@ -105,6 +105,26 @@ func TestRoutes_CheckTheirServices(t *testing.T) {
 	}
 }
 
+func TestRoutes_WarnOfCallsThatMatchNoRule(t *testing.T) {
+	const onBoth = `"parentRefs": [{"kind": "Service", "name": "web"}, {"name": "fairlead"}]`
+	w, shop := newResourceFixture(t), onHost("shop.example")
+	w.mustApply(deploys("web", `"instances": 1`))
+	for _, tc := range [][]string{
+		{"NoCatchAll", onService("web"), `"rules": [{"matches": [{"method": "GET"}], "backendRefs": [{"name": "web"}]}]`},
+		{"CallsLimitedToHosts", onService("web"), shop, toBackend("web")},
+		{"", onBoth, shop, toBackend("web")},
+	} {
+		resp, err := w.apply(resources(httpRoute("r", tc[1:]...)))
+		if err != nil {
+			t.Fatal(err)
+		} else if got := strings.Join(wire.MapSlice(resp.GetResults()[0].GetNotes(), (*pb.Condition).GetReason), " "); got != tc[0] {
+			t.Errorf("%s has the notes %q, want %q", tc[1:], got, tc[0])
+		}
+	}
+	w.mustApply(resources(httpRoute("later", onService("web"), toBackend("web"))))
+	w.expectProblems("later", "RuleShadowed")
+}
+
 func TestRoutes_KeepPasswordsAndAge(t *testing.T) {
 	w := newResourceFixture(t)
 	route := func(first, second string) string {

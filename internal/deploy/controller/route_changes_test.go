@@ -101,6 +101,22 @@ func TestRouteChanges_ListOnlyChangedServices(t *testing.T) {
 	}
 }
 
+func TestRouteChanges_CallersIgnoreTheHostNamesOfGateways(t *testing.T) {
+	for listeners, matchesName := range map[string]bool{`["http"]`: true, `[]`: false} {
+		body := `{"name": "httproute.a", "hosts": ["a.example"], "listeners": ` + listeners + `, "services": ["web"], "rules": [{"matches": [{}]}]}`
+		cache := newStoreCache("")
+		cache.load([]store.Document{{Key: store.Key{Kind: rules.Kind.Name, Name: "httproute.a"}, Version: 1, Body: []byte(body)}}, 1)
+		if sets, err := rules.Decode(cache.attachedRules("web")); err != nil || len(sets) != 1 || (len(sets[0].Hosts) == 0) != matchesName {
+			t.Errorf("with the listeners %s, callers get %s (error: %v)", listeners, cache.attachedRules("web"), err)
+		}
+		for _, r := range cache.takeGatewayRoutes().Routes {
+			if sets, err := rules.Decode(r.Rules); err != nil || !slices.Equal(sets[0].Hosts, []string{"a.example"}) {
+				t.Errorf("gateways get %s (error: %v)", r.Rules, err)
+			}
+		}
+	}
+}
+
 func TestRouteChanges_CorruptRulesAreNotWithdrawn(t *testing.T) {
 	const body = `{"name": "httproute.a", "listeners": ["http"], "services": ["web"], "rules": [{"matches": [{}]}]}`
 	valid := store.Document{Key: store.Key{Kind: rules.Kind.Name, Name: "httproute.a"}, Version: 1, Body: []byte(body)}

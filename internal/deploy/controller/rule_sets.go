@@ -128,6 +128,7 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 		rs.public[s.Name] = sets[0]
 		rs.indexPublic(sets[0], 1, stale)
 	}
+	s.Hosts = s.CallerHosts()
 	for _, service := range sets[0].Services {
 		if s.Listeners, s.Services, s.Lost = nil, []string{service}, ""; rs.attached[service] == nil {
 			rs.attached[service] = map[string]*rules.Set{}

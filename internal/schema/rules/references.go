@@ -22,6 +22,15 @@ func (s *Set) References() []string {
 	return slices.Compact(names)
 }
 
+// CallerHosts returns the names to which the callers of s.Services limit the set, or nil for any name. If gateways
+// apply the set too, its host names are theirs, and callers do not use them.
+func (s *Set) CallerHosts() []string {
+	if len(s.Listeners) > 0 {
+		return nil
+	}
+	return s.Hosts
+}
+
 // Covers reports whether s has all of next's listeners, and matches every request that next does. It does not compare
 // host names. It can return false for conditions that are equivalent but written differently.
 func (s *Set) Covers(next *Set) bool {
@@ -59,7 +68,7 @@ func (s *Set) Forget(service string) (changed bool) {
 	changed = slices.Contains(s.References(), service)
 	if i := slices.Index(s.Hosts, naming.LocalHost(service)); i >= 0 && len(s.Listeners) > 0 {
 		if s.Hosts, changed = slices.Delete(s.Hosts, i, i+1), true; len(s.Hosts) == 0 { // that would mean any host
-			s.Listeners, s.Services = nil, nil
+			s.Listeners = nil
 		}
 	}
 	s.Services = slices.DeleteFunc(s.Services, func(name string) bool { return name == service })

@@ -41,7 +41,7 @@ type Set struct {
 	// commit's number, it orders the writes on both sides of a restore.
 	Written int64 `json:"written,omitempty"`
 	// Hosts limits the set to requests for these names, if there are any. A first label of "*" matches one or
-	// more labels.
+	// more labels. Callers use [Set.CallerHosts] instead.
 	Hosts []string `json:"hosts,omitempty"`
 	// Listeners lists where gateways apply the set.
 	Listeners []Listener `json:"listeners,omitempty"`
