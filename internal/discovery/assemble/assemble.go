@@ -197,7 +197,7 @@ func serveUnprobed(indexes []int32, instances []Instance, weights []int) {
 	}
 	for _, i := range indexes {
 		if inst := &instances[i]; inst.AwaitsProbe && inst.available() {
-			weights[i] = view.FullWeight
+			weights[i], inst.Verdict = view.FullWeight, view.Unknown // it may have been a standby until this tick
 		}
 	}
 }

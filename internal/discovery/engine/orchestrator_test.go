@@ -874,8 +874,8 @@ func TestOrchestrator(t *testing.T) {
 			f.probe(func(string) eligibility.ProbeResult { return eligibility.Failed })
 			f.expect(time.Minute, "a1 a2")
 			a.event(pods("a1- a2- b1 b2"))
-			f.expect(instant, "a1 a2")
-			f.expect(time.Minute, "b1 b2") // the check does not favor the old pods
+			f.expect(instant, "b1 b2") // the check does not favor the old pods
+			f.expect(time.Minute, "b1 b2")
 			a.event(pods("b1 b2"))
 			f.expect(instant, "b1 b2")
 			f.expectAlerts("NoHealthyInstances GuardTripped")
@@ -1015,6 +1015,39 @@ func TestOrchestrator(t *testing.T) {
 			a.set(true, nil)
 			f.restart()
 			f.expect(time.Minute, "a1")
+		},
+		"ReadySuccessorsServeAsSoonAsTheLastPodsLeave": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			f.probe(func(string) eligibility.ProbeResult { return eligibility.Good })
+			for _, step := range []struct {
+				follows             bool
+				pods, stopped, want string
+			}{
+				{false, "b1 b2 b3!", all, "b1 b2"},
+				{true, "b1 b2 b3!", "", "b1 b2"},
+				{true, "c1 c2! c3!", "b1 b2 b3", "c1"},
+				{true, "c1- c2 c3!", "", "c2"},
+				{true, "c3", "c1 c2", "c3"},
+				{true, "d1!", "c3", ""},
+			} {
+				list := pods(step.pods)
+				for i := range list {
+					list[i].FollowReadiness = step.follows
+				}
+				time.Sleep(time.Until(f.leader.currentLeaderState().lastTickAt.Load().Add(time.Second + instant))) // just after a tick
+				a.event(list, strings.Fields(step.stopped)...)
+				for range 50 {
+					f.expect(instant, step.want)
+				}
+			}
+			if err := f.manager.SelfReport(orchestrator.Workload{Service: "web", ID: "d1"}, fleet.SelfReport{Unready: true}); err != nil {
+				t.Fatal(err)
+			}
+			list := pods("d1")
+			list[0].FollowReadiness = true
+			a.event(list)
+			for range 50 {
+				f.expect(instant, "")
+			}
 		},
 		"PolicyAndHistorySurviveScaleToZero": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			var tx records.Tx

@@ -60,18 +60,19 @@ type Evaluator struct {
 
 // instance is the evaluator's state for one registered instance.
 type instance struct {
-	service    *service
-	record     registry.Instance
-	sourceKind uint8                // index into sourceKinds
-	overridden bool                 // ejected by an operator
-	duplicate  bool                 // see service.markDuplicates
-	stale      *registry.Overruling // nil unless its orchestrator cannot be read
-	condition  Condition            // as last reported
-	counted    healthCounts         // its part of service.counts
-	state      eligibility.State
-	standing   eligibility.Standing // of state, as of the last call to service.invalidate
-	dueTick    int64                // when to evaluate it next, or 0
-	queuedTick int64                // when Evaluator.queue next visits it; may precede dueTick
+	service     *service
+	record      registry.Instance
+	sourceKind  uint8                // index into sourceKinds
+	overridden  bool                 // ejected by an operator
+	duplicate   bool                 // see service.markDuplicates
+	calledReady bool                 // see Evaluator.SetReportedReady
+	stale       *registry.Overruling // nil unless its orchestrator cannot be read
+	condition   Condition            // as last reported
+	counted     healthCounts         // its part of service.counts
+	state       eligibility.State
+	standing    eligibility.Standing // of state, as of the last call to service.invalidate
+	dueTick     int64                // when to evaluate it next, or 0
+	queuedTick  int64                // when Evaluator.queue next visits it; may precede dueTick
 }
 
 // New returns an empty Evaluator whose first tick is lastTick+1. Its views carry the given version

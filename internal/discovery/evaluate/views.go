@@ -346,6 +346,21 @@ func (e *Evaluator) SetStale(numericID uint32, stale bool) registry.Overruling {
 	return *x.stale
 }
 
+// SetReportedReady records whether an instance's latest report says that it is ready. The verdict follows at the next
+// tick. An orchestrator can remove the instance's predecessors before then, and the view must not be empty meanwhile.
+func (e *Evaluator) SetReportedReady(numericID uint32, ready bool) {
+	if x := e.instances[numericID]; x != nil && x.calledReady != ready {
+		if x.calledReady = ready; x.awaitsReadiness() {
+			e.dirtyAtTick[x.service.name] = true
+		}
+	}
+}
+
+// awaitsReadiness reports whether the instance belongs to an orchestrator, and is starting or a standby.
+func (inst *instance) awaitsReadiness() bool {
+	return inst.params().Orchestrated && (inst.state.Rule == eligibility.Starting || inst.state.Rule == eligibility.Standby)
+}
+
 // overruled returns the instances of unreadable sources whose addresses a readable one calls unready or gone. That
 // outlasts the latter's record, but not its removal from the service.
 func (s *service) overruled() map[*instance]bool {
@@ -449,6 +464,7 @@ func (s *service) fillViewInput(in *assemble.Instance, x *instance) {
 		EverReady: x.record.EverReady, Terminating: x.record.Terminating, Removed: x.record.Gone || x.duplicate,
 		HalfOpen: x.state.Rule == eligibility.HalfOpen, Standing: x.standing, Static: x.params().Static,
 	}
+	in.AwaitsProbe = in.AwaitsProbe || x.calledReady && x.awaitsReadiness()
 	// Neither the fraction guard nor a client's shrink cap may keep a distrusted address in rotation.
 	in.Removed = in.Removed || x.record.Distrusted
 	// The verdict lags an override by one tick. It must not look like a health failure when one ends.
