@@ -91,8 +91,8 @@ func (c *cluster) replace(listing []change) {
 		apply(c)
 	}
 	for key := range c.services {
-		if !c.listed[key] {
-			c.setService(key, nil)
+		if !c.listed[key] && c.awaited[key] == nil { // any service can cause a listing, so it must not end the wait
+			c.watchService(key, nil)
 		}
 	}
 	c.listed = nil

@@ -263,7 +263,18 @@ func TestCluster_Scripts(t *testing.T) {
 			=> web[b/0/8080]
 			unwatched service shop/web deleted
 			list
+			=> web[b/0/8080 NotFound]
+			wait
 			=>`,
+		"a listing does not end the wait for a replacement": `
+			service shop/web deleted
+			slice shop/web-1 deleted
+			list
+			=> web[a/0/8080 b/0/8080 NotFound]
+			service shop/web name=web
+			list
+			wait
+			=> web[a/0/8080 b/0/8080]`,
 	} {
 		t.Run(name, func(t *testing.T) { runScript(t, baseScript+script) })
 	}
