@@ -29,6 +29,8 @@ func (o instanceOwner) Contract(service string) eligibility.Contract {
 
 func (o instanceOwner) Unready(numericID uint32) { o.sh.latency.recordFailure(numericID, time.Now()) }
 
+func (o instanceOwner) PublishNow() { o.sh.requestFlush() }
+
 // Put passes a new or changed instance on to health evaluation, probing and storage. An exit is published at once,
 // and so is a termination that does not wait for clients: by an orchestrator, or in an exclusive handover.
 func (o instanceOwner) Put(x registry.Instance) {

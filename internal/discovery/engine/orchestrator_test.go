@@ -1027,14 +1027,18 @@ func TestOrchestrator(t *testing.T) {
 				{true, "c1 c2! c3!", "b1 b2 b3", "c1"},
 				{true, "c1- c2 c3!", "", "c2"},
 				{true, "c3", "c1 c2", "c3"},
-				{true, "d1!", "c3", ""},
+				{true, "c3! c4!", "", ""},
+				{true, "c3! c4", "", "c4"},
+				{true, "d1!", "c3 c4", ""},
 			} {
 				list := pods(step.pods)
 				for i := range list {
 					list[i].FollowReadiness = step.follows
 				}
 				time.Sleep(time.Until(f.leader.currentLeaderState().lastTickAt.Load().Add(time.Second + instant))) // just after a tick
-				a.event(list, strings.Fields(step.stopped)...)
+				if a.event(list, strings.Fields(step.stopped)...); step.pods == "c3! c4!" {
+					time.Sleep(time.Second) // a demotion waits for the tick
+				}
 				for range 50 {
 					f.expect(instant, step.want)
 				}

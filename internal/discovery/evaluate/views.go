@@ -348,12 +348,22 @@ func (e *Evaluator) SetStale(numericID uint32, stale bool) registry.Overruling {
 
 // SetReportedReady records whether an instance's latest report says that it is ready. The verdict follows at the next
 // tick. An orchestrator can remove the instance's predecessors before then, and the view must not be empty meanwhile.
-func (e *Evaluator) SetReportedReady(numericID uint32, ready bool) {
-	if x := e.instances[numericID]; x != nil && x.calledReady != ready {
-		if x.calledReady = ready; x.awaitsReadiness() {
-			e.dirtyAtTick[x.service.name] = true
-		}
+// urgent is true if the view is empty already, and should be published at once.
+func (e *Evaluator) SetReportedReady(numericID uint32, ready bool) (urgent bool) {
+	x := e.instances[numericID]
+	if x == nil || x.calledReady == ready {
+		return false
 	}
+	s := x.service
+	if x.calledReady = ready; !x.awaitsReadiness() {
+		return false
+	}
+	if urgent = ready && s.published != nil && s.counts.inRotation == 0; urgent {
+		e.dirty[s.name] = true
+	} else {
+		e.dirtyAtTick[s.name] = true
+	}
+	return urgent
 }
 
 // awaitsReadiness reports whether the instance belongs to an orchestrator, and is starting or a standby.

@@ -228,7 +228,9 @@ func (inv *Inventory) setReadiness(x *registry.Instance, r source.Readiness, hea
 	}
 	inv.cfg.Ingest.AddSelfReport(x.NumericID, self, heartbeat)
 	degraded := slices.ContainsFunc(self.Dependencies, func(p eligibility.Permille) bool { return p > 0 })
-	inv.cfg.Eval.SetReportedReady(x.NumericID, self.Ready && !self.Draining && !degraded)
+	if inv.cfg.Eval.SetReportedReady(x.NumericID, self.Ready && !self.Draining && !degraded) {
+		inv.cfg.Owner.PublishNow()
+	}
 	inv.edit(x, func(n *note) {
 		if n.readiness, n.standing = nil, false; r.Detail != "" && r.State.Unready() || len(r.SelfReport.Dependencies) > 0 {
 			n.readiness, n.standing = new(r), heartbeat != nil

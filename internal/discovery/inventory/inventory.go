@@ -48,6 +48,8 @@ type Owner interface {
 	Remove(x registry.Instance)
 	// Unready is called when an instance that has been ready reports that it is unready or draining.
 	Unready(numericID uint32)
+	// PublishNow asks that the changed views be published without waiting for the next tick.
+	PublishNow()
 }
 
 // Config connects an Inventory to the rest of its shard. All fields are required.

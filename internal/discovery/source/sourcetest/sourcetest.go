@@ -109,6 +109,7 @@ func (s *shard) Route(string) routing.Route           { return routing.Route{} }
 func (s *shard) Contract(string) eligibility.Contract { return eligibility.DefaultContract() }
 func (s *shard) Put(x registry.Instance)              { s.eval.SetInstance(x, nil) }
 func (s *shard) Unready(uint32)                       {}
+func (s *shard) PublishNow()                          {}
 
 func (s *shard) Remove(x registry.Instance) {
 	s.eval.RemoveInstance(x.NumericID)
