@@ -114,7 +114,7 @@ func (c *cluster) replace(listing []change) {
 }
 
 // resume recovers an earlier leader's decisions from the instances that it registered: here the last valid
-// names of Services whose annotations are invalid, and in [cluster.inherit] the rest.
+// names of Services whose annotations are invalid and the Services that it awaited, and in [cluster.inherit] the rest.
 func (c *cluster) resume(registered map[string][]orchestrator.Instance) {
 	c.inherited = registered
 	names := map[location]string{}
@@ -132,6 +132,28 @@ func (c *cluster) resume(registered map[string][]orchestrator.Instance) {
 			}
 		}
 	}
+	for name, instances := range registered {
+		for _, in := range instances {
+			c.awaitProvider(name, in)
+		}
+	}
+}
+
+// awaitProvider begins replacementWait for the annotated Service that provided a registered instance, unless
+// the instance's namespace still has one.
+func (c *cluster) awaitProvider(name string, in orchestrator.Instance) {
+	key := unknownKey(name, namespaceOf(in))
+	annotated := slices.ContainsFunc(c.selections.Of(name).Sources, func(x policy.Source) bool { return x.Name == in.Group && x.Service == "" })
+	if annotated && !slices.ContainsFunc(c.annotated[name], func(s *service) bool { return s.key.Namespace == key.Namespace }) {
+		s := &service{key: key, name: name, deleted: time.Now()}
+		c.services[key], c.awaited[key] = s, s
+		c.indexAnnotated(s)
+	}
+}
+
+// unknownKey stands in for the key of a Service that was annotated with a name, and deleted before the first listing.
+func unknownKey(name, namespace string) types.NamespacedName {
+	return types.NamespacedName{Namespace: namespace, Name: "(annotated as " + name + ")"}
 }
 
 type location struct{ namespace, address string }
@@ -300,7 +322,7 @@ func (c *cluster) build(name string) (result orchestrator.Service, exists bool) 
 	g.feeds, g.pods, g.stopped = nil, g.pods[:0], nil
 	for _, x := range selection.Sources {
 		for _, key := range c.servicesOf(name, x) {
-			f, err := c.nextFeed(name, x, key, predecessor(previous, selection, x, key))
+			f, err := c.nextFeed(name, x, key, predecessor(previous, selection, x, key, unknownKey(name, key.Namespace)))
 			if g.feeds = append(g.feeds, f); err != nil {
 				result.Problems = append(result.Problems, orchestrator.SelectionProblem{Group: x.Name, Namespace: key.Namespace, Err: err})
 			}

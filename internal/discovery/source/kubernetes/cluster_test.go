@@ -266,6 +266,45 @@ func TestCluster_Scripts(t *testing.T) {
 			=> web[b/0/8080 NotFound]
 			wait
 			=>`,
+		"a new leader waits for a replacement too": `
+			service shop/web deleted
+			slice shop/web-1 deleted
+			failover
+			=> web[a/0/8080 b/0/8080 NotFound]
+			pod shop/a unready
+			failover
+			=> web[a/0/8080? b/0/8080 NotFound]
+			service shop/web name=web
+			=> web[a/0/8080? b/0/8080]
+			wait
+			=> web[a/0/8080? b/0/8080]
+			unwatched service shop/web deleted
+			unwatched pod shop/a ip=10.9.9.9
+			failover
+			=> web[b/0/8080 NotFound]
+			wait
+			failover
+			=>`,
+		"a new leader waits for each group and namespace": `
+			pod shop/b revision=v2
+			pod other/x
+			slice other/web-1 endpoints=x
+			service other/web name=web
+			select {"web": {"sources": [{"name": "old", "labels": {"pod-template-hash": "v1"}}, {"name": "new", "labels": {"pod-template-hash": "v2"}}]}}
+			service shop/web deleted
+			failover
+			namespaces shop other
+			=> web[old:a/0/8080 new:b/0/8080 old:x/0/8080 NotFound NotFound]
+			service shop/next name=web app=none
+			=> web[old:x/0/8080]`,
+		"a new leader waits for a Service without a selector": `
+			service shop/web name=web noSelector
+			slice shop/web-1 endpoints=10.1.1.1
+			service shop/web deleted
+			failover
+			addresses 10.1.1.1:8080
+			wait
+			=>`,
 		"a listing does not end the wait for a replacement": `
 			service shop/web deleted
 			slice shop/web-1 deleted
@@ -293,7 +332,11 @@ func runScript(t *testing.T, script string) (*cluster, *recorder) {
 				t.Fatalf("got  %s\nwant %s", got, rest)
 			}
 		case "addresses":
-			if all := r.services["web"].Instances; all[0].Address+" "+all[1].Address != rest {
+			var all []string
+			for _, in := range r.services["web"].Instances {
+				all = append(all, in.Address)
+			}
+			if strings.Join(all, " ") != rest {
 				t.Fatalf("got %v, want %s", all, rest)
 			}
 		case "protocol":

@@ -40,11 +40,12 @@ func newFeed(x policy.Source, s *service) *feed {
 }
 
 // predecessor returns the feed that x continues: its own, or that of a source that has been renamed or split.
-func predecessor(previous []*feed, selection orchestrator.Selection, x policy.Source, key types.NamespacedName) *feed {
+// The Service may have been known by another key, former.
+func predecessor(previous []*feed, selection orchestrator.Selection, x policy.Source, key, former types.NamespacedName) *feed {
 	best := newFeed(x, &service{key: key})
 	for _, f := range previous {
 		switch {
-		case f.service.key != key:
+		case f.service.key != key && f.service.key != former:
 		case f.source.Name == x.Name:
 			return f
 		case !selection.Has(f.source.Name) && (best.members == nil || f.source.Port == x.Port):
@@ -93,10 +94,10 @@ func (c *cluster) inherit(f *feed, registered []orchestrator.Instance) *feed {
 		m := member{endpoint{ip: address.Addr(), zone: unique.Make(in.Zone), ready: true}, address.Port(), in.Protocol, in.Ports}
 		if in.Ephemeral {
 			byPod[in.Name] = m
-		} else if f.source.Service != "" {
+		} else if f.source.Service != "" || c.live(key) == nil {
 			previous.members = append(previous.members, m)
 		}
-		if c.services[key] == nil {
+		if c.live(key) == nil {
 			f.service.followReadiness = in.FollowReadiness
 		}
 	}
