@@ -19,7 +19,8 @@ type Endpoint struct {
 	// Verdict is the endpoint's health. If too few endpoints are healthy, the unhealthy ones keep a
 	// positive Weight and still receive requests.
 	Verdict Verdict `json:"verdict"`
-	// RemovalReason explains why Weight is zero. It is unset otherwise.
+	// RemovalReason explains why Weight is zero. It is unset otherwise, except that a client that keeps the last
+	// endpoints of a deployed service marks those that have exited with [RemovedBySource].
 	RemovalReason RemovalReason `json:"removalReason,omitempty"`
 	// HealthUnknown is set if the endpoint has neither probes nor self-reports.
 	HealthUnknown bool `json:"healthUnknown,omitempty"`

@@ -34,6 +34,7 @@ func main() {
 	exitAfter := flag.Duration("exit-after", 0, "exit with status 7 after this long; zero means never")
 	requiredFile := flag.String("require-file", "", "exit with status 8 after one second unless this file exists")
 	slowStart := flag.Duration("slow-start", 0, "wait before listening")
+	recovery := flag.Duration("recovery", 0, "listen, but respond with status 500 for this long")
 	lockFile := flag.String("lock-file", "", "lock this file; if it is already locked, write FILE.conflict and exit with status 8")
 	ignoreTerm := flag.Bool("ignore-term", false, "ignore SIGTERM")
 	graceful := flag.Bool("graceful", false, "finish requests before exiting on SIGTERM")
@@ -84,6 +85,9 @@ func main() {
 				r.Out.Body = io.NopCloser(bytes.NewReader(body))
 			}
 		}}
+	}
+	if *recovery > 0 {
+		server.Handler = failUntil(time.Now().Add(*recovery), server.Handler)
 	}
 	if *httpsOnly {
 		server.Handler = redirectToHTTPS(server.Handler)
@@ -421,6 +425,16 @@ func echoWebSocket(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+}
+
+func failUntil(end time.Time, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if time.Now().Before(end) {
+			http.Error(w, "starting up", http.StatusInternalServerError)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 func redirectToHTTPS(next http.Handler) http.Handler {

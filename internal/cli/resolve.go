@@ -128,7 +128,7 @@ func weightText(e *fairleadv1.ResolvedEndpoint) string {
 	switch {
 	case e.GetStandby() && e.GetWeight() > 0:
 		return "standby"
-	case e.GetRemovalReason() != "":
+	case e.GetWeight() == 0 && e.GetRemovalReason() != "":
 		return "removed (" + e.GetRemovalReason() + ")"
 	case e.GetWeight() == 0:
 		return "removed"

@@ -44,9 +44,10 @@ type Dispatcher struct {
 	service atomic.Pointer[service]
 
 	// These are guarded by the router's lock.
-	handoverBegan time.Time     // when the view first had a stopped endpoint; zero if it has none
-	paused        *view.Service // the view, while its stopped endpoints are not used
-	isolated      bool          // as passed to the latest Tick
+	pauseBegan time.Time     // when the view first had a stopped endpoint, or only exited ones; zero otherwise
+	handover   bool          // the view has a stopped endpoint
+	paused     *view.Service // the view, while its endpoints are not used
+	isolated   bool          // as passed to the latest Tick
 
 	// Only Tick uses these.
 	flushed  time.Duration
@@ -81,6 +82,9 @@ const (
 	// because the successor may have taken that over unreported: after minHandoverPause if no views arrive, and otherwise after
 	// maxHandoverPause, which exceeds the default drain time and grace period.
 	minHandoverPause, maxHandoverPause = 4 * time.Second, 45 * time.Second
+	// maxRestartPause takes the place of maxHandoverPause after a crash, whose successor may listen before it is ready. It
+	// leaves every call time to try the address.
+	maxRestartPause = restartWait - 2*time.Second
 )
 
 // SetView replaces the view. Once it returns, no call is dispatched by an older one.
@@ -92,10 +96,14 @@ func (d *Dispatcher) SetView(v *view.Service) {
 }
 
 func (d *Dispatcher) setViewLocked(v *view.Service) {
-	rt, handover := d.g.router, slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.Stopped })
-	if d.paused = nil; !handover {
-		d.handoverBegan = time.Time{}
-	} else if d.handoverBegan = cmp.Or(d.handoverBegan, time.Now()); d.awaitsSuccessorLocked() {
+	rt, restarts := d.g.router, v.Deployed && !v.Empty
+	handover := slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.Stopped })
+	if handover && !d.handover { // even after a crash
+		d.pauseBegan = time.Time{}
+	}
+	if d.paused, d.handover = nil, handover; !handover && !haveAllExited(v) {
+		d.pauseBegan = time.Time{}
+	} else if d.pauseBegan = cmp.Or(d.pauseBegan, time.Now()); d.awaitsSuccessorLocked() {
 		d.paused, v = v, new(*v)
 		v.Endpoints, v.Empty = nil, true
 	}
@@ -106,7 +114,7 @@ func (d *Dispatcher) setViewLocked(v *view.Service) {
 	s.hasSources = len(r.Splits) > 1 && r.Splits[1].Percent != 0 // those for tags and sessions come last
 	if handover {
 		s.restartWait = s.firstByteTimeout()
-	} else if v.Deployed && !v.Empty {
+	} else if restarts {
 		s.restartWait = restartWait
 	}
 	rt.index.update([]*service{s}, nil, nil)
@@ -115,8 +123,16 @@ func (d *Dispatcher) setViewLocked(v *view.Service) {
 }
 
 func (d *Dispatcher) awaitsSuccessorLocked() bool {
-	waited := time.Since(d.handoverBegan)
-	return waited < minHandoverPause || !d.isolated && waited < maxHandoverPause
+	waited, limit := time.Since(d.pauseBegan), maxRestartPause
+	if d.handover {
+		limit = maxHandoverPause
+	}
+	return waited < minHandoverPause || !d.isolated && waited < limit
+}
+
+// haveAllExited reports whether v has only last known endpoints, whose instances have exited.
+func haveAllExited(v *view.Service) bool {
+	return len(v.Endpoints) > 0 && !slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.RemovalReason != view.RemovedBySource })
 }
 
 // revisionGroupPrefix starts the name of a request group that has one revision's endpoints from the view.

@@ -31,23 +31,35 @@ func TestDispatcher_ReportsARestartAsOneRefusal(t *testing.T) {
 	}
 }
 
-func TestDispatcher_PausesForAnExclusiveHandover(t *testing.T) {
-	for isolated, pause := range map[bool]time.Duration{true: minHandoverPause, false: maxHandoverPause} {
+func TestDispatcher_PausesForASuccessor(t *testing.T) {
+	for name, c := range map[string]struct {
+		stopped, isolated bool
+		reason            view.RemovalReason
+		pause, wait       time.Duration
+	}{
+		"handover":                 {stopped: true, pause: maxHandoverPause, wait: noTimeout},
+		"handover without control": {stopped: true, isolated: true, pause: minHandoverPause, wait: noTimeout},
+		"crash":                    {reason: view.RemovedBySource, pause: maxRestartPause, wait: restartWait},
+		"crash without control":    {reason: view.RemovedBySource, isolated: true, pause: minHandoverPause, wait: restartWait},
+	} {
 		synctest.Test(t, func(t *testing.T) {
-			v := &view.Service{Name: "db", Endpoints: []view.Endpoint{
-				{ID: "a", Address: "127.0.0.1:1", Revision: "db-00001", Weight: 1, Verdict: view.Unknown, Stopped: true},
+			v := &view.Service{Name: "db", Attributes: view.Attributes{Deployed: true}, Endpoints: []view.Endpoint{
+				{ID: "a", Address: "127.0.0.1:1", Revision: "db-00001", Weight: 1, Verdict: view.Unknown, Stopped: c.stopped, RemovalReason: c.reason},
 			}}
 			d := NewDispatcher(DispatcherConfig{Log: slog.New(slog.DiscardHandler)}, v)
 			defer d.Close()
 			inUse := func() int { return len(d.g.router.views["db"].Endpoints) }
-			time.Sleep(pause - time.Millisecond)
+			time.Sleep(c.pause - time.Millisecond)
 			d.SetView(v)
-			if d.Tick(isolated); inUse() != 0 {
-				t.Errorf("isolated=%t: calls go to an instance that is about to exit", isolated)
+			if d.Tick(c.isolated); inUse() != 0 {
+				t.Errorf("%s: calls go to an instance that is stopping or starting", name)
+			}
+			if got := d.service.Load().restartWait; got != c.wait {
+				t.Errorf("%s: a call waits for %s, want %s", name, got, c.wait)
 			}
 			time.Sleep(time.Millisecond)
-			if d.Tick(isolated); inUse() != 1 {
-				t.Errorf("isolated=%t: calls still do not try the address, which the successor may have", isolated)
+			if d.Tick(c.isolated); inUse() != 1 {
+				t.Errorf("%s: calls still do not try the address, which the successor may have", name)
 			}
 		})
 	}

@@ -97,6 +97,9 @@ func (entry *CacheEntry) limitEndpointRemovals(oldEntry *CacheEntry, change *vie
 		entry.removedAt = oldEntry.removedAt
 		for i := range last {
 			last[i].Stopped = last[i].Stopped || isBeingReplaced(last[i], entry.received, change)
+			if entry.received.Deployed && slices.Contains(change.Removed, view.Removal{ID: last[i].ID, Reason: view.RemovedBySource}) {
+				last[i].RemovalReason = view.RemovedBySource
+			}
 		}
 		entry.keepInRotation(last)
 		entry.nackReason = "the control plane sent an empty endpoint list; keeping the last known endpoints as a precaution"

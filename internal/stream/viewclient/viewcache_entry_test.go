@@ -125,11 +125,14 @@ func TestEntry_MarksALastEndpointThatIsBeingReplaced(t *testing.T) {
 		reason   view.RemovalReason
 		deployed bool
 		want     bool
+		exited   bool
 	}{
-		"it moves to another host":   {"s-2", view.RemovedByPlan, true, true},
-		"a backup is restored":       {"s-1", view.RemovedBySource, true, true},
-		"it has vanished":            {"s-2", view.RemovedBySource, true, false},
-		"Fairlead did not deploy it": {"s-1", view.RemovedByPlan, false, false},
+		"it moves to another host":          {"s-2", view.RemovedByPlan, true, true, false},
+		"a backup is restored":              {"s-1", view.RemovedBySource, true, true, true},
+		"it has crashed":                    {"s-2", view.RemovedBySource, true, false, true},
+		"it is missing for no known reason": {"s-2", 0, true, false, false},
+		"Fairlead did not deploy it":        {"s-1", view.RemovedByPlan, false, false, false},
+		"another source has lost it":        {"s-2", view.RemovedBySource, false, false, false},
 	} {
 		p := newPublisher("i", 1)
 		before, after := p.view(1, 0), p.view(0, 0)
@@ -142,6 +145,8 @@ func TestEntry_MarksALastEndpointThatIsBeingReplaced(t *testing.T) {
 		}
 		if got := h.Serving().Endpoints; len(got) != 1 || !got[0].InRotation() || got[0].Stopped != c.want {
 			t.Errorf("%s: endpoints = %+v, want one in rotation with Stopped = %t", name, got, c.want)
+		} else if exited := got[0].RemovalReason == view.RemovedBySource; exited != c.exited {
+			t.Errorf("%s: marked as exited = %t", name, exited)
 		}
 	}
 }
