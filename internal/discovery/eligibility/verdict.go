@@ -87,7 +87,7 @@ var rules = [...]struct {
 	DependencyDegraded:  {"dependency-degraded", "weight reduced because the instance reports a degraded dependency", true},
 	HalfOpen:            {"half-open", "the instance receives limited traffic to test whether it has recovered", true},
 	FailingProbesOnly:   {"failing-probes-only", "probes are failing, but the health contract allows ejection only if requests fail too", true},
-	Exited:              {"exited", "the instance's process has exited", false},
+	Exited:              {"exited", "the instance has exited, or its source has removed it", false},
 	LeaseExpired:        {"lease-expired", "the instance's registration lease expired", false},
 	AddressUnconfirmed: {
 		"address-unconfirmed",
