@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 )
 
@@ -103,16 +104,19 @@ func InstancePIDs(instance string) []int {
 	return out
 }
 
-// Zombies returns the unreaped children of parent.
-func Zombies(parent int) []int {
-	var out []int
-	all, _ := process.List()
-	for _, p := range all {
-		if p.State == 'Z' && p.Parent == parent {
-			out = append(out, p.PID)
+// WatchZombies returns a function that lists the unreaped children of this process. It omits those that
+// exist already: a host that an earlier test has stopped no longer reaps its shims.
+func WatchZombies() func() []int {
+	earlier := shim.Children(os.Getpid())
+	return func() (out []int) {
+		all, _ := process.List()
+		for _, p := range all {
+			if p.State == 'Z' && p.Parent == os.Getpid() && !slices.Contains(earlier, p.PID) {
+				out = append(out, p.PID)
+			}
 		}
+		return out
 	}
-	return out
 }
 
 // Backoffs returns the default restart delays after consecutive exits with the given uptimes.

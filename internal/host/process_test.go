@@ -130,7 +130,7 @@ func TestLaunch_RejectsDaemon(t *testing.T) {
 }
 
 func TestStop_KillsProcessThatIgnoresSIGTERM(t *testing.T) {
-	r := startHost(t)
+	r, zombies := startHost(t), host.WatchZombies()
 	r.assign(t, hosttest.TemplateOf(hosttest.IgnoresSIGTERM))
 	inst := r.awaitLive(t)
 	started := time.Now()
@@ -141,13 +141,13 @@ func TestStop_KillsProcessThatIgnoresSIGTERM(t *testing.T) {
 	if took := time.Since(started); took < 500*time.Millisecond {
 		t.Errorf("killed after %v, before the end of the grace period", took)
 	}
-	if left := append(host.InstancePIDs(inst.GetId()), host.Zombies(os.Getpid())...); len(left) != 0 {
+	if left := append(host.InstancePIDs(inst.GetId()), zombies()...); len(left) != 0 {
 		t.Errorf("processes %v are left", left)
 	}
 }
 
 func TestRestart_BacksOff(t *testing.T) {
-	r := startHost(t)
+	r, zombies := startHost(t), host.WatchZombies()
 	starts := filepath.Join(t.TempDir(), "starts")
 	r.assign(t, service.Template{Command: []string{"sh", "-c", `date +%s%N >> "$0"; echo fatal error; exit 3`, starts}})
 	inst := r.await(t, "fourth process", func(inst *pb.InstanceReport) bool {
@@ -171,7 +171,7 @@ func TestRestart_BacksOff(t *testing.T) {
 	if inst.GetExitStatus() != "exit status 3" || !strings.Contains(strings.Join(inst.GetLastLines(), "\n"), "fatal error") {
 		t.Errorf("unexpected exit status %q or last lines %q", inst.GetExitStatus(), inst.GetLastLines())
 	}
-	waitFor(t, "all shims are reaped", func() bool { return len(host.Zombies(os.Getpid())) == 0 })
+	waitFor(t, "all shims are reaped", func() bool { return len(zombies()) == 0 })
 }
 
 func TestLaunch_ReportsAndRetriesFailure(t *testing.T) {
