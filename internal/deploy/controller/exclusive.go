@@ -195,8 +195,10 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 		if err != nil {
 			return err
 		}
+		s = h.op.snapshot()
 	}
-	return h.publisher.revert(ctx, reason)
+	// The write that marks its slots to stop may have succeeded despite an error, and not be in the cache yet.
+	return h.publisher.revert(ctx, reason, requireUnchanged(service.KindRevision, primary, s.Revision(primary)))
 }
 
 // hasSuccessor reports whether a newer deploy, rollback or deletion is waiting for the saga to end.

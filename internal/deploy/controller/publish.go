@@ -115,8 +115,8 @@ func formatRejections(reasonByGateway map[string]string) string {
 }
 
 // revert republishes the last successfully applied routes if the current ones differ, and waits for
-// the gateways. It runs after failures, so newer requests do not interrupt it.
-func (p *publisher) revert(ctx context.Context, reason string) error {
+// the gateways. It runs after failures, so newer requests do not interrupt it. The write is subject to preconditions.
+func (p *publisher) revert(ctx context.Context, reason string, preconditions ...any) error {
 	s := p.op.snapshot()
 	if s.IsPool() {
 		return nil
@@ -128,7 +128,7 @@ func (p *publisher) revert(ctx context.Context, reason string) error {
 	if s.Routing().Publishes(want) {
 		return p.awaitReachableAcks(ctx)
 	}
-	staged := []any{p.routesWrite(s, want, "", reason)}
+	staged := append([]any{p.routesWrite(s, want, "", reason)}, preconditions...)
 	if s.Catalog.Exists() {
 		staged = append(staged, requireUnchanged(service.KindCatalog, p.op.service, s.Catalog))
 	}

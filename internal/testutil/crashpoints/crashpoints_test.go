@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
@@ -124,6 +126,14 @@ func run(t *testing.T, p testCase, open func(t *testing.T) store.Store) (res res
 func (w *cluster) wantStable(p testCase, desc string, e expected) {
 	check := func() string { return w.checkState(e) }
 	problem := w.converge(30*time.Minute, check) // longer than the backoff of five consecutive failed attempts and undos
+	// A handover must survive one fault. Two may undo it, and it then waits for an operator to retry it.
+	if problem != "" && !e.failed && len(p.points) > 1 && w.handoverUndone() {
+		w.applyCommand(func(d service.Desired, _ service.Catalog, _ []service.Revision, sagas []saga.Record) (service.Desired, error) {
+			return service.Retry(d, sagas)
+		})
+		e.revisions++
+		problem = w.converge(30*time.Minute, check)
+	}
 	if problem == "" && !e.failed {
 		time.Sleep(15 * time.Second) // longer than the collection grace period
 		synctest.Wait()
@@ -146,12 +156,26 @@ func (w *cluster) wantStable(p testCase, desc string, e expected) {
 	}
 }
 
+func (w *cluster) handoverUndone() bool {
+	return slices.ContainsFunc(w.snapshot().sagas, func(s saga.Record) bool { return s.State == saga.Failed && s.Code == service.FailureHandoverUndone })
+}
+
 func inMemory(*testing.T) store.Store { return memory.Open(memory.Options{}) }
 
 // An assignment that arrives after its revision was abandoned leaves a stray instance. An exclusive
 // handover must not start another while it runs.
 func TestExclusiveHandover_StopsStrayInstance(t *testing.T) {
 	run(t, parseCase(t, "exclusive deploy | 0:assign hello-00002.0#1 = late and out of order | 0:next revision hello-00002#2 = late"), inMemory)
+}
+
+func TestExclusiveHandover_CanBeRetriedAfterItIsUndone(t *testing.T) {
+	run(t, parseCase(t, "exclusive deploy on two hosts | 0:stop hello-00001.2#1 = error before | 0:offer#4 = late"), inMemory)
+}
+
+func TestExclusiveHandover_UndoSeesAWriteThatSeemedToFail(t *testing.T) {
+	for _, second := range slices.Repeat([]string{"error before", "error after"}, 5) { // the cache may win the race
+		run(t, parseCase(t, "exclusive rollback | 0:apply revision hello-00002#1 = error after | 0:apply saga hello.traffic.-#1 = "+second), inMemory)
+	}
 }
 
 // A handover stops the old instances before it starts the new ones, so no leader may be needed in between.
