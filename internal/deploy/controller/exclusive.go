@@ -197,7 +197,8 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 		}
 		s = h.op.snapshot()
 	}
-	// The write that marks its slots to stop may have succeeded despite an error, and not be in the cache yet.
+	// The write that marks the previous revision's slots to stop may have succeeded despite an error, and
+	// not be in the cache yet.
 	return h.publisher.revert(ctx, reason, requireUnchanged(service.KindRevision, primary, s.Revision(primary)))
 }
 
