@@ -11,9 +11,16 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/testutil/testcache"
 )
 
 const module = "github.com/fairlead-platform/fairlead/"
+
+func TestMain(m *testing.M) {
+	testcache.Disable() // go list reads the source
+	m.Run()
+}
 
 // allowed lists, for each area, the subtrees that its non-test code may depend on, directly or indirectly,
 // besides itself and the public view and api packages. The "internal/" prefix is omitted.

@@ -27,6 +27,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/reaper"
+	"github.com/fairlead-platform/fairlead/internal/testutil/testcache"
 )
 
 // Built once by TestMain.
@@ -44,6 +45,7 @@ const hangTimeout = 3 * time.Minute
 
 func TestMain(m *testing.M) {
 	reaper.Start()
+	testcache.Disable()
 	os.Setenv("AWS_EC2_METADATA_DISABLED", "true") // tests must not contact the metadata service
 	if dir := os.Getenv(binariesEnv); netns.Inside() {
 		setBinaries(dir)

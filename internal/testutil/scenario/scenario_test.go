@@ -17,6 +17,7 @@ import (
 	_ "google.golang.org/grpc/xds" // the client that calls xds:///SERVICE
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
+	"github.com/fairlead-platform/fairlead/internal/testutil/testcache"
 )
 
 var (
@@ -33,6 +34,7 @@ const runDirEnv = "FAIRLEAD_SCENARIO_DIR"
 
 func TestMain(m *testing.M) {
 	flag.Parse()
+	testcache.Disable()
 	if dir := os.Getenv(runDirEnv); dir == "" {
 		os.Exit(m.Run())
 	} else if err := runInSandbox(dir); err != nil {
