@@ -610,7 +610,7 @@ func TestOrchestrator(t *testing.T) {
 			a.event(list)
 			f.expect(settle, all)
 			typo := policy.Sources{List: []policy.Source{{Name: "old", Orchestrator: "a", Revision: "typo"}}}
-			if err := f.list(typo, false); !errors.Is(err, errcode.Invalid) {
+			if err := f.list(typo, false); !errors.Is(err, errcode.Invalid) || errcode.ReasonOf(err) != "SelectsNothing" {
 				t.Fatalf("a list that selects nothing: %v", err)
 			}
 			before := f.leader.View("web")
@@ -626,6 +626,14 @@ func TestOrchestrator(t *testing.T) {
 			f.expectSteady(before, "new/r1 old/r0")
 			f.mustList(green) // its instances must not join the other source
 			f.expect(settle, "a3 a4")
+		},
+		"FailingSourceCannotVerifyASelector": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			a.reporter.Fail(errors.New("unreachable"))
+			unseen := policy.Sources{List: []policy.Source{{Name: "new", Orchestrator: "a", Revision: "r9"}}}
+			if err := f.list(unseen, false); !errors.Is(err, errcode.Invalid) || errcode.ReasonOf(err) != "SelectorUnverified" {
+				t.Fatalf("a list that selects nothing in the last listing: %v", err)
+			}
+			f.expect(settle, all)
 		},
 		"FurtherPorts": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			p := policy.DefaultPolicy()

@@ -219,9 +219,15 @@ func (t *term) checkSelectors(service string, old, next policy.Sources, c claim)
 					empty, remaining[i.Workload] = false, true
 				}
 			}
-			if empty && !unchanged && (x.Percent > 0 || !next.Weighted) {
+			switch {
+			case !empty || unchanged || x.Percent == 0 && next.Weighted:
+			case p.current:
 				refusal = errcode.New(errcode.Invalid, "correct it, or keep the old source until the new one has instances; to do it anyway, add --force",
 					"source %s would remove instances of %s, and has none: %w", x.Name, service, cmp.Or(problem, errNoMatch)).WithReason("SelectsNothing")
+			default:
+				refusal = errcode.New(errcode.Invalid, "run `fairlead get sources`, and try again when it can be read; to do it anyway, add --force",
+					"source %s would remove instances of %s, and had none when source/%s was last read",
+					x.Name, service, p.name).WithReason("SelectorUnverified")
 			}
 		}
 		if refusal != nil && slices.ContainsFunc(p.instances, func(i Instance) bool { return !remaining[i.Workload] }) {
@@ -236,6 +242,7 @@ var errNoMatch = errors.New("nothing matches its selector")
 // preview holds one source's instances of a service, and can evaluate other selectors.
 type preview struct {
 	name       string
+	current    bool // see watcher.isCurrent
 	instances  []Instance
 	candidates func(policy.Source) ([]Instance, error) // must be called without the term's lock
 }
@@ -250,7 +257,7 @@ func (t *term) previews(service string) (out []preview) {
 			continue
 		}
 		reported := sc.report.Instances
-		out = append(out, preview{name, sc.instances, func(x policy.Source) ([]Instance, error) {
+		out = append(out, preview{name, w.isCurrent(), sc.instances, func(x policy.Source) ([]Instance, error) {
 			if selector != nil {
 				return selector.Preview(service, x)
 			}
