@@ -128,6 +128,8 @@ const (
 	impaired effect = "impaired"
 	// withdrawn: the user has taken a process or zone out of rotation.
 	withdrawn effect = "withdrawn"
+	// heldBack: the shift-back to a zone is paused, perhaps before the zone admits any traffic.
+	heldBack effect = "held back"
 	// alerting: the service had an alert.
 	alerting effect = "alerting"
 )

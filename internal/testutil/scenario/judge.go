@@ -286,7 +286,7 @@ func (h *history) reachedWithdrawn(r response) bool {
 	}
 	hasAlternative := slices.ContainsFunc(h.processesOf(r.service, r.span), func(p *process) bool {
 		return p.revision == r.by.revision && p.listening.from < r.from-detectionTime && p.listening.to > r.to+detectionTime &&
-			!h.during(r.span, detectionTime, withdrawn, p.id, p.zone)
+			!h.during(r.span, detectionTime, withdrawn, p.id, p.zone) && !h.during(r.span, detectionTime, heldBack, p.zone)
 	})
 	return hasAlternative && slices.ContainsFunc(h.spans(withdrawn, r.by.id, r.by.zone), func(s span) bool {
 		return h.informed(r, s.from, propagationTime) < r.from && r.to < s.to

@@ -81,6 +81,25 @@ func TestJudge(t *testing.T) {
 	}
 }
 
+// Zone a is evacuated until 100 s, and zone b after that. Requests still reach zone b.
+func TestReachedWithdrawn_NeedsAZoneThatAdmitsTraffic(t *testing.T) {
+	for _, tc := range []struct {
+		pause span
+		want  bool
+	}{{seconds(100, 110), true}, {seconds(100, 200), false}} {
+		h := &history{conditions: []*condition{{seconds(50, 100), withdrawn, "a"}, {seconds(100, 200), withdrawn, "b"}, {tc.pause, heldBack, "a"}}}
+		for i, zone := range []string{"a", "b"} {
+			h.processes = append(h.processes, &process{
+				id: strconv.Itoa(i), service: "web-1", zone: zone, running: span{0, forever}, listening: span{0, forever},
+			})
+		}
+		r := response{span: seconds(150, 150), service: "web-1", client: &client{name: "gateway"}, by: h.processes[1]}
+		if got := h.reachedWithdrawn(r); got != tc.want {
+			t.Errorf("with zone a paused until %s: got %t, want %t", tc.pause.to, got, tc.want)
+		}
+	}
+}
+
 func TestSilentOutage_JudgesExclusiveServiceByItsGateways(t *testing.T) {
 	for _, queues := range []bool{false, true} {
 		var responses []response

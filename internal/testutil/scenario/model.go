@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -114,6 +115,12 @@ func (w *world) observe(s *service) {
 				w.conditions = append(w.conditions, alert)
 			}
 			alert.to = w.now() + time.Second
+		}
+		for _, a := range s.status.GetAlerts() {
+			zone, now := strings.TrimPrefix(a.GetDetails()["target"], "zone "), instant(w.now())
+			if a.GetReason() == "ShiftBackPaused" && !w.during(now, time.Second, heldBack, zone) {
+				w.conditions = append(w.conditions, &condition{now, heldBack, zone})
+			}
 		}
 		if text := describe(s.status); text != last {
 			last = text

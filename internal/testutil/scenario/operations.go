@@ -423,7 +423,11 @@ func (c call) rollOutPods() {
 // deletes the list of sources, and the old pods.
 func (c call) movePods() {
 	const format = "{name: %s, weight: %d, kubernetes: {source: prod, namespace: default, labels: {pod-template-hash: r%d}}}"
-	c.must("set", c.name, "sources=["+fmt.Sprintf(format, "old", 1, c.releases)+", "+fmt.Sprintf(format, "new", 0, c.releases+1)+"]")
+	set := []string{"set", c.name, "sources=[" + fmt.Sprintf(format, "old", 1, c.releases) + ", " + fmt.Sprintf(format, "new", 0, c.releases+1) + "]"}
+	// A fault may hide the latest rollout from the control plane, which then refuses to select its pods.
+	if !c.await(hangTimeout, func() bool { return c.try(set...).accepted }) {
+		c.violate(RuleProgress, c.name, "its pods cannot be selected")
+	}
 	old := c.pods
 	c.releases, c.moves, c.pods = c.releases+1, c.moves+1, nil
 	c.want = []release{{number: c.moves, behavior: good}}
