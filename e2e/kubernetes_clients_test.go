@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -239,16 +240,18 @@ func TestKubernetes_OneEnvoyAvoidsABadPod(t *testing.T) {
 	}
 	r, zones := newKubeRegion(t), []string{"zone-a", "zone-b"}
 	services, broken := []string{"hung", "failing", "hung-no-control", "failing-no-control"}, map[string]*atomic.Bool{}
+	hung := map[string]*atomic.Int64{} // the number of requests that each service's bad pod has left unanswered
 	for _, name := range services {
 		r.addService("default", name)
-		isBroken := new(atomic.Bool)
-		broken[name] = isBroken
+		isBroken, unanswered := new(atomic.Bool), new(atomic.Int64)
+		broken[name], hung[name] = isBroken, unanswered
 		for i := range 6 {
 			handler := http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 				switch {
 				case i > 0 || !isBroken.Load():
 					fmt.Fprint(w, i)
 				case strings.HasPrefix(name, "hung"):
+					unanswered.Add(1)
 					<-req.Context().Done()
 				case rand.Float64() < 0.4:
 					w.WriteHeader(http.StatusInternalServerError)
@@ -270,8 +273,9 @@ func TestKubernetes_OneEnvoyAvoidsABadPod(t *testing.T) {
 		send := func(period time.Duration) (failed float64) {
 			var wg sync.WaitGroup
 			defer wg.Wait()
-			wg.Go(func() { other.failureRate(period) })
-			return bad.failureRate(period)
+			wg.Go(func() { other.sendFor(period) })
+			errorCount, total := bad.sendFor(period)
+			return float64(errorCount+hung[name].Swap(0)) / float64(total)
 		}
 		send(5 * time.Second)
 		broken[name].Store(true)
@@ -294,18 +298,24 @@ func TestKubernetes_OneEnvoyAvoidsABadPod(t *testing.T) {
 		for _, name := range phase {
 			wg.Go(func() { measure(name) })
 		}
-		if wg.Wait(); phase[0] == services[0] {
+		wg.Wait()
+		for _, name := range phase { // sendFor would not notice an Envoy that answered nothing
+			broken[name].Store(false)
+			route{envoys[0], name}.waitFor(t, http.StatusOK, "2")
+		}
+		if phase[0] == services[0] {
 			r.control.kill()
 		}
 	}
 }
 
-// failureRate sends 50 requests a second, each with a timeout of 1 s, and returns the share that failed.
-func (r route) failureRate(period time.Duration) float64 {
+// sendFor sends 50 requests a second, and returns the number that failed and the number sent.
+// It abandons a request after 1 s without counting it as failed, because a busy machine can delay a good pod's answer.
+func (r route) sendFor(period time.Duration) (errorCount, total int64) {
 	const interval = 20 * time.Millisecond
 	var failed atomic.Int64
 	var wg sync.WaitGroup
-	tick, total := time.NewTicker(interval), int(period/interval)
+	tick, total := time.NewTicker(interval), int64(period/interval)
 	defer tick.Stop()
 	for range total {
 		<-tick.C
@@ -314,11 +324,15 @@ func (r route) failureRate(period time.Duration) float64 {
 			defer cancel()
 			req, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+r.address, nil)
 			req.Host = r.host
-			if resp, err := routeClient.Do(req); err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusOK {
+			resp, err := routeClient.Do(req)
+			if errors.Is(err, context.DeadlineExceeded) {
+				return
+			}
+			if err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusOK {
 				failed.Add(1)
 			}
 		})
 	}
 	wg.Wait()
-	return float64(failed.Load()) / float64(total)
+	return failed.Load(), total
 }
