@@ -424,7 +424,7 @@ func (c call) rollOutPods() {
 func (c call) movePods() {
 	const format = "{name: %s, weight: %d, kubernetes: {source: prod, namespace: default, labels: {pod-template-hash: r%d}}}"
 	set := []string{"set", c.name, "sources=[" + fmt.Sprintf(format, "old", 1, c.releases) + ", " + fmt.Sprintf(format, "new", 0, c.releases+1) + "]"}
-	// A fault may hide the latest rollout from the control plane, which then refuses to select its pods.
+	// While the control plane cannot read the API server, it may not have seen the newest pods, and refuses to select them.
 	if !c.await(hangTimeout, func() bool { return c.try(set...).accepted }) {
 		c.violate(RuleProgress, c.name, "its pods cannot be selected")
 	}

@@ -40,7 +40,7 @@ func newFeed(x policy.Source, s *service) *feed {
 }
 
 // predecessor returns the feed that x continues: its own, or that of a source that has been renamed or split.
-// If the Service replaces one that was deleted before the first listing, that feed has the key former (see unknownKey).
+// It matches a feed by either key. The second, from unknownKey, identifies a Service that was deleted before the first listing.
 func predecessor(previous []*feed, selection orchestrator.Selection, x policy.Source, key, former types.NamespacedName) *feed {
 	best := newFeed(x, &service{key: key})
 	for _, f := range previous {
