@@ -165,8 +165,14 @@ func TestAgentProxy_ServesAMachine(t *testing.T) {
 		t.Fatal("the data was lost")
 	}
 
-	t.Log("with control down, a crash, a restart and an upgrade of the agent break nothing")
+	t.Log("with control down, the proxy reaches a service that only the agent's other clients have used")
+	f.must("deploy", "mail", "--", testapp)
+	socket := filepath.Join(dir, "data", "agent.sock")
+	m.await(shopUser, "curl -sS --unix-socket "+socket+" 'http://agent/v1/resolve/mail?wait=1s'", "mail-00001")
 	f.control.kill()
+	m.await(shopUser, "curl -sS http://mail", "mail-00001")
+
+	t.Log("with control down, a crash, a restart and an upgrade of the agent break nothing")
 	ctx, cancel := context.WithCancel(t.Context())
 	calls := &load{t: t, stop: cancel}
 	client := &http.Client{Transport: &http.Transport{DialContext: dialer.DialContext, DisableKeepAlives: true}, Timeout: hangTimeout}

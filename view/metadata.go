@@ -18,6 +18,8 @@ type Metadata struct {
 	Labels     map[string]string
 	// Ports has the numbers of the instance's further ports, by name.
 	Ports map[string]int
+	// Tunnel is the port, at the endpoint's IP address, that leads to [Attributes.FurtherPorts]. It requires mutual TLS.
+	Tunnel int
 }
 
 // EncodedMetadata is [Metadata] as a URL query with sorted keys, which keeps endpoints small and comparable.
@@ -39,6 +41,9 @@ func (m Metadata) Encode() EncodedMetadata {
 	for name, number := range m.Ports {
 		q.Set(portPrefix+name, strconv.Itoa(number))
 	}
+	if m.Tunnel != 0 {
+		q.Set("tunnel", strconv.Itoa(m.Tunnel))
+	}
 	return EncodedMetadata(q.Encode())
 }
 
@@ -50,6 +55,9 @@ func (e EncodedMetadata) Decode() Metadata {
 	}
 	q, _ := url.ParseQuery(string(e)) // the valid parameters are returned regardless
 	m := Metadata{HostName: q.Get("host"), Name: q.Get("name"), Node: q.Get("node"), Tags: q["tag"]}
+	if number, err := strconv.ParseUint(q.Get("tunnel"), 10, 16); err == nil {
+		m.Tunnel = int(number)
+	}
 	for key, values := range q {
 		if label, ok := strings.CutPrefix(key, labelPrefix); ok {
 			m.Labels = withEntry(m.Labels, label, values[0])

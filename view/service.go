@@ -95,6 +95,10 @@ type Attributes struct {
 	// Claimant is set if the name went to whoever asked first, because the service is not deployed and lists no sources.
 	// It is the Kubernetes namespace, ECS cluster or Auto Scaling group of the instances, or else [OtherClaimant].
 	Claimant string `json:"claimant,omitempty"`
+	// FurtherPorts lists the TCP ports that a deployed service has besides its first, sorted. With AllPorts, it may
+	// listen on any other too. Node proxies reach them at each endpoint's [Metadata.Tunnel].
+	FurtherPorts []uint32 `json:"furtherPorts,omitempty"`
+	AllPorts     bool     `json:"allPorts,omitempty"`
 	// Directory is set only in the view named [DirectoryName]. It is sorted by name.
 	Directory []DirectoryEntry `json:"directory,omitempty"`
 

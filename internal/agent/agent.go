@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
@@ -28,6 +29,9 @@ import (
 type Config struct {
 	// Views configures the view client. The agent sets Relays, Failover, MaxBackoff and Outcomes.
 	Views viewclient.Config
+	// SiblingViews, if set, is the cache directory of another process that has the agent's identity. During an outage,
+	// its views stand in for those that the agent lacks.
+	SiblingViews string
 	// Role and Name identify the agent in each service's list of allowed callers.
 	Role, Name string
 	// Identity, if set, returns the agent's SPIFFE ID for status output.
@@ -72,6 +76,8 @@ type Agent struct {
 	active   downstream.Shared[string, struct{}] // counts the requests in progress, by workload
 	denied   atomic.Uint64                       // requests denied by a caller policy
 
+	viewWanted chan struct{} // capacity 1; signaled at each new subscription
+
 	mu         sync.Mutex
 	subscribed map[string]bool // keyed by service
 	retained   map[string]bool // services that xDS or DNS clients use
@@ -86,7 +92,7 @@ func New(cfg Config) (*Agent, error) {
 	if cfg.Identity == nil {
 		cfg.Identity = func() string { return "" }
 	}
-	a := &Agent{cfg: cfg, subscribed: map[string]bool{}, retained: map[string]bool{}}
+	a := &Agent{cfg: cfg, subscribed: map[string]bool{}, retained: map[string]bool{}, viewWanted: make(chan struct{}, 1)}
 	a.outcomes = viewclient.NewOutcomeSender(outcomeQueueSize, func(_ int, err error) {
 		if err != nil {
 			a.views.Warn(err.Error())
@@ -110,6 +116,9 @@ func New(cfg Config) (*Agent, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	a.cancel = cancel
 	a.running.Go(func() { a.views.Panics.RunWithRestart(ctx, "watching views", func() { _ = a.views.Run(ctx) }) })
+	if cfg.SiblingViews != "" {
+		a.running.Go(func() { a.borrowViews(ctx) })
+	}
 	return a, nil
 }
 
@@ -151,6 +160,7 @@ func (a *Agent) subscribeLocked(service string) error {
 	}
 	a.subscribed[service] = true
 	a.views.Subscribe(service)
+	notify.Signal(a.viewWanted)
 	return nil
 }
 

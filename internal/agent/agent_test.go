@@ -176,6 +176,19 @@ func TestAgent_ServesFromDiskAfterRestartInOutage(t *testing.T) {
 	}
 }
 
+func TestAgent_ServesItsSiblingsViewsInOutage(t *testing.T) {
+	p, siblingDir := resolvertest.New(t), t.TempDir()
+	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))
+	sibling := start(t, p, siblingDir, agent.Config{})
+	sibling.awaitOK("/v1/resolve/payments")
+	sibling.stop()
+	p.Stop()
+	l := start(t, p, t.TempDir(), agent.Config{SiblingViews: siblingDir})
+	if e := l.awaitOK("/v1/resolve/payments").endpoint(); e["instance"] != "i1" {
+		t.Errorf("resolved %v", e)
+	}
+}
+
 func TestAgent_MarksTheLastKnownEndpoints(t *testing.T) {
 	p := resolvertest.New(t)
 	p.Set("payments", resolvertest.Endpoint("i1", "127.0.0.1:9"))

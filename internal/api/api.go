@@ -330,6 +330,7 @@ func newDeps(c Config) *deps {
 			}
 			return err
 		},
+		ApplicationOf: d.state.ApplicationOf,
 		Subscribed: func(role identity.Role, name string) bool {
 			_, ok := subscribersByName(c.Views, role)[name]
 			return ok

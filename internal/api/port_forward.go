@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -24,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/tunnel"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -46,7 +48,7 @@ func (a *serviceAPI) PortForward(ctx context.Context, stream *forwardStream) err
 		return err
 	}
 	if req.GetDryRun() {
-		if _, err := a.forwardTargets(req); err != nil && !errors.Is(err, errcode.Unavailable) {
+		if _, _, err := a.forwardTargets(req); err != nil && !errors.Is(err, errcode.Unavailable) {
 			return err
 		}
 		return stream.Send(&pb.PortForwardResponse{})
@@ -135,9 +137,10 @@ func (a *serviceAPI) dialService(ctx context.Context, req *pb.PortForwardRequest
 	defer cancel()
 	for {
 		var targets []balance.Target
-		targets, err = a.forwardTargets(req)
+		var protocol string
+		targets, protocol, err = a.forwardTargets(req)
 		for _, t := range targets {
-			if conn, release, err = a.dialEndpoint(ctx, req.GetService(), t.Endpoint); err == nil {
+			if conn, release, err = a.dialEndpoint(ctx, req.GetService(), t.Endpoint, protocol); err == nil {
 				return conn, release, t.ID, nil
 			} else if errors.Is(err, remote.ErrDenied) {
 				err = errcode.New(errcode.Forbidden, "", "cannot connect to instance %s: %w", t.ID, err).WithReason("AddressNotAllowed")
@@ -153,23 +156,27 @@ func (a *serviceAPI) dialService(ctx context.Context, req *pb.PortForwardRequest
 
 const reasonAsleep = "ScaledToZero"
 
-// forwardTargets returns the instances for a connection, in the order in which to try them.
-func (a *serviceAPI) forwardTargets(req *pb.PortForwardRequest) ([]balance.Target, error) {
+// forwardTargets returns the instances for a connection, in the order in which to try them, and what to ask them for
+// in a mutual TLS handshake.
+func (a *serviceAPI) forwardTargets(req *pb.PortForwardRequest) (_ []balance.Target, protocol string, _ error) {
 	name, tag, port := req.GetService(), req.GetTag(), req.GetPort()
 	whole, _ := a.Views.NewestView(name)
 	v := whole.ForPort(port)
 	if v == nil && whole != nil && (req.GetPortOptional() || isFirstPort(whole, port)) {
 		v = whole
 	}
+	if number, ok := tunneledPort(whole, req); ok {
+		v, protocol = tunnel.View(whole), tunnel.Protocol(number)
+	}
 	switch {
 	case whole == nil:
-		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "the endpoints of %s have not been published yet", name)
+		return nil, "", errcode.New(errcode.Unavailable, "retry in a few seconds", "the endpoints of %s have not been published yet", name)
 	case v == nil:
-		return nil, errcode.New(errcode.Invalid, "give only the local port to select the first one", "service %s has no port %q", name, port)
+		return nil, "", errcode.New(errcode.Invalid, "give only the local port to select the first one", "service %s has no port %q", name, port)
 	case tag != "" && !slices.ContainsFunc(v.Tags, func(t view.Tag) bool { return t.Name == tag }):
-		return nil, errcode.New(errcode.NotFound, "to list its tags, run: fairlead status "+name, "service %s has no tag %q", name, tag)
-	case v.ScaledToZero:
-		return nil, errcode.New(errcode.Unavailable, "call it once to wake it, or keep it awake with: fairlead deploy "+name+" --min-instances 1",
+		return nil, "", errcode.New(errcode.NotFound, "to list its tags, run: fairlead status "+name, "service %s has no tag %q", name, tag)
+	case whole.ScaledToZero:
+		return nil, "", errcode.New(errcode.Unavailable, "call it once to wake it, or keep it awake with: fairlead deploy "+name+" --min-instances 1",
 			"service %s is scaled to zero, and a forwarded connection does not wake it", name).WithReason(reasonAsleep)
 	}
 	// An activator is a gateway's listener, which would reach other services too.
@@ -179,9 +186,20 @@ func (a *serviceAPI) forwardTargets(req *pb.PortForwardRequest) ([]balance.Targe
 	}
 	slices.SortFunc(targets, func(x, y balance.Target) int { return cmp.Compare(x.Share, y.Share) })
 	if targets = append(targets, balance.LastResorts(v, tag)...); len(targets) == 0 {
-		return nil, errcode.New(errcode.Unavailable, "run `fairlead explain "+name+"`", "service %s has no instance in rotation", name)
+		return nil, "", errcode.New(errcode.Unavailable, "run `fairlead explain "+name+"`", "service %s has no instance in rotation", name)
 	}
-	return targets, nil
+	return targets, protocol, nil
+}
+
+// tunneledPort returns the further port of a deployed service that a request selects. v may be nil.
+func tunneledPort(v *view.Service, req *pb.PortForwardRequest) (int, bool) {
+	port, err := strconv.ParseUint(req.GetPort(), 10, 16)
+	if v == nil || err != nil || !tunnel.Carries(v, int(port)) {
+		return 0, false
+	}
+	// A local port that stands alone selects the main port, unless it is the number of another.
+	declared := slices.Contains(v.FurtherPorts, uint32(port))
+	return int(port), !req.GetPortOptional() || declared || v.ServicePort == 0
 }
 
 // isFirstPort reports whether workloads reach the service's first port at a number that it does not list.
@@ -192,11 +210,11 @@ func isFirstPort(v *view.Service, number string) bool {
 
 // dialEndpoint connects to an instance, with mutual TLS if it requires that. The control plane's machine is
 // trusted, so only an admin may reach its loopback addresses, except for the instances of a host that runs there.
-func (a *serviceAPI) dialEndpoint(ctx context.Context, service string, e *view.Endpoint) (net.Conn, func(), error) {
+func (a *serviceAPI) dialEndpoint(ctx context.Context, service string, e *view.Endpoint, protocol string) (net.Conn, func(), error) {
 	ctx, cancel := context.WithTimeout(ctx, forwardDialTimeout)
 	defer cancel()
 	runsHere := func(h fleet.HostState) bool {
-		return h.Local && slices.ContainsFunc(h.Instances, func(i *fleet.Instance) bool { return i.ID == e.ID && i.Address == e.Address })
+		return h.Local && slices.ContainsFunc(h.Instances, func(i *fleet.Instance) bool { return i.ID == e.ID && isAddressOf(i, e.Address) })
 	}
 	admin := identity.PeerFromContext(ctx).Grants().Allow(rbac.ConfigureCluster, rbac.Object{})
 	dialer := remote.Dialer{Deny: func(target netip.AddrPort) error {
@@ -216,11 +234,17 @@ func (a *serviceAPI) dialEndpoint(ctx context.Context, service string, e *view.E
 	if err != nil || !e.MTLS {
 		return socket, func() {}, err
 	}
-	conn, release, err := identity.ServiceClient{Credential: a.Credential, Revoked: a.Revocations}.Handshake(ctx, socket, service, "")
+	conn, release, err := identity.ServiceClient{Credential: a.Credential, Revoked: a.Revocations}.Handshake(ctx, socket, service, protocol)
 	if err != nil {
 		socket.Close()
 	}
 	return conn, release, err
+}
+
+// isAddressOf reports whether address is that of an instance or of its tunnel.
+func isAddressOf(i *fleet.Instance, address string) bool {
+	host, _, _ := net.SplitHostPort(i.Address)
+	return address == i.Address || i.TunnelPort != 0 && address == net.JoinHostPort(host, strconv.Itoa(i.TunnelPort))
 }
 
 // callCounts counts open calls. The zero value is empty. It is safe for concurrent use.

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -60,6 +61,9 @@ func (f fileFlags) translateCompose(c *invocation, names []string, texts [][]byt
 func (set *manifestSet) keepSettings(c *invocation, cl *client, s *manifest.Service, deployed *fairleadv1.Service) error {
 	if set.compose == nil {
 		return nil
+	}
+	if set.compose.FitPorts(s, workloadpb.TemplateFromProto(liveTemplate(deployed))) {
+		set.resources = slices.DeleteFunc(set.resources, func(r *fairleadv1.Resource) bool { return r.GetName() == s.Name && r.GetService() != nil })
 	}
 	for _, r := range set.resources {
 		if r.GetName() == s.Name && r.GetService().GetPolicy() != nil && deployed != nil && !deployed.GetDeleted() {

@@ -301,6 +301,9 @@ type requestFlags struct {
 	ServicePort *int  `placeholder:"PORT" help:"Port for calls by name. Default: --port if set, or else any. HTTP and gRPC services also answer on 80."`
 	Concurrency *int  `placeholder:"N" help:"Maximum concurrent requests per instance. Default: 100."`
 
+	FurtherPort []uint16 `placeholder:"PORT" help:"Another TCP port on which the instances listen, for calls by name. May be repeated. Replaces the earlier list; 0 empties it."`
+	AllPorts    *bool    `negatable:"" help:"Let the application's workloads, and the callers that the policy lists, connect to any TCP port."`
+
 	RequestTimeout *time.Duration `placeholder:"DURATION" help:"Maximum time to the first byte of a response, and maximum pause in its body. Default: 60s."`
 	RequestGroup   *string        `placeholder:"GROUP" help:"Name of a group of revisions that share one request queue. Only one revision in a group serves requests at a time. Default (empty): a separate group per revision."`
 	Affinity       *bool          `name:"session-affinity" negatable:"" help:"Keep the requests of a session on one instance, with a cookie."`
@@ -314,6 +317,22 @@ func (f requestFlags) apply(t *service.Template) {
 	setIfGiven(&t.RequestTimeout, f.RequestTimeout)
 	setIfGiven(&t.Group, f.RequestGroup)
 	setIfGiven(&t.SessionAffinity, f.Affinity)
+	f.applyPorts(t)
+}
+
+func (f requestFlags) applyPorts(t *service.Template) {
+	setIfGiven(&t.AllPorts, f.AllPorts)
+	if !t.AllPorts {
+		t.AllPortsCallers = nil
+	}
+	if len(f.FurtherPort) > 0 {
+		t.FurtherPorts = nil
+	}
+	for _, port := range f.FurtherPort {
+		if port != 0 {
+			t.FurtherPorts = service.WithFurtherPort(t.FurtherPorts, uint32(port))
+		}
+	}
 }
 
 type replacementFlags struct {

@@ -94,12 +94,15 @@ func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 	}
 	cfg := agent.Config{
 		Views: viewclient.Config{
-			Name: a.opts.Name, Library: "fairlead agent " + a.p.Version, Dir: filepath.Join(a.dir, "fairlead", "views"), Servers: a.opts.Control,
+			Name: a.opts.Name, Library: "fairlead agent " + a.p.Version, Dir: agentViewsDir(a.dir), Servers: a.opts.Control,
 			Dial: []grpc.DialOption{grpc.WithTransportCredentials(credentials.NewTLS(tlsConfig))}, Log: a.p.log.With("component", "views"),
 			Credential: a.credential(),
 		},
 		Role: string(role), Name: a.opts.Name, Identity: a.identity,
 		Workloads: a.opts.Workloads, Tokens: tokens, GeneratedTokensFile: a.generatedTokensFile(), Registrar: a.registrar, Log: a.p.log,
+	}
+	if a.opts.Proxy.On {
+		cfg.SiblingViews = hostAgentConfig{HostDir: a.dir}.path("views")
 	}
 	if a.opts.Socket != "" { // the metrics describe the API, which `fairlead up` does not serve
 		cfg.Metrics = a.p.ops.Registry()

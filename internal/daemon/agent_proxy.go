@@ -41,6 +41,9 @@ type machineConfig struct {
 	InboundPorts [2]int // see [proxy.MachineConfig]
 }
 
+// agentViewsDir returns the cache of the `fairlead agent` that has a data directory.
+func agentViewsDir(dir string) string { return filepath.Join(dir, "fairlead", "views") }
+
 // proxyNetwork returns the network of the node proxy, which is invalid if that is off.
 func proxyNetwork(o options.NodeProxy) (netip.Prefix, error) {
 	forPods, example := o.Pods != "", "127.77.0.0/16"

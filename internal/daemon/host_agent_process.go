@@ -130,7 +130,9 @@ func (a *hostAgent) run() (err error) {
 		return err
 	}
 	self, network, nameServers := authz.Caller{Role: authz.RoleHost, Name: a.cfg.Name}, netip.MustParsePrefix(shim.ServiceNetwork), proxy.MachineNameServers
+	var siblingViews string
 	if a.cfg.Machine.Network.IsValid() {
+		siblingViews = agentViewsDir(a.cfg.HostDir)
 		own, names := proxy.SplitNetwork(a.cfg.Machine.Network)
 		self.Role, network, nameServers = authz.RoleAgent, names, func() []string { return proxy.OtherNameServers(own) }
 	}
@@ -153,7 +155,7 @@ func (a *hostAgent) run() (err error) {
 	defer stop()
 	a.abort = stop
 	var totals proxy.Totals
-	shared, err := agent.New(agent.Config{Role: self.Role, Name: self.Name, Log: a.log, Views: viewclient.Config{
+	shared, err := agent.New(agent.Config{Role: self.Role, Name: self.Name, SiblingViews: siblingViews, Log: a.log, Views: viewclient.Config{
 		Name: self.Name, Library: "fairlead " + self.Role + " " + a.cfg.Version, Dir: a.cfg.path("views"), Servers: a.cfg.Servers,
 		Dial: dialAs(a.cfg), Credential: a.cfg, RequestCounts: totals.Get, Log: a.log,
 	}})

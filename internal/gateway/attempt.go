@@ -109,6 +109,9 @@ func (a *attempt) selectProtocol() bool {
 		return true
 	case protocol != view.HTTP:
 		advice = "which gateways do not proxy; run `fairlead resolve " + x.svc.name + "` to list its endpoints"
+	case x.info.grpc && a.backend.queue.attributes().AllPorts: // HTTP/1.1 is then only a guess
+		a.call.HTTP2 = true
+		return true
 	case x.info.grpc:
 		advice = "which cannot carry gRPC; deploy it with --protocol grpc"
 	default:

@@ -116,7 +116,7 @@ func (s *creditServer) handleMessage(h *host, box *outbox, m *pb.ExchangeRequest
 	case *pb.ExchangeRequest_Offer:
 		s.handleOffer(h, box, m.Offer)
 	case *pb.ExchangeRequest_Terminating:
-		rt.withdrawInstance(h, m.Terminating.GetInstance())
+		rt.withdrawInstance(h, m.Terminating.GetInstance(), m.Terminating.GetHandover())
 	case *pb.ExchangeRequest_Exited:
 		s.removeInstance(h, m.Exited.GetInstance())
 	case *pb.ExchangeRequest_Recall:

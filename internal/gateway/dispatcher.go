@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	ports "github.com/fairlead-platform/fairlead/internal/schema/tunnel"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -100,6 +101,7 @@ func (d *Dispatcher) setViewLocked(v *view.Service) {
 	handover := slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.Stopped })
 	if handover && !d.handover { // even after a crash
 		d.pauseBegan = time.Time{}
+		rt.handOverViewBackendsLocked()
 	}
 	if d.paused, d.handover = nil, handover; !handover && !haveAllExited(v) {
 		d.pauseBegan = time.Time{}
@@ -225,6 +227,11 @@ func (d *Dispatcher) ServeHTTP(w http.ResponseWriter, r *http.Request, tag strin
 // which may be after it has returned.
 func (d *Dispatcher) ServeTCP(conn *net.TCPConn, tag string, done func()) {
 	d.g.proxyTCP(conn, target{d.service.Load(), tag}, done)
+}
+
+// ServeTunnel is like ServeTCP for one of a service's further ports. The view must be a [ports.View].
+func (d *Dispatcher) ServeTunnel(conn *net.TCPConn, tag string, port int, done func()) {
+	d.g.proxyTunnel(&tcpTunnel{client: conn, protocol: ports.Protocol(port)}, target{d.service.Load(), tag}, done)
 }
 
 // Report describes a Dispatcher's calls since the previous report. A call is a request or a TCP connection.

@@ -116,6 +116,9 @@ func (x *exchange) failCanceled(cause error) {
 	case errors.Is(cause, uploadTimeout):
 		x.fail(http.StatusRequestTimeout, "slow-body",
 			fmt.Sprintf("request body stalled or arrived at less than %d bytes per second", minUploadRate))
+	case errors.Is(cause, errHandover):
+		x.result.errorCode, x.result.grpcCode = "handover", codes.Canceled
+		x.abort()
 	case errors.Is(cause, errBodyTooLarge):
 		x.refuseBody()
 	case errors.Is(cause, errBadBody):

@@ -186,6 +186,21 @@ func TestGRPC_InterruptedStreamFreesCredit(t *testing.T) {
 	}
 }
 
+func TestGRPC_HandoverEndsStream(t *testing.T) {
+	r := newFixture(t)
+	h := r.serveAt(r.dualBackend(grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
+		return echoMessages(s)
+	}))), "grpc", 1)
+	s := r.call(t.Context(), "hello.localhost", bidirectional)
+	if err := ping(s); err != nil {
+		t.Fatal(err)
+	}
+	h.handOver("a")
+	if _, err := receiveAll(s); err == io.EOF {
+		t.Error("the stream appears to be complete")
+	}
+}
+
 func TestGRPC_DrainWaitsForStream(t *testing.T) {
 	r := newFixture(t, func(c *gateway.Config) { c.Drain = time.Hour })
 	r.serveGRPC(echoMessages)

@@ -253,7 +253,7 @@ func (rt *requestRouter) backend(h *host, id string) *backend {
 }
 
 // withdrawInstance stops new requests to an instance. It confirms to h even if the ID is unknown.
-func (rt *requestRouter) withdrawInstance(h *host, id string) {
+func (rt *requestRouter) withdrawInstance(h *host, id string, handover bool) {
 	b := rt.backend(h, id)
 	if b == nil {
 		h.send(dispatch.Withdraw, id, 0)
@@ -263,6 +263,9 @@ func (rt *requestRouter) withdrawInstance(h *host, id string) {
 	defer b.queue.mu.Unlock()
 	if b.usage != nil {
 		b.pool.Drain()
+		if handover {
+			b.openEnded.beginHandover()
+		}
 	}
 	b.queue.executeLocked(b.queue.q.Terminate(id), nil)
 }

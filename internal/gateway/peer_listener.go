@@ -70,7 +70,7 @@ func (c *crossing) serveGuestTCP(g *Gateway, w http.ResponseWriter, r *http.Requ
 	}
 	_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\n\r\n") // a failure also ends the tunnel
 	open, ended := context.WithCancel(context.Background())
-	for c.x.proxyTCP(conn, ended); retry.Sleep(open, time.Second); {
+	for c.x.proxyTCP(&tcpTunnel{client: conn}, ended); retry.Sleep(open, time.Second); {
 		if !g.regions.Allows(r, c.guest) {
 			c.x.tunnel.reset()
 		}

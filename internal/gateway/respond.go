@@ -15,8 +15,12 @@ var copyBuffers = sync.Pool{New: func() any { return new([copyBufferSize]byte) }
 // forwardResponse sends the instance's response to the client.
 func (a *attempt) forwardResponse(resp *http.Response) error {
 	x := a.exchange
-	if strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream") {
+	events := strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream")
+	if events {
 		x.watchdog.disable(instanceTimeout)
+	}
+	if (events || x.info.grpc) && a.backend != nil { // a unary call's response ends as soon as it begins
+		defer a.backend.openEnded.add(a.start, func() { x.watchdog.cancel(errHandover) })()
 	}
 	// The header of a short response is sent with its body. That of an empty one must end the HTTP/2
 	// stream, as gRPC requires of a trailers-only response.

@@ -115,6 +115,8 @@ type usage struct {
 	activity activity
 	stall    stallTracker
 	waits    outlier.Waits
+
+	openEnded openEnded
 }
 
 // useLocked creates b.usage if necessary. The caller holds b.queue.mu.

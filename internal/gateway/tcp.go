@@ -21,17 +21,21 @@ import (
 // reads nothing from the client, because the server may speak first. It returns once the connection is
 // established or reset, and calls done when it has ended.
 func (g *Gateway) proxyTCP(client net.Conn, to target, done func()) {
+	g.proxyTunnel(&tcpTunnel{client: client}, to, done)
+}
+
+func (g *Gateway) proxyTunnel(t *tcpTunnel, to target, done func()) {
 	x := &exchange{g: g, svc: to.svc}
 	x.entry.Tag = to.tag
 	count := g.joinCohort()
-	x.proxyTCP(client, func() {
+	x.proxyTCP(t, func() {
 		count.Add(-1)
 		done()
 	})
 }
 
-func (x *exchange) proxyTCP(client net.Conn, done func()) {
-	g, t := x.g, &tcpTunnel{client: client}
+func (x *exchange) proxyTCP(t *tcpTunnel, done func()) {
+	g, client := x.g, t.client
 	x.ctx, x.start, x.tunnel, x.entry.UserData = g.aborted, time.Now(), t, &x.entry
 	x.dispatch(x.start)
 	g.metrics.totals.all.Add(1)
@@ -67,9 +71,15 @@ func (a *attempt) connect() bool {
 		serverName = naming.TaggedHost(x.entry.Tag, x.svc.name)
 	}
 	if b.beginUpgrade(x.g.cfg.MaxUpgrades) {
-		server, release, err := b.pool.DialTCP(x.ctx, serverName)
+		server, release, err := b.pool.DialTCP(x.ctx, serverName, t.protocol)
 		if err == nil {
-			t.server, t.address, t.release = server, b.pool.Address(), func() { release(); b.endUpgrade() }
+			t.server, t.address = server, b.pool.Address()
+			untrack := b.openEnded.add(a.start, t.reset)
+			t.release = func() {
+				untrack()
+				release()
+				b.endUpgrade()
+			}
 			if a.toActivator() { // the gateway counts the connection, and decides when it ends
 				x.stopCounting(time.Since(x.g.start))
 				x.counted, t.wanted = nil, func() bool { return true }
@@ -97,6 +107,7 @@ func (a *attempt) connect() bool {
 type tcpTunnel struct {
 	client, server net.Conn
 	address        string
+	protocol       string // what to ask for in a mutual TLS handshake; may be empty
 	release        func()
 	// wanted, if set, replaces the view in deciding whether the address is in rotation.
 	wanted func() bool

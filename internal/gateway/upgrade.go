@@ -69,6 +69,7 @@ func (a *attempt) switchProtocols(resp *http.Response) error {
 	}
 	defer closeBoth()
 	defer context.AfterFunc(x.g.aborted, closeBoth)() // http.Server ignores hijacked connections
+	defer a.backend.openEnded.add(a.start, closeBoth)()
 	fromClient := io.MultiReader(io.LimitReader(buffered, int64(buffered.Reader.Buffered())), client)
 	tunnel(client, fromClient, instance, x.firstByteTimeout(), closeBoth)
 	return nil

@@ -137,6 +137,9 @@ func (l *launcher) exposeAtNewAddress(f foundInstance) error {
 	} else if !r.Announced {
 		return errors.New("it has yet to become ready") // and might find its port taken
 	}
+	if r.hasOwnTunnelPort() {
+		return errors.New("its further ports cannot move to another address")
+	}
 	former, err := net.ListenTCP("tcp", &net.TCPAddr{IP: r.IP.AsSlice()})
 	if err != nil {
 		return fmt.Errorf("cannot use its former address: %w", err)

@@ -82,6 +82,10 @@ func (sv *supervisor) saveAssignment(a service.Assignment) error {
 func (t *slotTable) successorOf(a service.Assignment) *service.Assignment {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.successorOfLocked(a)
+}
+
+func (t *slotTable) successorOfLocked(a service.Assignment) *service.Assignment {
 	for _, s := range t.slots {
 		if s.rec.Assignment.Supersedes(a) && (s.rec.Stop == nil || slices.ContainsFunc(s.instances, (*instance).running)) {
 			return new(s.rec.Assignment)
@@ -119,6 +123,7 @@ func (sv *supervisor) slotRecordFor(initial slotRecord) (next slotRecord, unchan
 		return next, true, nil
 	}
 	next.Port, next.Inheritable, next.Fallback = s.rec.Port, s.rec.Inheritable, s.rec.Fallback
+	next.TunnelPort = s.rec.TunnelPort
 	if a.RestartGeneration == s.rec.Assignment.RestartGeneration {
 		next.Restarts, next.FailedLaunches = s.rec.Restarts, s.rec.FailedLaunches
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // withdrawLocked marks an instance as draining and asks all gateways to stop using it.
-func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
+func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration, reason string) {
 	inst.stopping, inst.state = true, fleet.InstanceDraining
 	sv.table.drainSeq++
 	inst.drainSeq = sv.table.drainSeq
@@ -24,7 +24,7 @@ func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration) {
 	}
 	inst.liveSince = time.Time{}
 	if inst.hasPort() {
-		sv.credits.Withdraw(inst.rec.ID, drain)
+		sv.credits.Withdraw(inst.rec.ID, drain, sv.table.delaysHandoverLocked(inst, reason))
 	}
 	if inst.pod != nil {
 		inst.pod.SetReady(false)
@@ -61,7 +61,7 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	}
 	if !sv.awaitDrained(inst, started.Add(timeout)) {
 		sv.log.Warn("drain timed out; requests may still be in flight", "instance", inst.rec.ID, "drain", timeout)
-	} else if !sv.awaitConnectionsClosed(inst, reason, started.Add(limit)) {
+	} else if !sv.awaitConnectionsClosed(inst, reason, started, limit) {
 		sv.log.Warn("drain timed out; clients still have open connections", "instance", inst.rec.ID, "drain", limit)
 	}
 	// A lack of connections does not show that clients have heard of the stop: a pod's connections are not visible,
@@ -94,6 +94,9 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 func (inst *instance) hasConnection() bool {
 	if inst.pod != nil {
 		return false
+	}
+	if inst.rec.hasOwnTunnelPort() && process.HasConnection(inst.tunnelAddr()) {
+		return true
 	}
 	former := netip.AddrPortFrom(cmp.Or(inst.rec.IP, inst.addr.Addr()), inst.addr.Port())
 	return process.HasConnection(inst.addr) || former != inst.addr && process.HasConnection(former)
@@ -132,10 +135,10 @@ const (
 )
 
 // awaitConnectionsClosed waits for the requests that node proxies, resolvers and xDS clients sent directly
-// to an instance. The host cannot see these requests, so it waits for their connections. It returns false at
-// the deadline.
-func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, deadline time.Time) bool {
-	started := time.Now()
+// to an instance. The host cannot see these requests, so it waits for their connections. It returns false once
+// limit has passed since the drain started.
+func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, started time.Time, limit time.Duration) bool {
+	deadline := started.Add(limit)
 	for sv.table.mayAwaitConnections(inst, reason) && inst.hasConnection() && !sv.table.exceedsDrainLimit(inst) {
 		if !time.Now().Before(deadline) {
 			return false
@@ -171,9 +174,15 @@ func (t *slotTable) mayAwaitConnections(inst *instance, reason string) bool {
 // delaysHandover reports whether a successor, on this host or another, may be waiting for the instance to exit.
 func (t *slotTable) delaysHandover(inst *instance, reason string) bool {
 	t.mu.Lock()
-	a := inst.rec.Assignment
-	t.mu.Unlock()
-	return reason != reasonSleep && reason != service.StopScaledDown && (a.Template.Exclusive() || t.successorOf(a) != nil)
+	defer t.mu.Unlock()
+	return t.delaysHandoverLocked(inst, reason)
+}
+
+func (t *slotTable) delaysHandoverLocked(inst *instance, reason string) bool {
+	if reason == reasonSleep || reason == service.StopScaledDown {
+		return false
+	}
+	return inst.rec.Assignment.Template.Exclusive() || t.successorOfLocked(inst.rec.Assignment) != nil
 }
 
 // maxDrainingRevisions limits how many revisions of a service can drain at once, for example because

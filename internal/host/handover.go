@@ -32,7 +32,7 @@ func (t *slotTable) inherit(a service.Assignment) slotRecord {
 			continue
 		}
 		if r.Port == 0 || s.rec.Inheritable {
-			r.Port = s.rec.Port
+			r.Port, r.TunnelPort = s.rec.Port, s.rec.TunnelPort
 		}
 		if st.Reason == service.StopOnTrial && s.rec.Stop == nil {
 			r.Fallback = new(s.rec.Assignment)

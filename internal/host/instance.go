@@ -184,6 +184,7 @@ func (sv *supervisor) removeInstanceFiles(inst *instance) {
 			sv.log.Error("cannot release an instance's port", "instance", inst.rec.ID, "error", err)
 		}
 	}
+	sv.releaseTunnelPort(inst.rec)
 	if err := inst.output.Remove(); err != nil {
 		sv.log.Error("cannot remove an instance's log", "instance", inst.rec.ID, "error", err)
 	}

@@ -124,6 +124,9 @@ func (l *launcher) ref(r instanceRecord) driver.Ref {
 		}
 		addr = netip.AddrPortFrom(netip.AddrFrom4(ip), uint16(r.BackendPort))
 	}
+	if !r.Assignment.Template.HasMainPort() { // any Port is that of its tunnel
+		addr = netip.AddrPortFrom(addr.Addr(), 0)
+	}
 	return driver.Ref{
 		ID: r.ID, Template: r.Assignment.Template, Addr: addr, Dir: r.Dir, StateDir: l.dir.Path(dirShims, r.ID),
 		LogPath: l.dir.Path(dirLogs, r.ID+".log"), MaxLogSize: l.cfg.MaxLogSize,
@@ -142,6 +145,10 @@ func (l *launcher) network(r instanceRecord) (n shim.Network, err error) {
 	if r.BackendPort != 0 {
 		a.Backend, n.InboundIP, n.InboundPort = l.ref(r).Addr.String(), l.cfg.Advertise.AsSlice(), r.Port
 		a.InboundPort, a.HTTP1 = r.Port, r.Assignment.Template.EffectiveProtocol() == view.HTTP
+	}
+	if r.TunnelPort != 0 {
+		a.Tunnel, a.InboundPort = tunnelOf(r.Assignment.Template), r.TunnelPort
+		n.InboundIP, n.InboundPort = l.cfg.Advertise.AsSlice(), r.TunnelPort
 	}
 	if l.cfg.UIDFirst != 0 && !a.Container {
 		n.Ports = &shim.Ports{
@@ -251,7 +258,10 @@ func (l *launcher) environment(r instanceRecord, secretEnv map[string]string) ma
 	env[envRevision], env[driver.EnvInstance] = a.Revision, r.ID
 	switch a.Template.Kind {
 	case service.ServiceWorkload:
-		env[envPort], env[envService] = strconv.Itoa(cmp.Or(r.BackendPort, r.Port)), a.Service
+		env[envService] = a.Service
+		if a.Template.HasMainPort() {
+			env[envPort] = strconv.Itoa(cmp.Or(r.BackendPort, r.Port))
+		}
 		// As in Knative and Cloud Run.
 		env["K_SERVICE"], env["K_CONFIGURATION"], env["K_REVISION"] = a.Service, a.Service, a.Revision
 	case service.PoolWorkload:

@@ -115,6 +115,8 @@ type slotRecord struct {
 	FailedLaunches int `json:"failedLaunches,omitempty"`
 	// Port is the port of the slot's latest process, which the next process reuses.
 	Port int `json:"port,omitempty"`
+	// TunnelPort is like Port, for the tunnel of a process without mutual TLS.
+	TunnelPort int `json:"tunnelPort,omitempty"`
 	// Inheritable is set if the slot's processes have a [fleet.InheritableID].
 	Inheritable bool `json:"inheritable,omitempty"`
 	// Fallback is the replaced assignment, for as long as [service.StopOnTrial] allows its return.
@@ -161,6 +163,8 @@ type instanceRecord struct {
 	HostDir string `json:"hostDir,omitempty"`
 	// BackendPort is the port on which the instance accepts plaintext from the agent, if Port has mutual TLS.
 	BackendPort int `json:"backendPort,omitempty"`
+	// TunnelPort leads to the instance's further ports, if it has any. It may equal Port.
+	TunnelPort int `json:"tunnelPort,omitempty"`
 	// Pod is set once a pod has been ready.
 	Pod kube.Location `json:"pod,omitzero"`
 	// FailedLaunches is the value of [slotRecord.FailedLaunches] when this instance was launched.

@@ -86,12 +86,13 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 		Pid: int32(inst.rec.Pid), Restarts: int32(inst.rec.Restarts), RestartGeneration: a.RestartGeneration,
 		Detail: inst.detail, ExitStatus: inst.exitStatus, Adopted: inst.adopted, HostError: inst.hostError,
 		ExitReason: string(inst.exitReason), EarlyExits: int32(inst.earlyExits), SleepGeneration: uint64(inst.sleep), Task: a.RunsTasks(),
-		Mtls: a.Template.MTLS, WildcardListener: inst.wildcardListener, AwaitsReadiness: inst.awaitsReadiness && inst.state.Unready(),
+		Mtls: a.Template.ServesMTLS(), WildcardListener: inst.wildcardListener, AwaitsReadiness: inst.awaitsReadiness && inst.state.Unready(),
 		RestoredFrom: a.RestoredFrom(), RedirectsToHttps: inst.redirectsToHTTPS, FailedLaunches: int32(inst.rec.FailedLaunches),
 	}
 	for _, gateway := range slices.Sorted(maps.Keys(strandedCredits)) {
 		r.StrandedCredits = append(r.StrandedCredits, &pb.InstanceStrandedCredits{Gateway: gateway, Credits: int32(strandedCredits[gateway])})
 	}
+	r.TunnelPort = uint32(inst.rec.TunnelPort)
 	r.AssignmentToken = inst.assignmentToken()
 	r.SelfReport = wire.SelfReportProto(inst.selfReport)
 	if inst.previousExit != "" {

@@ -263,7 +263,7 @@ func (sv *supervisor) supervise(s *slot) {
 		}
 		replaced := action.stop != nil && s.hasReplacementLocked(action.stop)
 		if action.stop != nil {
-			sv.withdrawLocked(action.stop, action.drain)
+			sv.withdrawLocked(action.stop, action.drain, action.reason)
 			if action.stop.failedCheck != "" {
 				sv.probeMetrics.CountRestart(action.stop.failedCheck)
 				s.recordFailureLocked(action.stop, action.stop.lastLiveFor, sv.cfg.Timing)

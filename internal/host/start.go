@@ -40,7 +40,7 @@ func (sv *supervisor) startInstance(s *slot) {
 		}
 		return
 	}
-	if inst.hasPort() && inst.pod == nil {
+	if r.Assignment.Template.HasMainPort() && inst.pod == nil {
 		inst.detail = process.NotListeningMessage(cmp.Or(inst.rec.BackendPort, inst.rec.Port))
 	}
 	inst.earlyExits = s.earlyExits
@@ -130,10 +130,13 @@ func (sv *supervisor) allocate(s *slot, r *instanceRecord) (err error) {
 			return err
 		}
 	}
-	if t.MTLS {
+	if t.MTLS && t.HasMainPort() {
 		if r.BackendPort, err = sv.ports.Claim(r.ID); err != nil {
 			return err
 		}
+	}
+	if r.TunnelPort, err = sv.claimTunnelPort(s, *r); err != nil {
+		return err
 	}
 	if r.Dir, err = sv.launcher.instanceDir(r.ID, r.User); err != nil {
 		return err
@@ -152,11 +155,7 @@ func (sv *supervisor) claimPort(s *slot, r instanceRecord) (int, error) {
 	})
 	sv.table.mu.Unlock()
 	if previous != 0 && !overlaps {
-		var predecessors []string
-		for _, st := range r.Assignment.Replaces {
-			predecessors = append(predecessors, fleet.InstanceID(r.ID, sv.cfg.Name, st.Slot, st.RevisionUID))
-		}
-		err := sv.ports.Reclaim(netip.AddrPortFrom(sv.cfg.Advertise, uint16(previous)), r.ID, predecessors...)
+		err := sv.reclaimPort(r, previous)
 		if err == nil {
 			return previous, nil
 		}
@@ -167,16 +166,25 @@ func (sv *supervisor) claimPort(s *slot, r instanceRecord) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	return port, sv.files.savePort(s, r.Assignment, port)
+	return port, sv.files.savePorts(s, r.Assignment, func(rec *slotRecord) { rec.Port = port })
 }
 
-// savePort saves the port for the slot's later processes to reuse. It ignores the port if the slot no
+// reclaimPort claims a port that an earlier process of r's slot had, or one of a slot that it replaces.
+func (sv *supervisor) reclaimPort(r instanceRecord, port int) error {
+	var predecessors []string
+	for _, st := range r.Assignment.Replaces {
+		predecessors = append(predecessors, fleet.InstanceID(r.ID, sv.cfg.Name, st.Slot, st.RevisionUID))
+	}
+	return sv.ports.Reclaim(netip.AddrPortFrom(sv.cfg.Advertise, uint16(port)), r.ID, predecessors...)
+}
+
+// savePorts saves a change of the ports for the slot's later processes to reuse. It ignores the change if the slot no
 // longer runs the assignment's revision.
-func (sf *slotFiles) savePort(s *slot, a service.Assignment, port int) error {
+func (sf *slotFiles) savePorts(s *slot, a service.Assignment, change func(*slotRecord)) error {
 	defer sf.lock(a.Slot)()
 	sf.table.mu.Lock()
 	if sameRevisionUID(a, s.rec.Assignment) {
-		s.rec.Port = port
+		change(&s.rec)
 	}
 	rec := s.rec
 	sf.table.mu.Unlock()

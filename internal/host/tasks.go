@@ -252,7 +252,7 @@ func interruption(inst *instance, disruption string) taskResult {
 func (w *taskWorker) terminate(inst *instance) {
 	w.table.mu.Lock()
 	if inst.running() && !inst.stopping {
-		w.withdrawLocked(inst, 0)
+		w.withdrawLocked(inst, 0, "")
 	}
 	w.table.mu.Unlock()
 	if err := inst.proc.Terminate(); err != nil {

@@ -389,9 +389,11 @@ func (x *InstanceOffer) GetUnready() bool {
 // InstanceTerminating withdraws an instance. The gateway stops dispatching to it and returns idle
 // credits immediately, and the others as their requests finish.
 type InstanceTerminating struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Instance      string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
-	DrainMillis   int64                  `protobuf:"varint,2,opt,name=drain_millis,json=drainMillis,proto3" json:"drain_millis,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Instance    string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
+	DrainMillis int64                  `protobuf:"varint,2,opt,name=drain_millis,json=drainMillis,proto3" json:"drain_millis,omitempty"`
+	// Calls wait until the instance has exited, so the gateway ends its open-ended connections after a second.
+	Handover      bool `protobuf:"varint,3,opt,name=handover,proto3" json:"handover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -438,6 +440,13 @@ func (x *InstanceTerminating) GetDrainMillis() int64 {
 		return x.DrainMillis
 	}
 	return 0
+}
+
+func (x *InstanceTerminating) GetHandover() bool {
+	if x != nil {
+		return x.Handover
+	}
+	return false
 }
 
 // InstanceExited reports a process exit. The gateway closes its connections to the instance and
@@ -1242,10 +1251,11 @@ const file_fairlead_v1_credit_proto_rawDesc = "" +
 	"\bprotocol\x18\n" +
 	" \x01(\tR\bprotocol\x12\x13\n" +
 	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x12\x18\n" +
-	"\aunready\x18\v \x01(\bR\aunready\"T\n" +
+	"\aunready\x18\v \x01(\bR\aunready\"p\n" +
 	"\x13InstanceTerminating\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12!\n" +
-	"\fdrain_millis\x18\x02 \x01(\x03R\vdrainMillis\",\n" +
+	"\fdrain_millis\x18\x02 \x01(\x03R\vdrainMillis\x12\x1a\n" +
+	"\bhandover\x18\x03 \x01(\bR\bhandover\",\n" +
 	"\x0eInstanceExited\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\"D\n" +
 	"\fCreditRecall\x12\x1a\n" +

@@ -796,7 +796,9 @@ type InstanceReport struct {
 	// A reason code, such as Unschedulable, while the pod has yet to start. The detail has Kubernetes' message.
 	WaitReason string `protobuf:"bytes,163,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
 	// The pod's own address. Set only with mutual TLS, when address is that of its node's proxy.
-	PodAddress    string `protobuf:"bytes,164,opt,name=pod_address,json=podAddress,proto3" json:"pod_address,omitempty"`
+	PodAddress string `protobuf:"bytes,164,opt,name=pod_address,json=podAddress,proto3" json:"pod_address,omitempty"`
+	// The port, at the IP address of the instance, whose mutual TLS connections lead to its further ports. 0 means none.
+	TunnelPort    uint32 `protobuf:"varint,175,opt,name=tunnel_port,json=tunnelPort,proto3" json:"tunnel_port,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1081,6 +1083,13 @@ func (x *InstanceReport) GetPodAddress() string {
 		return x.PodAddress
 	}
 	return ""
+}
+
+func (x *InstanceReport) GetTunnelPort() uint32 {
+	if x != nil {
+		return x.TunnelPort
+	}
+	return 0
 }
 
 // InstanceStrandedCredits counts an instance's credits held by a gateway that is unreachable or ignores recalls.
@@ -3498,7 +3507,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04full\x18\x01 \x01(\bR\x04full\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceReportR\tinstances\x12\x18\n" +
 	"\aremoved\x18\x03 \x03(\tR\aremoved\x12\x14\n" +
-	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xd0\t\n" +
+	"\x05slots\x18\x04 \x03(\tR\x05slots\"\xf2\t\n" +
 	"\x0eInstanceReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\tR\x04slot\x12\x18\n" +
@@ -3544,7 +3553,9 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\vwait_reason\x18\xa3\x01 \x01(\tR\n" +
 	"waitReason\x12 \n" +
 	"\vpod_address\x18\xa4\x01 \x01(\tR\n" +
-	"podAddress\"M\n" +
+	"podAddress\x12 \n" +
+	"\vtunnel_port\x18\xaf\x01 \x01(\rR\n" +
+	"tunnelPort\"M\n" +
 	"\x17InstanceStrandedCredits\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
 	"\acredits\x18\x02 \x01(\x05R\acredits\"\x85\x01\n" +

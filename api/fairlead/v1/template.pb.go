@@ -67,10 +67,16 @@ type Template struct {
 	SourceParts    []string             `protobuf:"bytes,35,rep,name=source_parts,json=sourceParts,proto3" json:"source_parts,omitempty"`                                                                              // The artifacts that hold the contents of source.
 	// Where the instances run: "hosts", or the name of a Kubernetes runtime. In a request, empty keeps the
 	// workload's runtime, and gives a new workload the region's default.
-	Runtime       string              `protobuf:"bytes,36,opt,name=runtime,proto3" json:"runtime,omitempty"`
-	Kubernetes    *KubernetesSettings `protobuf:"bytes,37,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Runtime    string              `protobuf:"bytes,36,opt,name=runtime,proto3" json:"runtime,omitempty"`
+	Kubernetes *KubernetesSettings `protobuf:"bytes,37,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`
+	// Further TCP ports on which the instances listen, and programs call the service by name. Sorted.
+	FurtherPorts []uint32 `protobuf:"varint,38,rep,packed,name=further_ports,json=furtherPorts,proto3" json:"further_ports,omitempty"`
+	// The workloads of the application, and the callers that the policy lists, can connect to any TCP port.
+	AllPorts bool `protobuf:"varint,39,opt,name=all_ports,json=allPorts,proto3" json:"all_ports,omitempty"`
+	// If set, only these of the application's workloads can use all_ports. Sorted.
+	AllPortsCallers []string `protobuf:"bytes,40,rep,name=all_ports_callers,json=allPortsCallers,proto3" json:"all_ports_callers,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Template) Reset() {
@@ -358,6 +364,27 @@ func (x *Template) GetRuntime() string {
 func (x *Template) GetKubernetes() *KubernetesSettings {
 	if x != nil {
 		return x.Kubernetes
+	}
+	return nil
+}
+
+func (x *Template) GetFurtherPorts() []uint32 {
+	if x != nil {
+		return x.FurtherPorts
+	}
+	return nil
+}
+
+func (x *Template) GetAllPorts() bool {
+	if x != nil {
+		return x.AllPorts
+	}
+	return false
+}
+
+func (x *Template) GetAllPortsCallers() []string {
+	if x != nil {
+		return x.AllPortsCallers
 	}
 	return nil
 }
@@ -1341,7 +1368,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x9f\x0e\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x8d\x0f\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
@@ -1384,7 +1411,10 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\aruntime\x18$ \x01(\tR\aruntime\x12?\n" +
 	"\n" +
 	"kubernetes\x18% \x01(\v2\x1f.fairlead.v1.KubernetesSettingsR\n" +
-	"kubernetes\x1a6\n" +
+	"kubernetes\x12#\n" +
+	"\rfurther_ports\x18& \x03(\rR\ffurtherPorts\x12\x1b\n" +
+	"\tall_ports\x18' \x01(\bR\ballPorts\x12*\n" +
+	"\x11all_ports_callers\x18( \x03(\tR\x0fallPortsCallers\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +

@@ -3174,7 +3174,11 @@ type ViewAttributes struct {
 	Application string `protobuf:"bytes,29,opt,name=application,proto3" json:"application,omitempty"`
 	// Set if the name went to whoever asked first, because the service is not deployed and lists no sources. It is the
 	// Kubernetes namespace, ECS cluster or Auto Scaling group of the instances, or else "*".
-	Claimant      string `protobuf:"bytes,30,opt,name=claimant,proto3" json:"claimant,omitempty"`
+	Claimant string `protobuf:"bytes,30,opt,name=claimant,proto3" json:"claimant,omitempty"`
+	// The ports of a deployed service that callers reach through its endpoints' tunnels, sorted.
+	FurtherPorts []uint32 `protobuf:"varint,31,rep,packed,name=further_ports,json=furtherPorts,proto3" json:"further_ports,omitempty"`
+	// Set if the tunnels lead to every other port too.
+	AllPorts      bool `protobuf:"varint,32,opt,name=all_ports,json=allPorts,proto3" json:"all_ports,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3417,6 +3421,20 @@ func (x *ViewAttributes) GetClaimant() string {
 		return x.Claimant
 	}
 	return ""
+}
+
+func (x *ViewAttributes) GetFurtherPorts() []uint32 {
+	if x != nil {
+		return x.FurtherPorts
+	}
+	return nil
+}
+
+func (x *ViewAttributes) GetAllPorts() bool {
+	if x != nil {
+		return x.AllPorts
+	}
+	return false
 }
 
 // ViewPort is a named port of a service.
@@ -4588,7 +4606,7 @@ type Endpoint struct {
 	// The instance is stopping or has exited, and its successor is to take over the address.
 	Stopped bool `protobuf:"varint,13,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// What few endpoints have, as a URL query with sorted keys: host (the DNS name that resolved to the
-	// address), name, node, tag (repeated), label.KEY and port.NAME.
+	// address), name, node, tag (repeated), label.KEY, port.NAME and tunnel.
 	Metadata string `protobuf:"bytes,14,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	// The names of the routing rules whose requests should go to other endpoints, sorted and separated by commas.
 	FailingRoutes string `protobuf:"bytes,15,opt,name=failing_routes,json=failingRoutes,proto3" json:"failing_routes,omitempty"`
@@ -5046,7 +5064,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xd8\t\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\x9a\n" +
+	"\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -5082,7 +5101,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x05rules\x18\x1b \x01(\tR\x05rules\x12)\n" +
 	"\x10session_affinity\x18\x1c \x01(\bR\x0fsessionAffinity\x12 \n" +
 	"\vapplication\x18\x1d \x01(\tR\vapplication\x12\x1a\n" +
-	"\bclaimant\x18\x1e \x01(\tR\bclaimant\x1a9\n" +
+	"\bclaimant\x18\x1e \x01(\tR\bclaimant\x12#\n" +
+	"\rfurther_ports\x18\x1f \x03(\rR\ffurtherPorts\x12\x1b\n" +
+	"\tall_ports\x18  \x01(\bR\ballPorts\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +

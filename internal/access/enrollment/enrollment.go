@@ -54,6 +54,8 @@ type Service struct {
 	Subscribed func(role identity.Role, name string) bool
 	// CheckAssigned returns an error unless the host runs that revision of the service.
 	CheckAssigned func(ctx context.Context, host, service, revisionUID string) error
+	// ApplicationOf, if set, returns the application of a workload's revision, or "".
+	ApplicationOf func(ctx context.Context, service, revisionUID string) (string, error)
 	// IsRelayHost reports whether an admin has set a host name aside for relays. If it is nil, none is.
 	IsRelayHost func(host string) bool
 	// IsControlPlaneHost, if set, reports whether clients verify the control plane by this host name.
@@ -185,7 +187,13 @@ func (s *Service) IssueService(ctx context.Context, name, revisionUID string, cs
 		return nil, err
 	}
 	id := identity.ID{TrustDomain: s.CA.TrustDomain(), Role: identity.Service, Name: name}
-	cert, _, err := s.sign(ctx, csr, id, identity.ForHost(p.ID.Name), identity.ForWorkload(uid))
+	var application string
+	if s.ApplicationOf != nil {
+		if application, err = s.ApplicationOf(ctx, name, revisionUID); err != nil {
+			return nil, err
+		}
+	}
+	cert, _, err := s.sign(ctx, csr, id, identity.ForHost(p.ID.Name), identity.ForWorkload(uid), identity.InApplication(application))
 	return cert, err
 }
 

@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -88,7 +87,7 @@ type callee struct {
 	// These are guarded by Caller.mu.
 	view        *view.Service                  // the latest, which is kept after a denial
 	rejection   string                         // why the rules of view are not in use
-	dispatchers map[string]*gateway.Dispatcher // by port name; "" for the first port
+	dispatchers map[string]*gateway.Dispatcher // by port name; see SelectPort
 }
 
 // NewCaller returns a Caller, whose Run method must be called.
@@ -207,7 +206,7 @@ func (c *Caller) refreshLocked(service string) {
 			c.applyRulesLocked(e)
 		}
 		for port, d := range e.dispatchers {
-			d.SetView(cmp.Or(v.ForPort(port), &view.Service{Name: service, Version: v.Version, Empty: true}))
+			d.SetView(cmp.Or(viewOfPort(v, port), &view.Service{Name: service, Version: v.Version, Empty: true}))
 		}
 	}
 	if v != nil {
@@ -238,17 +237,6 @@ func (e *callee) closeDispatchers() {
 		delete(e.dispatchers, port)
 		d.Close()
 	}
-}
-
-// SelectPort returns the name of the service's port that has a number, and its protocol. The first port has
-// no name. A service that declares no number answers on all, so that `db:5432` works without a setting.
-func SelectPort(v *view.Service, number int) (name string, protocol view.Protocol, ok bool) {
-	if i := slices.IndexFunc(v.Ports, func(p view.Port) bool { return p.Number == number }); i > 0 {
-		return v.Ports[i].Name, v.Ports[i].Protocol, true
-	} else if i == 0 {
-		return "", v.Protocol, true
-	}
-	return "", v.Protocol, number == v.ServicePort || number == 80 && v.Protocol != view.TCP || v.ServicePort == 0 && len(v.Ports) == 0
 }
 
 // admit counts a connection toward the workload's limit until done is called. If it is over that limit, admit
@@ -287,6 +275,19 @@ func (c *Caller) Connect(conn *net.TCPConn, to netip.AddrPort) {
 // maxLoadWait limits how long a connection or lookup waits for a view, as when the agent has just started.
 const maxLoadWait = 4 * time.Second
 
+// borrowWait is enough for the agent to read a view from another process's cache.
+const borrowWait = 250 * time.Millisecond
+
+// loadWait returns how long to wait for a service's first view. During an outage, it can come only from this machine.
+func (c *Caller) loadWait() time.Duration {
+	_, age, connected := c.views.Hub.Status(view.DirectoryName)
+	settled := c.cfg.Views == nil && time.Since(c.p.started) > maxLoadWait // the hub has had time to connect
+	if settled && !connected {
+		return max(maxLoadWait-age, borrowWait)
+	}
+	return maxLoadWait
+}
+
 // serve passes a connection on, unless it returns an error.
 func (c *Caller) serve(conn *net.TCPConn, to netip.AddrPort, done func()) error {
 	if c.views.Current != nil {
@@ -310,13 +311,17 @@ func (c *Caller) serve(conn *net.TCPConn, to netip.AddrPort, done func()) error 
 	case !ok || v.Name == "" && to.Port() != 80:
 		c.refusal(e, service)
 		return fmt.Errorf("service %s has no port %d, or no view", service, to.Port())
-	case protocol == view.TCP:
+	case protocol == view.TCP || guessesHTTP(v, port) && !beginsHTTP1(conn):
 		d := c.dispatcher(e, port)
 		if d == nil {
 			_, _, text := c.refusal(e, service)
 			return errors.New(text)
 		}
-		d.ServeTCP(conn, tag, done)
+		if port == tunnelPort {
+			d.ServeTunnel(conn, tag, int(to.Port()), done)
+		} else {
+			d.ServeTCP(conn, tag, done)
+		}
 	default:
 		to := destination{e, rules.Backend{Service: service, Tag: tag, Port: port}}
 		c.p.http.Serve(conn, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { c.serveHTTP(w, r, to) }), done)
@@ -364,7 +369,7 @@ func (c *Caller) serveHTTP(w http.ResponseWriter, r *http.Request, to destinatio
 
 // awaitView waits for the first view of a service. The hub gives up sooner than a slow control plane may need.
 func (c *Caller) awaitView(e *callee, service string) {
-	for deadline := time.Now().Add(maxLoadWait); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(c.loadWait()); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
 		if state := downstream.State(e.state.Load()); state == downstream.Ready || state == downstream.Denied {
 			return
 		}
@@ -379,7 +384,7 @@ func (c *Caller) dispatcher(e *callee, port string) *gateway.Dispatcher {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e.dispatchers[port] == nil && !c.closed && !c.revoked() && downstream.State(e.state.Load()) == downstream.Ready {
-		if v := e.view.ForPort(port); v != nil {
+		if v := viewOfPort(e.view, port); v != nil {
 			e.dispatchers[port] = gateway.NewDispatcher(gateway.DispatcherConfig{
 				Zone: c.p.cfg.Zone, MTLS: c.cfg.MTLS, OnRefused: c.views.OnRefused, Retries: c.p.metrics.retries.WithLabelValues(),
 				Log: c.p.cfg.Log.With("caller", c.cfg.Identity.String()),

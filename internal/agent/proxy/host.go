@@ -100,15 +100,16 @@ func (h *Host) serveLink(ctx, accepting context.Context, link *net.UnixConn) {
 	}
 	in := &inbound{
 		p: h.Proxy, service: a.Workload, backend: a.Backend, http1: a.HTTP1, credential: w.credential, revoked: h.Revoked,
-		open: inboundConns{},
+		open: inboundConns{}, further: furtherPorts{Tunnel: a.Tunnel, application: a.Application, attached: time.Now()},
 	}
+	in.dial = in.dialLoopback
 	if a.Container { // its port belongs to a forwarder
 		in.owner = new(uint32(os.Geteuid()))
 	} else if a.User != 0 {
 		in.owner = &a.User
 	}
 	running, exited := context.WithCancel(ctx)
-	if a.Backend != "" {
+	if a.InboundPort != 0 || a.Backend != "" {
 		go func() {
 			for retry.Sleep(running, time.Second) {
 				in.enforcePolicy()

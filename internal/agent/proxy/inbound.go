@@ -17,16 +17,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/splice"
+	"github.com/fairlead-platform/fairlead/internal/schema/tunnel"
 )
 
 const handshakeTimeout = 10 * time.Second
 
 // inbound terminates mutual TLS for one instance, and enforces its service's caller policy.
 type inbound struct {
-	p                *Proxy
-	service, backend string
-	http1            bool
-	isPod            bool // the backend has an address of its own
+	p       *Proxy
+	service string
+	backend string // the address of the main port; empty if clients can only ask for further ports
+	http1   bool
+	isPod   bool // the backend has an address of its own
+	// dial connects to a port of the instance. Zero stands for the main port.
+	dial    func(ctx context.Context, port int) (net.Conn, error)
+	further furtherPorts
 	// owner is the user whose socket the backend must be, or nil if the instance does not have its own.
 	owner      *uint32
 	credential credential.Source
@@ -43,7 +48,8 @@ type inbound struct {
 type inboundConns map[*net.TCPConn]*inboundConn
 
 type inboundConn struct {
-	client  authz.Caller
+	client  identity.Peer
+	port    int // zero for the main port
 	backend net.Conn
 }
 
@@ -55,7 +61,7 @@ const maxHandshakes = 512
 func (in *inbound) serve(socket *net.TCPConn) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if !in.backendListens() { // to a client, a reset at this point is a refusal, after which it can wait or retry
+	if in.backend != "" && !in.backendListens() { // to a client, a reset at this point is a refusal, after which it can wait or retry
 		in.p.metrics.inbound.WithLabelValues(in.service, "unreachable").Inc()
 		splice.Reset(socket)
 		return
@@ -79,6 +85,10 @@ func (in *inbound) backendListens() bool {
 		return true
 	}
 	address, _ := netip.ParseAddrPort(in.backend) // the host wrote it
+	return in.listensAt(address)
+}
+
+func (in *inbound) listensAt(address netip.AddrPort) bool {
 	uid, listening := listenerOwner(address)
 	return listening && (in.owner == nil || uid == *in.owner) || !canFindListeners()
 }
@@ -121,6 +131,9 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 		if err != nil {
 			return nil, err
 		}
+		if c.port, err = tunnel.Requested(hello.SupportedProtos); err != nil {
+			return nil, err
+		}
 		cfg.Certificates, cfg.NextProtos = []tls.Certificate{own.TLS}, hello.SupportedProtos
 		if in.http1 && slices.Contains(cfg.NextProtos, "http/1.1") { // a client such as curl prefers HTTP/2
 			cfg.NextProtos = []string{"http/1.1"}
@@ -133,18 +146,19 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 			if err != nil || peer.Expired {
 				return errors.Join(err, fmt.Errorf("cannot accept %s", peer))
 			}
-			if !in.allows(peer.Caller()) {
+			c.client = peer
+			if !in.allows(c) {
 				in.awaitPolicy(ctx)
 			}
-			c.client, stopWatching = peer.Caller(), in.revoked.OnRevoke(peer, func() { splice.Reset(socket) })
-			if slices.ContainsFunc(peer.RevocableIDs(), in.revoked.Contains) || !in.allows(c.client) {
+			stopWatching = in.revoked.OnRevoke(peer, func() { splice.Reset(socket) })
+			if slices.ContainsFunc(peer.RevocableIDs(), in.revoked.Contains) || !in.allows(c) {
 				result = "denied"
-				return fmt.Errorf("%s is revoked, or not an allowed caller", c.client)
+				return fmt.Errorf("%s is revoked, or not an allowed caller", peer.Caller())
 			}
 			// The backend is connected during the handshake, because a client can retry any request after that fails.
-			if c.backend, err = new(net.Dialer).DialContext(ctx, "tcp", in.backend); err != nil || !in.backendListens() {
+			if c.backend, err = in.connect(ctx, c.port); err != nil {
 				result = "unreachable"
-				return errors.Join(err, errors.New("the instance is not listening"))
+				return fmt.Errorf("the instance is not listening: %w", err)
 			}
 			return nil
 		}
@@ -181,7 +195,7 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 		delete(in.open, socket)
 		finish()
 	}
-	if identity.Role(c.client.Role) != identity.Prober {
+	if c.client.ID.Role != identity.Prober {
 		splice.Start(conn, c.backend, closed)
 		return
 	}
@@ -189,6 +203,33 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 		defer closed()
 		serveProbes(conn, c.backend)
 	}()
+}
+
+// connect connects to the port that a client has asked for.
+func (in *inbound) connect(ctx context.Context, port int) (net.Conn, error) {
+	if port != 0 {
+		return in.dialFurtherPort(ctx, port)
+	}
+	return in.dial(ctx, 0)
+}
+
+// dialPod implements dial for a pod, which has only its main port.
+func (in *inbound) dialPod(ctx context.Context, _ int) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", in.backend)
+}
+
+// dialLoopback implements dial for an instance that listens on the machine's loopback addresses.
+func (in *inbound) dialLoopback(ctx context.Context, port int) (net.Conn, error) {
+	address, _ := netip.ParseAddrPort(in.backend) // without a main port, the dial fails
+	if port != 0 {
+		address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(port))
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address.String())
+	if err == nil && !in.listensAt(address) {
+		conn.Close()
+		return nil, errors.New("another user has its port")
+	}
+	return conn, err
 }
 
 // lingerAndClose gives a client a moment to read the alert that ended its handshake. Closing a socket with
@@ -214,9 +255,19 @@ func (in *inbound) awaitPolicy(ctx context.Context) {
 	}
 }
 
-// allows reports whether a client may call the instance. An agent's own certificate names no workload, so it is
+// allows reports whether a connection's client may use its port.
+func (in *inbound) allows(c *inboundConn) bool {
+	allowed := in.allowsCaller(c.client.Caller())
+	if !allowed || c.port == 0 {
+		return allowed
+	}
+	e, _ := in.p.describe(in.service)
+	return in.further.allows(c.client, c.port, e.Callers)
+}
+
+// allowsCaller reports whether a client may call the instance. An agent's own certificate names no workload, so it is
 // accepted if the policy lists any of them. That agent's proxy refuses the others.
-func (in *inbound) allows(client authz.Caller) bool {
+func (in *inbound) allowsCaller(client authz.Caller) bool {
 	e, known := in.p.describe(in.service)
 	switch identity.Role(client.Role) {
 	case identity.Gateway, identity.Prober, identity.Control, identity.Operator:
@@ -235,7 +286,7 @@ func (in *inbound) enforcePolicy() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	for socket, c := range in.open {
-		if !in.allows(c.client) {
+		if !in.allows(c) {
 			splice.Reset(socket)
 			splice.Reset(c.backend)
 		}

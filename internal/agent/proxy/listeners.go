@@ -156,6 +156,9 @@ func portsOf(v *view.Service) (ports []int) {
 	for _, p := range v.Ports {
 		ports = append(ports, p.Number)
 	}
+	for _, port := range v.FurtherPorts {
+		ports = append(ports, int(port))
+	}
 	return slices.DeleteFunc(ports, func(port int) bool { return port == 0 })
 }
 

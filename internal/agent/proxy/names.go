@@ -249,7 +249,7 @@ func (c *Caller) listen(name, service string, counts bool) bool {
 		return false
 	}
 	// The agent's view counts, so that the name resolves for a denied workload, whose call then explains why.
-	for deadline := time.Now().Add(maxLoadWait); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(c.loadWait()); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
 		if listed, _ := c.p.describe(service); c.views.get(service) != nil || !c.views.Self.MayCall(listed) {
 			break
 		}

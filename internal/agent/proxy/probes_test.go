@@ -66,6 +66,7 @@ func TestInbound_ProberCanOnlyProbe(t *testing.T) {
 		p: b.Proxy, service: "web", backend: backend.Listener.Addr().String(), isPod: true, credential: issue(identity.Service, "web"),
 		open: inboundConns{},
 	}
+	in.dial = in.dialPod
 	l := orPanic(net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}))
 	defer l.Close()
 	go func() {

@@ -316,7 +316,7 @@ func TestInbound_RefusesUnlessTheInstanceHasItsPort(t *testing.T) {
 		}()
 		pool := upstream.NewPool(l.Addr().String())
 		pool.SetMTLS(&upstream.MTLS{Service: "db", Handshaker: identity.ServiceClient{Credential: in.credential}})
-		if _, _, err := pool.DialTCP(t.Context(), ""); errors.Is(err, syscall.ECONNREFUSED) != c.refused {
+		if _, _, err := pool.DialTCP(t.Context(), "", ""); errors.Is(err, syscall.ECONNREFUSED) != c.refused {
 			t.Errorf("%s: the client gets %v", name, err)
 		}
 	}

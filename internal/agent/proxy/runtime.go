@@ -157,10 +157,12 @@ func (r *runtimePods) update(pod *runtimePod, address netip.Addr, a podAttachmen
 	if ports := m.cfg.InboundPorts; a.InboundPort < ports[0] || a.InboundPort > ports[1] {
 		return fmt.Errorf("port %d is not in --proxy-port-range, which must match the runtime's --port-range", a.InboundPort)
 	}
-	return r.listen(pod, a.Listen, &inbound{
+	in := &inbound{
 		p: m.p, service: a.Workload, backend: a.Backend, http1: a.HTTP1, isPod: true, credential: pod.credential, revoked: m.cfg.Revoked,
 		open: inboundConns{},
-	})
+	}
+	in.dial = in.dialPod
+	return r.listen(pod, a.Listen, in)
 }
 
 // listen gives in the connections for its workload at an address of the node, until the pod is closed.

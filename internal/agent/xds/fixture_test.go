@@ -46,6 +46,8 @@ import (
 
 // cluster is a control plane, with agents and relays, on an in-memory network in virtual time.
 type cluster struct {
+	tokensFile string // for startAgent; may be empty
+
 	t        *testing.T
 	leader   *viewstream.Server
 	metrics  *prometheus.Registry // of the xDS server that was started last
@@ -149,6 +151,7 @@ func (c *cluster) startAgent(dir, upstream string) {
 	a, err := agent.New(agent.Config{
 		Views: viewclient.Config{Name: "m1", Dir: filepath.Join(dir, "views"), Servers: []string{upstream + ":1"}, Dial: c.dialOptions("agent/m1")},
 		Role:  "agent", Name: "m1", Tokens: map[string]string{"web-token": "web", "job-token": "job"},
+		GeneratedTokensFile: c.tokensFile,
 	})
 	if err != nil {
 		c.t.Fatal(err)

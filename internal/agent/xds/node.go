@@ -7,19 +7,24 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	corev3 "github.com/envoyproxy/go-control-plane/envoy/config/core/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/agent/xds/bootstrap"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
 // node is what the server knows about the client of a stream.
 type node struct {
 	identity downstream.Identity
+	token    string // may be empty
 	// session is derived from the node ID, which recognizes a reconnecting client but grants nothing.
 	session  string
 	library  string
@@ -79,7 +84,7 @@ func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {
 	out := &node{
 		session: shortHash(n.GetId()), library: libraryOf(n), isEnvoy: n.GetUserAgentName() == "envoy",
 		zone: cmp.Or(n.GetLocality().GetZone(), s.cfg.Zone), caBundle: cmp.Or(metadata.CABundle, bootstrap.SystemCABundles[0]),
-		listeners: listenersOf(metadata), upstreams: &s.upstreams,
+		listeners: listenersOf(metadata), upstreams: &s.upstreams, token: metadata.Token,
 	}
 	if out.isEnvoy && metadata.IdentityDir != "" {
 		out.identityDir, out.trustDomain = metadata.IdentityDir, metadata.TrustDomain
@@ -91,6 +96,19 @@ func (s *Server) identify(ctx context.Context, n *corev3.Node) (*node, error) {
 		return nil, err
 	}
 	return out, nil
+}
+
+// tokenCheckInterval is how long a stream can outlast its token.
+const tokenCheckInterval = 10 * time.Second
+
+// watchToken returns once a client's token has been revoked, or ctx is done.
+func (s *Server) watchToken(ctx context.Context, n *node) error {
+	for retry.Sleep(ctx, tokenCheckInterval) {
+		if _, err := s.cfg.Authenticate(ctx, n.token); err != nil {
+			return status.Error(codes.Unauthenticated, err.Error())
+		}
+	}
+	return ctx.Err()
 }
 
 func parseMetadata(n *corev3.Node) (m bootstrap.Metadata, err error) {

@@ -164,6 +164,9 @@ func (s *Server) serveDiscovery(parent context.Context, delta bool, receive func
 	ctx, cancel := context.WithCancelCause(parent)
 	requests := make(chan *request)
 	go func() { cancel(s.readRequests(ctx, first, receive, requests)) }()
+	if n.token != "" {
+		go func() { cancel(s.watchToken(ctx, n)) }()
+	}
 	// Only returning from the handler interrupts a blocked send, so the stream has its own goroutine.
 	go func() {
 		defer release()

@@ -44,10 +44,18 @@ func ServiceTLS(s Source, service string, check func(leaf *x509.Certificate) err
 var OIDUniqueID = asn1.ObjectIdentifier{0, 9, 2342, 19200300, 100, 1, 1}
 
 // WorkloadUID returns the unique ID of the service, pool or job that leaf was issued for, or "".
-func WorkloadUID(leaf *x509.Certificate) string {
+func WorkloadUID(leaf *x509.Certificate) string { return subjectAttribute(leaf, OIDUniqueID) }
+
+// OIDApplication is the subject attribute (businessCategory) that names the application of a certificate's workload.
+var OIDApplication = asn1.ObjectIdentifier{2, 5, 4, 15}
+
+// Application returns the application of the workload that leaf was issued for, or "".
+func Application(leaf *x509.Certificate) string { return subjectAttribute(leaf, OIDApplication) }
+
+func subjectAttribute(leaf *x509.Certificate, id asn1.ObjectIdentifier) string {
 	for _, attribute := range leaf.Subject.Names {
-		if uid, ok := attribute.Value.(string); ok && attribute.Type.Equal(OIDUniqueID) {
-			return uid
+		if value, ok := attribute.Value.(string); ok && attribute.Type.Equal(id) {
+			return value
 		}
 	}
 	return ""

@@ -26,6 +26,8 @@ type Peer struct {
 	Workload  string // for the role [AgentWorkload]
 	Address   string // the client's HOST:PORT or "local", also if a standby forwarded the call
 
+	// Application is that of a service identity's workload, if a host holds it.
+	Application string
 	// IssuedAhead is how far in the future the certificate was issued, if it is not yet valid.
 	IssuedAhead time.Duration
 	Attestation Attestation
@@ -121,6 +123,7 @@ func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 		Workload:    workload,
 		Expired:     now.After(leaf.NotAfter) || now.Before(leaf.NotBefore),
 		UID:         credential.WorkloadUID(leaf),
+		Application: credential.Application(leaf),
 		NotAfter:    leaf.NotAfter,
 		CAVersion:   credential.CAVersion(leaf),
 		Serial:      leaf.SerialNumber.Text(16),

@@ -22,6 +22,7 @@ type signOptions struct {
 	altNames    []string // DNS names and IP addresses to include in the certificate
 	serviceHost string   // the host to which a service identity is issued
 	workloadUID string
+	application string
 	workload    string // of an agent
 	attestation Attestation
 }
@@ -39,6 +40,11 @@ const WorkloadLifetime = 12 * time.Hour
 // [WorkloadLifetime].
 func ForWorkload(uid string) SignOption {
 	return func(s *signOptions) { s.workloadUID = uid }
+}
+
+// InApplication records the application of a workload in its certificate. name may be empty.
+func InApplication(name string) SignOption {
+	return func(s *signOptions) { s.application = name }
 }
 
 // ForAgentWorkload makes an agent's certificate one for [AgentWorkload] that can only be a client, and limits
@@ -109,6 +115,9 @@ func (ca *CA) certificateTemplate(roots *Roots, id ID, opts []SignOption) (*x509
 	if s.workloadUID != "" {
 		t.Subject.ExtraNames = []pkix.AttributeTypeAndValue{{Type: credential.OIDUniqueID, Value: s.workloadUID}}
 		t.NotAfter = slices.MinFunc([]time.Time{t.NotAfter, now.Add(WorkloadLifetime)}, time.Time.Compare)
+	}
+	if s.application != "" {
+		t.Subject.ExtraNames = append(t.Subject.ExtraNames, pkix.AttributeTypeAndValue{Type: credential.OIDApplication, Value: s.application})
 	}
 	if s.workload != "" {
 		t.URIs[0].Path += "/" + s.workload

@@ -124,7 +124,10 @@ shop-web service aliases = main_db=shop-main-db pg=shop-main-db redis=shop-redis
 shop-web env DEBUG = no
 shop-web env DATABASE_URL =
 shop-web.env DATABASE_URL = postgres://db:hunter2@main_db/shop
-shop-worker kind = pool
+shop-worker kind = service
+shop-worker port =
+shop-worker visibility = cluster-local
+shop-worker all ports = open to the application
 shop-worker instances = 3
 shop-worker build = {app app/docker/Dockerfile prod map[V:1]}
 shop-migrate run on deploy = true
@@ -145,7 +148,7 @@ shop-redis mTLS = required
 shop-web mTLS =
 shop-redis service aliases =
 shop-debug kind =`,
-		problems: "Differs services.main_db.ports\nNoEffect services.web.ports",
+		problems: "Differs services.main_db.ports\nDiffers services.web.ports",
 	}, {
 		name:    "loading",
 		options: Options{Profiles: []string{"extra"}, Environ: []string{"TAG=2", "FAIRLEAD_TOKEN=own"}},
@@ -171,7 +174,7 @@ my-site-a env A = 1
 my-site-a env B = file
 my-site-a env C = ""
 my-site-b application = my-site
-my-site-c kind = pool`,
+my-site-c kind = service`,
 		problems: "Differs \nNoEffect services.a.environment.FAIRLEAD_X",
 	}, {
 		name: "commands and limits",
@@ -202,6 +205,7 @@ shop-a arguments = 'echo $$(HOME) $$$$' '$(COMPOSE_ARG_3)'
 shop-a.env COMPOSE_ARG_3 = --password=hunter2
 shop-a.env OPTIONS = -p hunter2
 shop-a env B = $(A)
+shop-a env PORT = 1
 shop-a env API_KEY_FILE = /run/key
 shop-a user = 1000:1000
 shop-a directory = /srv
@@ -214,7 +218,7 @@ shop-a memory = 1Gi
 shop-a memory request = 64Mi
 shop-a max processes = 50
 shop-b command = ./run now`,
-		problems: "NoEffect services.a.cap_add\nNoEffect services.a.environment.PORT",
+		problems: "NoEffect services.a.cap_add",
 	}, {
 		name: "mounts",
 		archive: `
@@ -268,7 +272,7 @@ services:
   fpm: {image: fpm, expose: [9000]}
   redis: {image: redis, command: --port 6380, tmpfs: /data}
   backup: {image: postgres, command: sh -c 'while sleep 60; do pg_dump; done'}
-  worker: {image: api, command: work}
+  worker: {image: api, command: work, x-fairlead: {kind: pool}}
   metrics: {image: metrics, ports: ["127.0.0.1:9090:9090"]}
   adminer: {image: adminer, ports: ["8080:8080"]}
 -- nginx.conf --
@@ -284,16 +288,34 @@ shop-index protocol = tcp
 shop-fpm port = 9000
 shop-fpm protocol = tcp
 shop-redis port = 6380
-shop-backup kind = pool
+shop-backup port =
 shop-worker kind = pool
 shop-metrics visibility = cluster-local
 shop-adminer visibility = cluster-local`,
-		problems: "Differs services.adminer.ports\nDiffers services.metrics.ports\nNoEffect services.proxy.ports",
+		problems: "Differs services.adminer.ports\nDiffers services.metrics.ports\nDiffers services.proxy.ports",
+	}, {
+		name: "several ports, and none",
+		archive: `
+services:
+  web: {image: a, ports: ["80:8000"], networks: [front, back], environment: {A_URL: "http://two:4001", B_URL: "http://two:4002"}}
+  two: {image: a, command: two, networks: [back]}
+  silent: {image: a, command: silent, networks: [back], healthcheck: {test: [CMD, curl, "127.0.0.1:3000"]}}
+  apart: {image: a, command: apart}
+networks: {front: , back: }`,
+		want: `
+shop-two port = 4001
+shop-two further ports = 4002
+shop-silent kind = service
+shop-silent port =
+shop-silent protocol = tcp
+shop-silent all ports = open to the application
+shop-web all ports = shop-silent, shop-two, shop-web`,
+		problems: "NotEnforced networks",
 	}, {
 		name:     "a loopback port for a reverse proxy",
 		archive:  `services: {base: &b {image: a}, web: {<<: *b, ports: ["127.0.0.1:80:3000"]}, off: {image: a, scale: 0}}`,
-		want:     "shop-web port = 3000\nshop-web visibility =\nshop-base kind =\nshop-off kind = pool\nshop-off instances = 0",
-		problems: "NoEffect services.base\nDiffers services.off\nDiffers services.web.ports",
+		want:     "shop-web port = 3000\nshop-web visibility =\nshop-base kind =\nshop-off kind = service\nshop-off instances = 0",
+		problems: "NoEffect services.base\nDiffers services.web.ports",
 	}, {
 		name:     "no port for a reverse proxy",
 		options:  Options{Application: "blog"},
@@ -334,7 +356,6 @@ Invalid services.a.volumes[4]
 UnknownField services.b.x-fairlead.hostNamez
 Unsupported services.c-d.ports
 Invalid services.c_d
-Unsupported services.c_d.environment.B_URL
 Unsupported volumes.nfs.driver_opts`,
 	}, {
 		name: "a misspelling", archive: `services: {a: {image: a, comand: a}}`, problems: "Invalid",

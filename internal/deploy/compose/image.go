@@ -31,6 +31,8 @@ type imageUse struct {
 	Shared   bool                     `json:"shared,omitempty"`   // the volumes allow several writers
 	UsesPort bool                     `json:"usesPort,omitempty"` // EXPOSE applies
 	Check    *types.HealthCheckConfig `json:"check,omitempty"`    // if set, HEALTHCHECK applies, with these overrides
+	// DefaultPort, if set, stands in for EXPOSE if the image has none.
+	DefaultPort int `json:"defaultPort,omitempty"`
 
 	// These come from the image.
 	Image   *image.Settings `json:"image,omitempty"` // nil until it has been read
@@ -39,20 +41,21 @@ type imageUse struct {
 
 // imageUseOf returns what the file leaves to w's image.
 func (t *translator) imageUseOf(w *workload) imageUse {
-	serves := w.kind == service.ServiceWorkload
-	u := imageUse{DataDir: w.server.undeclaredDataDir(w.Image), UsesPort: serves && w.port == 0}
+	serves := w.serves()
+	u := imageUse{DataDir: w.server.undeclaredDataDir(w.Image), UsesPort: serves && w.port == 0, DefaultPort: w.defaultPort}
 	for _, dir := range w.ext.IgnoreImageVolumes {
 		u.Ignored = append(u.Ignored, path.Join("/", dir))
 	}
 	// The project's own programs keep their records in its database, so their volumes hold plain files. Any other
 	// program may keep a database in them, which two revisions must not open at once.
-	u.Shared = w.protocol != view.TCP && t.buildOf(w) != nil && slices.ContainsFunc(t.workloads, func(o *workload) bool {
+	servesTCP := serves && w.protocol == view.TCP
+	u.Shared = !servesTCP && t.buildOf(w) != nil && slices.ContainsFunc(t.workloads, func(o *workload) bool {
 		_, depends := w.DependsOn[o.Name]
 		return o.server.database && (depends || slices.ContainsFunc(w.calls, func(c call) bool { return c.to == o }))
 	})
 	// A worker often shares an image whose check is meant for the web server. Compose would let it run unhealthy.
 	h := cmp.Or(w.HealthCheck, &types.HealthCheckConfig{})
-	if !h.Disable && len(h.Test) == 0 && (serves || w.kind == service.PoolWorkload && t.hasDependent(w, types.ServiceConditionHealthy)) {
+	if !h.Disable && len(h.Test) == 0 && (serves || w.kind != service.JobWorkload && t.hasDependent(w, types.ServiceConditionHealthy)) {
 		u.Check = &types.HealthCheckConfig{Interval: h.Interval, Timeout: h.Timeout, Retries: h.Retries, StartPeriod: h.StartPeriod}
 	}
 	return u
@@ -127,7 +130,7 @@ func (u imageUse) port(t service.Template) int {
 		}
 	}
 	slices.Sort(ports)
-	return cmp.Or(ports...)
+	return cmp.Or(append(ports, u.DefaultPort)...)
 }
 
 // probe returns the readiness probe for the image's HEALTHCHECK and its ready timeout, or zero values.
@@ -137,7 +140,7 @@ func (u imageUse) probe(t service.Template) (fleet.Probe, time.Duration) {
 	}
 	in, h := u.Image.Healthcheck, *u.Check
 	m := localPort().FindStringSubmatch(strings.Join(in.Test, " "))
-	if m != nil && m[1] != strconv.Itoa(t.Container.Port) && t.HasPort() && len(t.Command)+len(t.Container.Args) > 0 {
+	if m != nil && m[1] != strconv.Itoa(t.Container.Port) && t.HasMainPort() && len(t.Command)+len(t.Container.Args) > 0 {
 		return fleet.Probe{}, 0 // it checks another of the image's programs
 	}
 	h.Test, h.Retries = in.Test, cmp.Or(h.Retries, new(uint64(max(in.Retries, 0))))
@@ -237,7 +240,7 @@ func UseImage(c ImageChange) (_ service.Template, notes []string, _ error) {
 		command != nil && !slices.Equal(command, c.Deployed.Probes.Readiness.Command) {
 		note("the image's HEALTHCHECK is the readiness probe; to turn it off, set healthcheck.disable")
 	}
-	if port := t.Container.Port; bare.Container.Port == 0 && port != 0 && port != c.Deployed.Container.Port {
+	if port := t.Container.Port; bare.Container.Port == 0 && port != u.DefaultPort && port != c.Deployed.Container.Port {
 		note("its port is %d, which the image exposes; x-fairlead.port selects another", port)
 	}
 	return t, notes, nil

@@ -265,7 +265,7 @@ func (t *translator) expectsProxy(w *workload) bool {
 		t.runsDefault(w) && !slices.ContainsFunc(t.workloads, rival))
 }
 
-// choosePort decides whether w is a service or a pool, and a service's port, protocol and visibility.
+// choosePort decides whether w is a service or a pool, and a service's main port, protocol and visibility.
 func (t *translator) choosePort(w *workload) {
 	calls, web, declared := t.callsTo(w), w.webPorts(), w.declaredPorts()
 	var called, surelyCalled int
@@ -281,13 +281,16 @@ func (t *translator) choosePort(w *workload) {
 	expectsProxy := t.expectsProxy(w)
 	serves := w.ext.Kind == "service" || wantsPublic || expectsProxy || w.ext.Port+w.server.port+len(declared)+len(calls) > 0 ||
 		t.runsDefault(w) && t.hasDependent(w, "")
-	if w.kind != service.JobWorkload && (w.ext.Kind == "pool" || !serves) {
-		if w.kind = service.PoolWorkload; w.ext.Kind == "" && len(w.commandLine()) == 0 {
-			t.add(manifest.Differs, w.at(""), "has no port, so it becomes a worker pool; if other services call it, add expose")
-		}
+	if w.kind != service.JobWorkload && w.ext.Kind == "pool" {
+		w.kind = service.PoolWorkload
 	}
 	if w.kind != service.ServiceWorkload {
-		t.reportUnserved(w, nil)
+		t.reportUnserved(w)
+		return
+	}
+	if !serves {
+		w.mayBeWorker, w.protocol = true, view.TCP
+		t.reportUnserved(w)
 		return
 	}
 
@@ -314,14 +317,17 @@ func (t *translator) choosePort(w *workload) {
 	default:
 		w.protocol = view.TCP // which carries any protocol
 	}
-	if w.port == 0 {
+	if w.port == 0 && calledByHTTP {
+		w.defaultPort = httpPort
+	}
+	if w.port == 0 && w.defaultPort == 0 && w.protocol != view.TCP {
 		t.add(manifest.Differs, w.at(""), "declares no port, so it must listen on the lowest that its image exposes, or else on $PORT; "+
-			"otherwise add expose, or set x-fairlead.kind to pool")
+			"otherwise add expose")
 	}
 	if expectsProxy && len(calls) == 0 && !w.public && w.ext.Public == nil {
 		t.add(manifest.Differs, w.at(""), "publishes no port, so it is private; to serve it through gateways, set x-fairlead.hostNames")
 	}
-	t.reportUnserved(w, calls)
+	t.reportUnserved(w)
 }
 
 // publishes reports whether gateways should serve w, given the web ports that it publishes for its port.
@@ -348,33 +354,29 @@ func (t *translator) publishes(w *workload, web []types.ServicePortConfig) bool 
 	return false
 }
 
-// reportUnserved reports the ports that are published or called, but that w does not have.
-func (t *translator) reportUnserved(w *workload, calls []call) {
-	var ignored []string
+// reportUnserved reports the published ports that gateways do not serve.
+func (t *translator) reportUnserved(w *workload) {
+	var further, udp []string
 	for _, p := range w.Ports {
-		if int(p.Target) != w.port || p.Protocol == "udp" {
-			ignored = append(ignored, strconv.Itoa(int(p.Target))+"/"+cmp.Or(p.Protocol, "tcp"))
+		if number := strconv.Itoa(int(p.Target)); p.Protocol == "udp" {
+			udp = append(udp, number)
+		} else if int(p.Target) != w.port {
+			further = append(further, number)
 		}
 	}
 	switch {
-	case len(ignored) == 0:
-	case w.kind == service.ServiceWorkload:
-		t.add(manifest.NoEffect, w.at("ports"), "%s has no effect: a service has one port, here %d, and gateways terminate TLS; "+
-			"x-fairlead.port selects another", strings.Join(slices.Compact(ignored), ", "), w.port)
-	case len(w.declaredPorts()) == 0:
+	case len(udp) > 0 && len(w.declaredPorts()) == 0:
 		t.refuse(w.at("ports"), "UDP", "")
-	default:
-		t.add(manifest.NoEffect, w.at("ports"), "has no effect: a %s has no port", w.kind.Noun())
+	case len(udp) > 0:
+		t.add(manifest.NoEffect, w.at("ports"), "%s/udp has no effect: only TCP is forwarded", strings.Join(slices.Compact(udp), ", "))
 	}
-	for _, c := range calls {
-		switch {
-		case c.port == 0 || c.port == w.port:
-		case c.certain && w.ext.Port == 0:
-			t.add(manifest.Unsupported, c.path, "calls %s on port %d, but a service has one port, here %d; "+
-				"if the call is not needed, remove it or set %s", c.host, c.port, w.port, w.at("x-fairlead.port"))
-		default:
-			t.add(manifest.Differs, c.path, "a call to %s on port %d would fail: its only port is %d", c.host, c.port, w.port)
-		}
+	switch {
+	case len(further) == 0:
+	case w.kind != service.ServiceWorkload:
+		t.add(manifest.NoEffect, w.at("ports"), "has no effect: a %s has no port", w.kind.Noun())
+	case w.public:
+		t.add(manifest.Differs, w.at("ports"), "only the application can call %s: gateways serve one port, here %d, and terminate TLS; "+
+			"x-fairlead.port selects another", strings.Join(slices.Compact(further), ", "), w.port)
 	}
 }
 

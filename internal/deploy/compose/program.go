@@ -93,6 +93,8 @@ func (t *translator) addCommandAndVariables(w *workload, container object) {
 	var plain []object
 	for _, name := range slices.Sorted(maps.Keys(env)) {
 		switch value, at := env[name], w.at("environment."+name); {
+		case name == "PORT" && w.mayBeWorker:
+			plain = append(plain, object{"name": name, "value": t.text(escape(value), false)})
 		case name == "PORT" && (value == strconv.Itoa(w.port) || w.server.port != 0):
 		case name == "PORT":
 			t.add(manifest.NoEffect, at, "has no effect: PORT is the port on which a service must listen, and is not set for others")

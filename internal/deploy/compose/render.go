@@ -82,8 +82,12 @@ func (t *translator) encode(documents ...document) []byte {
 
 func (t *translator) render() *Application {
 	app := &Application{Name: t.application, UnsetVariables: t.unset, extensions: map[string]extension{}, imageUses: map[string]imageUse{}}
+	app.workers = map[string]bool{}
 	var workloads, secrets, hidden []document
 	for _, w := range t.workloads {
+		if w.mayBeWorker {
+			app.workers[w.name] = t.hasDependent(w, "")
+		}
 		d := t.document(w)
 		t.validate(w, d)
 		app.extensions[w.name], app.imageUses[w.name], workloads = w.ext, t.imageUseOf(w), append(workloads, d)
@@ -181,6 +185,7 @@ func (t *translator) completeService(w *workload, d *document, container object)
 	if d.Kind = "Service"; w.port != 0 {
 		container["ports"] = []object{{"containerPort": w.port}}
 	}
+	t.addAllPorts(w, d.Fairlead)
 	if w.protocol != view.HTTP {
 		d.Fairlead["protocol"] = string(w.protocol)
 	}

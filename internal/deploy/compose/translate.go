@@ -29,6 +29,7 @@ type Application struct {
 
 	extensions map[string]extension // by workload
 	imageUses  map[string]imageUse  // by workload
+	workers    map[string]bool      // the services that may be workers; true for those that another depends on
 }
 
 // extension holds the fields of a service's x-fairlead.
@@ -61,6 +62,10 @@ type workload struct {
 	port     int // zero selects the one that the image exposes
 	protocol view.Protocol
 	public   bool
+	// defaultPort, if set, applies when neither the file nor the image has a port.
+	defaultPort int
+	// mayBeWorker is set for a service of which nothing shows that it listens.
+	mayBeWorker bool
 }
 
 // at returns the path of one of the service's fields.

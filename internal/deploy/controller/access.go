@@ -88,6 +88,9 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 	a.Failover.Gateways = s.cache.activators(snapshot, s.cache.accessOf(snapshot), gateways)
 	limits := snapshot.Routes.Value.Current.Limits
 	a.ServicePort, a.Concurrency, a.Idempotent = cmp.Or(t.ServicePort, t.Container.Port), t.Concurrency, limits.Idempotent
+	if t.HasTunnel() {
+		a.FurtherPorts, a.AllPorts = t.FurtherPorts, t.AllPorts
+	}
 	a.TimeoutMillis = int(cmp.Or(limits.FirstByte, routing.DefaultFirstByteTimeout).Milliseconds())
 	for _, split := range snapshot.Routes.Value.Current.Splits {
 		for _, name := range split.Allowed {

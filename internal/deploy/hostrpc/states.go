@@ -288,7 +288,7 @@ func instanceFromProto(r *pb.InstanceReport, h fleet.Host) fleet.Instance {
 		Host: h.Name, Zone: cmp.Or(r.GetZone(), h.Zone), Address: r.GetAddress(), State: fleet.InstanceState(r.GetState()),
 		RedirectsToHTTPS: r.GetRedirectsToHttps(), Pod: r.GetPod(), Node: r.GetNode(), WaitReason: fleet.WaitReason(r.GetWaitReason()),
 		Task: r.GetTask(), MTLS: r.GetMtls(), WildcardListener: r.GetWildcardListener(), Sleep: fleet.SleepGeneration(r.GetSleepGeneration()),
-		AwaitsReadiness: r.GetAwaitsReadiness(), RestoredFrom: r.GetRestoredFrom(), PodAddress: r.GetPodAddress(),
+		AwaitsReadiness: r.GetAwaitsReadiness(), RestoredFrom: r.GetRestoredFrom(), PodAddress: r.GetPodAddress(), TunnelPort: int(r.GetTunnelPort()),
 		Pid: int(r.GetPid()), Restarts: int(r.GetRestarts()), RestartGeneration: r.GetRestartGeneration(),
 		LiveFor: r.GetLiveFor().AsDuration(), Detail: r.GetDetail(), LastLines: r.GetLastLines(), FailedLaunches: int(r.GetFailedLaunches()),
 		HostError: r.GetHostError(), ExitReason: fleet.ExitReason(r.GetExitReason()), EarlyExits: int(r.GetEarlyExits()),

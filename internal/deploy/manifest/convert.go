@@ -157,9 +157,6 @@ func (c converter) image() {
 func (c converter) declaredPort() port { return cmp.Or(c.container.Ports...) }
 
 func (c converter) port() {
-	if len(c.container.Ports) > 1 {
-		c.add(Unsupported, c.path+".ports[1]", "more than one port is not supported")
-	}
 	declared := c.declaredPort()
 	c.t.Protocol = map[string]view.Protocol{"h2c": view.HTTP2, "grpc": view.GRPC}[declared.Name]
 	number := declared.ContainerPort
@@ -170,7 +167,7 @@ func (c converter) port() {
 		return
 	}
 	for _, e := range c.container.Env {
-		if e.Name == "PORT" && number == 0 {
+		if e.Name == "PORT" && number == 0 && !c.lacksMainPort() {
 			number, _ = strconv.Atoi(e.Value) // an invalid value is reported with the environment
 		}
 	}
@@ -278,6 +275,7 @@ func (c converter) extensions() {
 	in, t := c.doc.Fairlead, c.t
 	t.User, t.Drain, t.Idempotent = in.User, in.Drain, in.Idempotent
 	t.Group, t.Handover, t.MTLS, t.ServicePort = in.RequestGroup, in.Handover, in.MTLS, in.ServicePort
+	c.furtherPorts()
 	t.SessionAffinity = t.SessionAffinity || in.SessionAffinity
 	t.Protocol = cmp.Or(view.Protocol(in.Protocol), t.Protocol)
 	t.ReadyTimeout = cmp.Or(in.ReadyTimeout, t.ReadyTimeout)

@@ -135,6 +135,8 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"visibility", emptyIf(clusterLocal, !s.GetClusterLocal())},
 		{"protocol", emptyIf(string(t.Protocol), t.Protocol == view.HTTP)},
 		{"service port", textIfSet(t.ServicePort)},
+		{"further ports", emptyIf(strings.Trim(fmt.Sprint(t.FurtherPorts), "[]"), len(t.FurtherPorts) == 0)},
+		{"all ports", emptyIf(cmp.Or(strings.Join(t.AllPortsCallers, ", "), "open to the application"), !t.AllPorts)},
 		{"mTLS", emptyIf("required", !t.MTLS)},
 		{"traffic", emptyIf(trafficText(s.GetTraffic()), !t.HasPort())},
 		{"queue", t.Queue},

@@ -30,7 +30,8 @@ func (c converter) environment() {
 			c.add(NoEffect, at, "%s is defined again, which replaces the earlier value", in.Name)
 		}
 		seen[in.Name] = true
-		if in.Name == "PORT" && c.isSidecar && in.ValueFrom == nil {
+		ownsPort := c.isSidecar || c.lacksMainPort() // the host sets no PORT
+		if in.Name == "PORT" && ownsPort && in.ValueFrom == nil {
 			c.t.Env[in.Name] = c.expand(at+".value", in.Value)
 		} else if in.Name != "PORT" || c.isSidecar {
 			c.variable(at, in)

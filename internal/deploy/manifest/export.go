@@ -38,6 +38,7 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 	}
 	doc.Fairlead.applicationSpec = applicationSpec{t.Application, s.GetDependsOn(), t.ServiceAliases}
 	doc.Fairlead.runtimeSpec = exportRuntime(t)
+	exportPorts(t, &doc.Fairlead)
 	doc.Spec.Template = revisionTemplate{
 		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: exportAnnotations(t)},
 		Spec:     exportRevision(t),

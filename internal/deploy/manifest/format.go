@@ -381,6 +381,10 @@ type fairleadSpec struct {
 	MaxProcesses int    `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
 	ShmSize      string `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
 
+	FurtherPorts    []int    `yaml:"furtherPorts" doc:"Other TCP ports on which the instances listen, and programs call the service by name."`
+	AllPorts        bool     `yaml:"allPorts" doc:"Lets the application's workloads, and the callers that the policy lists, connect to any TCP port."`
+	AllPortsCallers []string `yaml:"allPortsCallers" doc:"If set, only these of the application's workloads may use allPorts."`
+
 	Drain         time.Duration `yaml:"drain" doc:"Time for requests to finish on the old revision. Default: 30s."`
 	ReadyTimeout  time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
 	RequestGroup  string        `yaml:"requestGroup" doc:"A queue that revisions share. One serves it at a time."`

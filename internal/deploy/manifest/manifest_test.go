@@ -163,7 +163,7 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{inContainer("securityContext: {capabilities: {drop: [CHWON]}}"), Invalid, "drop"},
 		{inPod("containerConcurrency: 0"), Differs, "containerConcurrency"},
 		{inContainer("readynessProbe: {}"), UnknownField, "readynessProbe"},
-		{inContainer("ports: [{}, {}]"), Unsupported, "ports[1]"},
+		{inContainer("ports: [{}, {}]"), Invalid, "ports[1]"},
 		{inContainer("ports: [{containerPort: 80}], env: [{name: PORT, value: 81}]"), Invalid, "env[0]"},
 		{inContainer("envFrom: [{secretRef: {name: s}}], env: [{name: A, value: $(B)}]"), Unsupported, "value"},
 		{inContainer("env: [{name: A, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]"), Unsupported, "fieldPath"},

@@ -76,6 +76,8 @@ func (a Autoscaling) validate(t Template) error {
 		return naming.Invalidf("", "invalid target backlog %d: must be between 1 and %d", a.TargetBacklog, maxTargetBacklog)
 	case a.IdleTimeout != 0 && (a.IdleTimeout < minIdleTimeout || a.IdleTimeout > maxDuration):
 		return naming.Invalidf("", "invalid idle timeout %s: must be between %s and %s", a.IdleTimeout, minIdleTimeout, maxDuration)
+	case a.Min == 0 && (t.onlyTunnel() || len(t.FurtherPorts) > 0):
+		return naming.Invalidf("set --min-instances to at least 1", "only calls to a main port wake a service, so this one cannot scale to zero")
 	case t.HasPort() && a.TargetBacklog != 0:
 		return naming.Invalidf("use --target-concurrency", "a service scales by its requests, so it cannot have a target backlog")
 	case !t.HasPort() && a.TargetConcurrency != 0:

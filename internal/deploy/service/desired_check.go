@@ -90,6 +90,7 @@ func (t Template) Validate() error {
 		t.checkKind(), t.CheckRuntime(), t.checkCommand(), t.checkEnv(), t.checkSource(), t.checkSecrets(), t.checkProtocol(),
 		t.Resources.validate(), t.checkHostSelector(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(),
 		t.checkHandoverAndGroup(), t.checkSidecars(), t.checkServiceAliases(), t.checkRelease(), t.checkReleaseProgram(),
+		t.checkPorts(),
 	)
 }
 
@@ -141,7 +142,8 @@ func CheckDigest(s string) error {
 func (t Template) checkEnv() error {
 	total := 0
 	for k, v := range t.Env {
-		if err := CheckEnvName(k); err != nil {
+		ownPort := k == "PORT" && t.onlyTunnel() // the host sets none
+		if err := CheckEnvName(k); err != nil && !ownPort {
 			return err
 		}
 		if strings.ContainsRune(v, 0) {

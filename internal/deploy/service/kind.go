@@ -56,6 +56,7 @@ func (t Template) checkKind() error {
 		{"a protocol", t.Protocol != ""},
 		{"mTLS", t.MTLS},
 		{"a service port", t.ServicePort != 0},
+		{"further ports", len(t.FurtherPorts) > 0 || t.AllPorts},
 		{"a container port", t.Container.Port != 0},
 		{"a concurrency limit", t.Concurrency != 0},
 		{"a request timeout", t.RequestTimeout != 0},

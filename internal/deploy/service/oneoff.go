@@ -1,6 +1,7 @@
 package service
 
 import (
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -24,6 +25,11 @@ func (t Template) OneOff(command []string) Template {
 	}
 	t.Kind, t.Queue, t.Probes, t.ReleaseCommand, t.ReleaseTimeout = JobWorkload, "", Probes{}, nil, 0
 	t.Protocol, t.MTLS, t.ServicePort, t.Container.Port, t.SessionAffinity = "", false, 0, 0, false
+	t.FurtherPorts, t.AllPorts, t.AllPortsCallers = nil, false, nil
+	if _, own := t.Env["PORT"]; own { // only a service without a main port can set it
+		t.Env = maps.Clone(t.Env)
+		delete(t.Env, "PORT")
+	}
 	t.Concurrency, t.RequestTimeout, t.Drain, t.ReadyTimeout, t.Group, t.Handover, t.Idempotent = 0, 0, 0, 0, "", "", false
 	return t
 }

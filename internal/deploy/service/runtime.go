@@ -53,6 +53,8 @@ func (t Template) CheckRuntime() error {
 			"the Kubernetes runtime %.63s can run only images from a registry: not a process, a source directory or an image from this machine", runtime)
 	case !numericUser.MatchString(t.User):
 		return naming.Invalidf("use UID or UID:GID, or omit the user to get the image's", "Kubernetes cannot select the user %q by name", t.User)
+	default:
+		return cmp.Or(t.checkPodPorts(), t.Kubernetes.Validate())
 	}
 	return t.Kubernetes.Validate()
 }

@@ -55,6 +55,12 @@ type Template struct {
 	Probes    Probes        `json:"probes,omitzero"`
 	// ServicePort is the port on which programs call the service by name. Zero means Container.Port.
 	ServicePort int `json:"servicePort,omitempty"`
+	// FurtherPorts lists other TCP ports on which the instances listen, and programs call the service by name. It is sorted.
+	FurtherPorts []uint32 `json:"furtherPorts,omitempty"`
+	// AllPorts lets the application's workloads, and the callers that the policy lists, connect to any TCP port.
+	// FurtherPorts are then only for them too. AllPortsCallers, if set, names the only such workloads of the application.
+	AllPorts        bool     `json:"allPorts,omitempty"`
+	AllPortsCallers []string `json:"allPortsCallers,omitempty"`
 	// Concurrency limits concurrent requests per instance. Zero means [DefaultConcurrency].
 	Concurrency    int           `json:"concurrency,omitempty"`
 	RequestTimeout time.Duration `json:"requestTimeout,omitempty"` // zero means 60 s
@@ -243,7 +249,8 @@ func (t Template) encode() canonical.Message {
 	for _, s := range t.Sidecars {
 		m = m.Nested(33, s.encode())
 	}
-	return m.Map(34, t.HostSelector).List(35, t.SourceParts).Text(36, t.KubernetesRuntime()).Optional(37, t.Kubernetes.encode())
+	m = m.Map(34, t.HostSelector).List(35, t.SourceParts).Text(36, t.KubernetesRuntime()).Optional(37, t.Kubernetes.encode())
+	return m.Packed(38, t.FurtherPorts).Bool(39, t.AllPorts).List(40, t.AllPortsCallers)
 }
 
 func (s Sidecar) encode() canonical.Message {

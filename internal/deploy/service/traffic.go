@@ -109,7 +109,7 @@ func (s *Snapshot) UpdatedCatalog(shares []TrafficShare, latest string, now time
 		c.Warm, c.WarmUntil = "", time.Time{}
 	}
 	left := slices.IndexFunc(c.PastPrimaries, func(e PastPrimary) bool { return served(e.Revision) && !c.Serves(e.Revision) })
-	if keepWarmFor > 0 && !s.IsPool() && left >= 0 && !s.Revision(c.PastPrimaries[left].Revision).Value.Exclusive() && !s.Revision(after).Value.Exclusive() {
+	if keepWarmFor > 0 && left >= 0 && s.mayStandBy(c.PastPrimaries[left].Revision, after) {
 		c.Warm, c.WarmUntil = c.PastPrimaries[left].Revision, now.Add(keepWarmFor)
 		c.WarmSuperseded = s.supersedes(c, after)
 	}

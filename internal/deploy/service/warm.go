@@ -19,6 +19,14 @@ func (s *Snapshot) supersedes(c Catalog, primary string) bool {
 		!slices.ContainsFunc(c.PastPrimaries, func(p PastPrimary) bool { return p.Revision == primary })
 }
 
+// mayStandBy reports whether a revision may keep running beside the primary one, for a fast rollback. One without a
+// main port may be a worker, which would go on working.
+func (s *Snapshot) mayStandBy(revision, primary string) bool {
+	r := s.Revision(revision).Value
+	mayWork := s.IsPool() || r.Template.onlyTunnel()
+	return !mayWork && !r.Exclusive() && !s.Revision(primary).Value.Exclusive()
+}
+
 // SessionSplit returns the split that keeps sessions on the warm revision while route is published, if they may stay
 // there. It is not stored with the route, so it never delays the end of the standby.
 func (s Routing) SessionSplit(route routing.Route) (_ routing.Split, ok bool) {

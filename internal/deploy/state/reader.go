@@ -83,6 +83,17 @@ func (rd *Reader) CheckAssigned(ctx context.Context, host, name, revisionUID str
 	return errcode.New(errcode.Forbidden, "", "host %s has no assigned instance of that revision of service %q", host, name)
 }
 
+// ApplicationOf returns the application of the named workload's revision or run with the given unique ID, or "".
+func (rd *Reader) ApplicationOf(ctx context.Context, name, revisionUID string) (string, error) {
+	all, err := WorkloadRevisions(ctx, rd.Store, name)
+	for _, r := range all {
+		if r.Service == name && r.UID == revisionUID {
+			return r.Template.Application, err
+		}
+	}
+	return "", err
+}
+
 // GatewayWithOrphanedRoute names a gateway that has a cached route for the service although the store
 // has none. It returns "" if there is no such gateway.
 func (rd *Reader) GatewayWithOrphanedRoute(name string) string {

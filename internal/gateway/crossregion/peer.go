@@ -257,7 +257,7 @@ func (g *Gateway) Do(ctx context.Context, call *upstream.Call, req *http.Request
 func (g *Gateway) Connect(ctx context.Context, service string) (net.Conn, Refusal, error) {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
-	conn, _, err := g.pool.DialTCP(ctx, "")
+	conn, _, err := g.pool.DialTCP(ctx, "", "")
 	if err != nil {
 		return nil, "", err
 	}

@@ -96,13 +96,14 @@ func (p *Pool) Reachable(ctx context.Context, http2 bool) bool {
 }
 
 // DialTCP opens a connection that the pool does not track, with mutual TLS if the instance requires it. The
-// caller must call release after closing it. serverName, if not empty, replaces [MTLS.Service].
-func (p *Pool) DialTCP(ctx context.Context, serverName string) (_ net.Conn, release func(), _ error) {
+// caller must call release after closing it. serverName, if not empty, replaces [MTLS.Service]. protocol is the
+// application protocol to ask for, if any.
+func (p *Pool) DialTCP(ctx context.Context, serverName, protocol string) (_ net.Conn, release func(), _ error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	socket, err := balance.Dial(ctx, remote.Dialer{}.DialContext, p.address, p.named)
 	if m := p.mtls.Load(); err == nil && m != nil {
-		return (&MTLS{cmp.Or(serverName, m.Service), m.Handshaker}).secure(ctx, socket, "")
+		return (&MTLS{cmp.Or(serverName, m.Service), m.Handshaker}).secure(ctx, socket, protocol)
 	} else if m != nil {
 		err = resetAsRefusal(err)
 	}

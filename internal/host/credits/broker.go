@@ -59,6 +59,7 @@ type Instance struct {
 type instance struct {
 	Instance
 	announced, withdrawing bool            // announced to gateways; being withdrawn from them
+	handover               bool            // see [Broker.Withdraw]
 	withdrawalAcks         map[string]bool // gateways that acknowledged the withdrawal
 	unready                atomic.Bool     // outboxes read it without Broker.mu
 }
@@ -256,17 +257,18 @@ func (b *Broker) ConfirmReady(id string) {
 	b.sendLocked(b.ledger.resumeGrants(id))
 }
 
-// Withdraw asks all gateways to stop using an instance. Requests in flight get drainTimeout to end.
-func (b *Broker) Withdraw(id string, drainTimeout time.Duration) {
+// Withdraw asks all gateways to stop using an instance. Requests in flight get drainTimeout to end. In a handover,
+// connections and streams that have no end of their own get only a moment.
+func (b *Broker) Withdraw(id string, drainTimeout time.Duration, handover bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.instances[id] == nil { // it never had an address
 		return
 	}
-	b.instances[id].withdrawing = true
+	b.instances[id].withdrawing, b.instances[id].handover = true, handover
 	b.ledger.withdraw(id)
 	for _, l := range b.links {
-		l.out.queueWithdrawal(id, drainTimeout)
+		l.out.queueWithdrawal(id, drainTimeout, handover)
 	}
 }
 

@@ -172,7 +172,7 @@ func (b *Broker) handleWelcome(link *gatewayLink, w *pb.CreditWelcome, gatewayPr
 		link.out.queueOffer(inst, 0)
 		if inst.withdrawing {
 			delete(inst.withdrawalAcks, link.name)
-			link.out.queueWithdrawal(inst.ID, inst.Drain)
+			link.out.queueWithdrawal(inst.ID, inst.Drain, inst.handover)
 		}
 	}
 	for id := range held {

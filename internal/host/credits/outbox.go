@@ -26,6 +26,7 @@ type pendingUpdate struct {
 	recall    int           // credits that the gateway should return
 	terminate bool          // the gateway must stop using the instance
 	drain     time.Duration // time allowed for requests in flight
+	handover  bool          // a successor waits for the instance to exit
 	exited    bool
 }
 
@@ -69,8 +70,8 @@ func (o *outbox) queueRecall(instance string, n int) {
 }
 
 // queueWithdrawal queues a message that asks the gateway to stop using the instance.
-func (o *outbox) queueWithdrawal(instance string, drainTimeout time.Duration) {
-	o.queueUpdate(instance, func(d *pendingUpdate) { d.terminate, d.drain = true, drainTimeout })
+func (o *outbox) queueWithdrawal(instance string, drainTimeout time.Duration, handover bool) {
+	o.queueUpdate(instance, func(d *pendingUpdate) { d.terminate, d.drain, d.handover = true, drainTimeout, handover })
 }
 
 func (o *outbox) queueExitNotice(instance string) {
@@ -121,12 +122,12 @@ func (u *pendingUpdate) messages(instanceID string) []*pb.ExchangeRequest {
 		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Offer{Offer: &pb.InstanceOffer{
 			Instance: instanceID, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
 			Address: u.offer.Addr.String(), Grant: int32(u.grant), Slot: a.Slot, AssignmentToken: u.offer.Token(),
-			Protocol: string(a.Template.EffectiveProtocol()), Mtls: a.Template.MTLS, Unready: u.offer.unready.Load(),
+			Protocol: string(a.Template.EffectiveProtocol()), Mtls: a.Template.ServesMTLS(), Unready: u.offer.unready.Load(),
 		}}})
 	}
 	if u.terminate {
 		out = append(out, &pb.ExchangeRequest{Message: &pb.ExchangeRequest_Terminating{Terminating: &pb.InstanceTerminating{
-			Instance: instanceID, DrainMillis: u.drain.Milliseconds(),
+			Instance: instanceID, DrainMillis: u.drain.Milliseconds(), Handover: u.handover,
 		}}})
 	}
 	if u.recall > 0 {

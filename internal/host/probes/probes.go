@@ -118,7 +118,7 @@ func Run(ctx context.Context, cfg Config) {
 }
 
 func (m *monitor) checkSocket(now time.Time) {
-	if !m.Template.HasPort() { // only its probes can keep it from being ready
+	if !m.Template.HasMainPort() { // only its probes can keep it from being ready
 		m.state.recordSocket(driver.SocketState{Listening: true}, now)
 		return
 	}

@@ -112,6 +112,8 @@ type Instance struct {
 	Node string `json:"node,omitempty"`
 	// PodAddress is set for a pod with mutual TLS, whose Address is that of its node's proxy.
 	PodAddress string `json:"podAddress,omitempty"`
+	// TunnelPort, at the IP address of Address, leads to the instance's further ports. It is zero if there are none.
+	TunnelPort int `json:"tunnelPort,omitempty"`
 	// WaitReason is set while the pod has yet to start. Detail then has Kubernetes' message.
 	WaitReason WaitReason `json:"waitReason,omitempty"`
 	// Task is true for an attempt at a task of a job. Service and Revision then name the job and its run.
@@ -179,6 +181,18 @@ type Attachment struct {
 	// Application and Aliases give the instance's lookups other names for services.
 	Application string            `json:"application,omitempty"`
 	Aliases     map[string]string `json:"aliases,omitempty"`
+	// Tunnel says where else than to Backend the mutual TLS connections may lead.
+	Tunnel Tunnel `json:"tunnel,omitzero"`
+}
+
+// Tunnel describes the ports of an instance that a client can name in its TLS handshake.
+type Tunnel struct {
+	// Ports are open to every allowed caller, unless All is set.
+	Ports []uint32 `json:"ports,omitempty"`
+	// All opens every port, but only to the workloads of the instance's application, and to the callers that the
+	// service's policy lists. Callers, if set, names the only such workloads of the application.
+	All     bool     `json:"all,omitempty"`
+	Callers []string `json:"callers,omitempty"`
 }
 
 // A pod has its [Attachment] in an annotation, and its certificate in a volume, for its node's proxy.

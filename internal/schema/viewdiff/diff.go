@@ -116,6 +116,7 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		slices.Equal(a.ConsulTags, b.ConsulTags) && slices.Equal(a.Protocols, b.Protocols) && a.DrainSeconds == b.DrainSeconds &&
 		a.ServicePort == b.ServicePort && a.Concurrency == b.Concurrency && a.TimeoutMillis == b.TimeoutMillis && a.Idempotent == b.Idempotent &&
 		a.Rules == b.Rules && a.SessionAffinity == b.SessionAffinity && a.Application == b.Application && a.Claimant == b.Claimant &&
+		slices.Equal(a.FurtherPorts, b.FurtherPorts) && a.AllPorts == b.AllPorts &&
 		slices.EqualFunc(a.Directory, b.Directory, EqualDirectoryEntries) && a.Unrecognized == b.Unrecognized
 }
 

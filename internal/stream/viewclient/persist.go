@@ -113,6 +113,31 @@ func (c *Client) addViewFromDisk(service string, f loadedView) {
 	}
 }
 
+// Borrow gives a subscribed service that has no view the one in another client's cache directory, if there is one, and
+// publishes it. That client must have the same identity.
+func (c *Client) Borrow(service, dir string) {
+	content, err := os.ReadFile(viewFilePath(dir, service))
+	var lent lazyView
+	if err != nil || viewFile.Decode(content, &lent) != nil || lent.decode() != nil {
+		return // its owner reports a damaged file
+	}
+	if lent.Received.Name == service && c.table.adopt(service, lent.ServiceSnapshot) {
+		c.PublishCached(service)
+	}
+}
+
+// adopt reports whether it gave the service its first view.
+func (t *serviceTable) adopt(service string, snapshot ServiceSnapshot) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	x := t.entries[service]
+	if x == nil || !x.hasNoView() || x.denied() {
+		return false
+	}
+	x.current, x.fromDisk = RestoreService(snapshot, 0), true
+	return true
+}
+
 // decodeLocked decodes a persisted view on first use.
 func (t *serviceTable) decodeLocked(service string, x *serviceState) {
 	d := x.undecoded

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // maxHeartbeatAge is how long a host's report counts as current. Hosts send one heartbeat a second.
@@ -132,7 +133,7 @@ func convert(h *fleet.HostState, instances []*fleet.Instance) []source.Instance 
 		out = append(out, source.Instance{
 			Instance: registry.Instance{
 				ID: i.ID, Service: i.Service, Revision: i.Revision, RevisionUID: i.RevisionUID, Slot: i.Slot,
-				Host: h.Name, Zone: cmp.Or(i.Zone, h.Zone), Address: i.Address, MTLS: i.MTLS,
+				Host: h.Name, Zone: cmp.Or(i.Zone, h.Zone), Address: i.Address, MTLS: i.MTLS, Metadata: metadata(i),
 				Listening:   i.State == fleet.InstanceLive,
 				Terminating: i.State == fleet.InstanceDraining,
 				Gone:        !i.State.HasProcess(),
@@ -141,6 +142,13 @@ func convert(h *fleet.HostState, instances []*fleet.Instance) []source.Instance 
 		})
 	}
 	return out
+}
+
+func metadata(i *fleet.Instance) view.EncodedMetadata {
+	if i.TunnelPort == 0 {
+		return "" // without allocating
+	}
+	return view.Metadata{Tunnel: i.TunnelPort}.Encode()
 }
 
 // exitExpected reports whether there is a known reason why the host no longer lists inst: the process
