@@ -270,6 +270,23 @@ func TestReadyz_FailsWithoutDatabaseOnceThereIsNoLeader(t *testing.T) {
 	waitForReadyz(t, opsB, 200)
 }
 
+func TestPostgres_FollowsItsNameToTheNewPrimary(t *testing.T) {
+	t.Parallel()
+	old := postgrestest.Start(t)
+	name, data := old.Proxy(t), tempDataDir(t)
+	ops := run(t, controlRunner(options.ControlPlane{Store: name.URL}), data).waitFor(controlLine)[2]
+	mustRun(t, data, "set", "before", "endpoints="+porttest.Free(t))
+	promoted := old.Standby(t)
+
+	noError(t, errors.Join(old.Crash(), promoted.Promote(), old.Follow(promoted)))
+	waitForOutput(t, data, "unable to write to the store", "cluster", "info")
+	wantContains(t, waitForReadyz(t, ops, 200), "no write has succeeded")
+
+	name.Redirect(promoted)
+	waitForOutput(t, data, "after", "set", "after", "endpoints="+porttest.Free(t))
+	wantContains(t, mustRun(t, data, "get", "services"), "before", "after")
+}
+
 func TestRevoke_AppliesToAllReplicas(t *testing.T) {
 	t.Parallel()
 	server := postgrestest.Start(t)

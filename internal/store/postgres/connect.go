@@ -55,11 +55,8 @@ func newDatabase(o Options) (*database, error) {
 		c.RuntimeParams["application_name"] = "fairlead"
 	}
 	c.RuntimeParams["client_encoding"] = "UTF8"
-	for _, f := range c.Fallbacks {
-		if (f.Host != c.Host || f.Port != c.Port) && c.ValidateConnect == nil {
-			c.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsPrimary
-		}
-	}
+	// Even a single host name can lead to a standby or a fenced primary, for a while after a failover.
+	c.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
 	return &database{options: o, config: p, queries: queriesFor(o.Schema)}, nil
 }
 
@@ -160,16 +157,21 @@ func (db *database) configureSession(ctx context.Context, conn *pgx.Conn) error 
 
 func formatMilliseconds(d time.Duration) string { return fmt.Sprintf("%dms", max(d.Milliseconds(), 1)) }
 
-// checkSettings rejects an unsupported server version or configuration, and updates db.durability.
+// checkSettings rejects an unsupported server version or configuration, and a session that has become read-only.
+// It updates db.durability.
 func (db *database) checkSettings(ctx context.Context, conn *pgx.Conn) error {
 	var commit, standbys, fsync, encoding string
 	var version int
+	var readOnly bool
 	err := conn.QueryRow(ctx, `SELECT current_setting('synchronous_commit'), current_setting('synchronous_standby_names'),
-		current_setting('fsync'), current_setting('server_encoding'), current_setting('server_version_num')::integer`).
-		Scan(&commit, &standbys, &fsync, &encoding, &version)
+		current_setting('fsync'), current_setting('server_encoding'), current_setting('server_version_num')::integer,
+		current_setting('transaction_read_only')::boolean`).
+		Scan(&commit, &standbys, &fsync, &encoding, &version, &readOnly)
 	switch {
 	case err != nil:
 		return fmt.Errorf("cannot read the server's settings: %w", err)
+	case readOnly:
+		return pgconn.ErrReadOnlyConnection
 	case version < minServerVersion:
 		return fmt.Errorf("PostgreSQL 13 or newer is required, but the server runs %d.%d", version/10000, version%10000)
 	case encoding != "UTF8":
@@ -229,13 +231,12 @@ var errPoolFull = fmt.Errorf("the connection pooler may be full: its pool_size m
 // It must run first, and uses only the simple protocol, so that it leaves no settings or prepared
 // statements in a session that other applications share.
 func (db *database) checkPooler(ctx context.Context, conn *pgx.Conn) error {
-	results, err := conn.PgConn().Exec(ctx, "SELECT pg_backend_pid(), pg_is_in_recovery()").ReadAll()
+	results, err := conn.PgConn().Exec(ctx, "SELECT pg_backend_pid()").ReadAll()
 	if err != nil {
 		return err
 	}
-	// A pooler invents the process ID that it reports at login. A standby does not support LISTEN.
-	row := results[0].Rows[0]
-	if string(row[0]) == strconv.FormatUint(uint64(conn.PgConn().PID()), 10) || string(row[1]) == "t" {
+	// A pooler invents the process ID that it reports at login.
+	if string(results[0].Rows[0][0]) == strconv.FormatUint(uint64(conn.PgConn().PID()), 10) {
 		return nil
 	}
 	db.pooled = true

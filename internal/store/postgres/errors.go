@@ -31,13 +31,19 @@ func sqlState(err error) string {
 	return ""
 }
 
-// classifyError wraps err with store.ErrFull, store.ErrReadOnly or store.ErrUnavailable, if one fits.
+// isReadOnly reports whether the server is a standby, or a primary that accepts no writes.
+func isReadOnly(err error) bool {
+	return errors.Is(err, pgconn.ErrReadOnlyConnection) || sqlState(err) == codeReadOnly
+}
+
+// classifyError wraps err with store.ErrFull, store.ErrReadOnly or store.ErrUnavailable, if they fit.
 func classifyError(err error) error {
+	if isReadOnly(err) { // a failover passes through this state, so callers must wait as in any outage
+		return fmt.Errorf("%w: %w: the PostgreSQL server is a standby or is configured as read-only: %w", store.ErrUnavailable, store.ErrReadOnly, err)
+	}
 	switch sqlState(err) {
 	case codeDiskFull:
 		return fmt.Errorf("%w: free disk space on the PostgreSQL server: %w", store.ErrFull, err)
-	case codeReadOnly:
-		return fmt.Errorf("%w: the PostgreSQL server is a standby or is configured as read-only: %w", store.ErrReadOnly, err)
 	case codeForbidden:
 		return fmt.Errorf("%w: the PostgreSQL user lacks write permission: %w", store.ErrReadOnly, err)
 	case codeLocked:
@@ -98,8 +104,11 @@ func Diagnose(err error) error {
 	case errors.Is(err, ErrTransactionPooling):
 		return errcode.Wrap(errcode.Invalid, "set pool_mode=session for this database or user in PgBouncer, "+
 			"or connect to PostgreSQL directly; nothing was changed", err)
+	case isReadOnly(err):
+		return errcode.Wrap(errcode.Unavailable, "wait until the failover has finished, or give --store the address of the writable primary; "+
+			"nothing was changed, and deployed services keep running", err)
 	case errors.Is(err, store.ErrReadOnly):
-		return errcode.Wrap(errcode.Invalid, "connect to the PostgreSQL primary as a user that can create and write to a schema", err)
+		return errcode.Wrap(errcode.Invalid, "connect as a PostgreSQL user that can create and write to a schema", err)
 	case errors.Is(err, store.ErrInUse):
 		return errcode.Wrap(errcode.Unavailable, "wait until the restore has finished", err)
 	case errors.Is(err, store.ErrFull):

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -17,70 +16,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/postgres/postgrestest"
 )
-
-func TestStore_ReadOnlyDatabase(t *testing.T) {
-	o := newOptions(t)
-	s := mustOpen(t, o)
-	mustSucceed(t, applyAsync(testContext(t), s, putRequest("a")))
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
-	s = mustOpen(t, Options{URL: o.URL + "&default_transaction_read_only=on", Schema: o.Schema})
-	checkReadOnly(t, s)
-	_, err := Open(testContext(t), Options{URL: o.URL + "&default_transaction_read_only=on", Schema: newSchema()})
-	if !errors.Is(err, store.ErrReadOnly) {
-		t.Fatalf("a new store: %v", err)
-	}
-}
-
-// checkReadOnly checks that s contains only document "a" and rejects new writes.
-func checkReadOnly(t *testing.T, s *Store) {
-	t.Helper()
-	if a := <-applyAsync(testContext(t), s, putRequest("b")); !errors.Is(a.err, store.ErrReadOnly) || !strings.Contains(a.err.Error(), errNothingWritten.Error()) {
-		t.Fatalf("got %v", a.err)
-	}
-	if r := mustSucceed(t, applyAsync(testContext(t), s, putRequest("a"))); !r.Repeated {
-		t.Fatalf("a repeated Apply: %+v", r)
-	}
-	if a := <-applyAsync(testContext(t), s, store.Transaction{ID: "x", Writes: putRequest("a").Writes}); store.AsConflict(a.err) == nil {
-		t.Fatalf("a conflict: %v", a.err)
-	}
-	if list, _, err := s.List(testContext(t), store.Query{}); err != nil || len(list) != 1 {
-		t.Fatalf("%v, %v", list, err)
-	}
-}
-
-func TestStore_StandbyIsReadOnlyUntilPromoted(t *testing.T) {
-	primary := postgrestest.Start(t)
-	s := mustOpen(t, Options{URL: primary.URL})
-	mustSucceed(t, applyAsync(testContext(t), s, putRequest("a")))
-	standby := primary.Standby(t)
-	o := Options{URL: standby.URL}
-	o.timeouts.poll = 20 * time.Millisecond // standbys do not deliver notifications
-	follower := mustOpen(t, o)
-	checkReadOnly(t, follower)
-	if follower.Incarnation() != s.Incarnation() {
-		t.Fatal("the standby has a different incarnation")
-	}
-	_, sequence, err := follower.List(testContext(t), store.Query{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	w := mustWatch(t, follower, sequence)
-	mustSucceed(t, applyAsync(testContext(t), s, putRequest("b")))
-	if id := nextID(t, w); id != "b" {
-		t.Fatalf("got %s", id)
-	}
-	// Once promoted, the standby accepts writes and notifies watchers.
-	if err := primary.Crash(); err != nil {
-		t.Fatal(err)
-	}
-	rawExec(t, rawConn(t, standby.URL), "SELECT pg_promote()")
-	mustSucceed(t, applyAsync(testContext(t), follower, putRequest("c")))
-	if id := nextID(t, w); id != "c" {
-		t.Fatalf("got %s", id)
-	}
-}
 
 func TestOpen_RejectsNewerFormat(t *testing.T) {
 	o := newOptions(t)

@@ -24,7 +24,7 @@ import (
 
 // Options configures Open. Only URL is required.
 type Options struct {
-	// URL is a libpq URL or connection string. If it lists several hosts, the primary is used.
+	// URL is a libpq URL or connection string. Of its hosts, only one that accepts writes is used.
 	URL string
 	// Schema contains the store's tables and is created if necessary. The default is "fairlead".
 	Schema string
@@ -125,7 +125,7 @@ func (s *Store) start(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, closeNow(conn))
 	}
-	s.writer = &writer{db: s.db, queue: s.queue, feed: s.feed, conn: conn, inDoubt: commitlog.InDoubtSet{}}
+	s.writer = &writer{db: s.db, pool: s.pool, queue: s.queue, feed: s.feed, conn: conn, inDoubt: commitlog.InDoubtSet{}}
 	s.running.Go(s.writer.run)
 	s.running.Go(s.tailLog)
 	return nil

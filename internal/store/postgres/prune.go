@@ -35,8 +35,8 @@ func (w *writer) pruneIfDue() bool {
 	defer cancel()
 	more, err := w.prune(ctx)
 	if err != nil {
-		w.rollback(!isStatementRejected(err))
-		if !w.db.isClosed() && sqlState(err) != codeReadOnly {
+		w.abandon(err)
+		if !w.db.isClosed() && !isReadOnly(err) {
 			w.db.options.Log.Warn("cannot prune the store's commit log", "store", w.db.location(), "error", err)
 		}
 	}
@@ -64,7 +64,7 @@ func (w *writer) prune(ctx context.Context) (more bool, _ error) {
 	}
 	upto := max(expired, excess)
 	if !locked || upto == 0 {
-		w.rollback(false)
+		w.rollback()
 		return false, nil
 	}
 	return expiredCount == pruneLimit || excess > expired, w.deleteLogAndCommit(ctx, expired, upto)

@@ -44,7 +44,7 @@ func (s *Store) runRead(ctx context.Context, read func(context.Context) error) e
 		return ctx.Err()
 	case s.db.pooled && bounded.Err() != nil:
 		return fmt.Errorf("%w: %w; %w", store.ErrUnavailable, err, errPoolFull)
-	case isUnavailable(err):
+	case isUnavailable(err), isReadOnly(err):
 		return fmt.Errorf("%w: %w", store.ErrUnavailable, err)
 	}
 	return err

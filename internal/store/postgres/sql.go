@@ -95,9 +95,8 @@ func queriesFor(schema string) queries {
 			ORDER BY c.sequence, x.position`),
 
 		// On a read-only server this returns no rows instead of failing.
-		allocateSequences: qualify(`SELECT nextval('{s}.numbers'::regclass) FROM generate_series(1, $1::integer)
-			WHERE current_setting('transaction_read_only') = 'off'`),
-		findCommitted: qualify(`SELECT apply_id, sequence, digest FROM {s}.commits WHERE apply_id = ANY($1::text[])`),
+		allocateSequences: qualify(`SELECT nextval('{s}.numbers'::regclass) FROM generate_series(1, $1::integer)`),
+		findCommitted:     qualify(`SELECT apply_id, sequence, digest FROM {s}.commits WHERE apply_id = ANY($1::text[])`),
 		getVersions: qualify(`SELECT d.kind, d.name, d.version FROM unnest($1::text[], $2::text[]) AS k(kind, name)
 			JOIN {s}.documents d ON d.kind = k.kind AND d.name = k.name`),
 		insertCommits: qualify(`INSERT INTO {s}.commits (sequence, apply_id, digest, at)

@@ -27,6 +27,9 @@ func (s *Store) tailLog() {
 		if s.db.isClosed() {
 			return
 		}
+		if isReadOnly(err) { // reads must not stay with a former primary
+			s.pool.Reset()
+		}
 		if !lost {
 			lost = true
 			s.db.options.Log.Warn("cannot read the store's commit log; watches are stalled", "store", s.db.location(), "error", err)
@@ -46,12 +49,10 @@ func (s *Store) tailUntilError(onCaughtUp func()) error {
 	if err := s.checkDelivered(conn); err != nil {
 		return err
 	}
-	for listening := false; ; {
-		if !listening { // listen before reading, so that no commit is missed
-			if listening, err = s.listen(conn); err != nil {
-				return err
-			}
-		}
+	if err := s.listen(conn); err != nil { // before reading, so that no commit is missed
+		return err
+	}
+	for {
 		for more := true; more; {
 			if more, err = s.readNextPage(conn); err != nil {
 				return err
@@ -82,19 +83,14 @@ func (s *Store) checkDelivered(conn *pgx.Conn) error {
 	return err
 }
 
-// listen subscribes to commit notifications. It returns false on a PostgreSQL standby, which does not
-// support LISTEN and must be polled until it is promoted.
-func (s *Store) listen(conn *pgx.Conn) (listening bool, _ error) {
+// listen subscribes to commit notifications.
+func (s *Store) listen(conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(s.db.storeCtx, s.db.options.timeouts.connect)
 	defer cancel()
-	_, err := conn.Exec(ctx, "LISTEN "+pgx.Identifier{s.db.queries.channel}.Sanitize())
-	if sqlState(err) == codeReadOnly {
-		return false, nil
+	if _, err := conn.Exec(ctx, "LISTEN "+pgx.Identifier{s.db.queries.channel}.Sanitize()); err != nil {
+		return fmt.Errorf("cannot listen for commit notifications: %w", err)
 	}
-	if err != nil {
-		return false, fmt.Errorf("cannot listen for commit notifications: %w", err)
-	}
-	return true, nil
+	return nil
 }
 
 // awaitCommit waits until PostgreSQL announces an unseen commit, or the poll interval passes.

@@ -30,7 +30,7 @@ type changeIndex struct{ commit, position int }
 type batchTx struct {
 	batch         []*commitlog.Request
 	storeMetadata metadata
-	freeSequences []uint64                     // allocated for commits, ascending; empty on a read-only server
+	freeSequences []uint64                     // allocated for commits, ascending
 	committed     map[string]committedTxn      // by transaction ID, to detect retries
 	documents     map[store.Key]store.Document // current versions; Body is set only if this batch wrote it
 
@@ -106,10 +106,6 @@ func (t *batchTx) evaluate(r *commitlog.Request) (store.Result, error) {
 	}
 	if err := r.Txn.CheckVersions(func(k store.Key) (store.Document, error) { return t.documents[k], nil }); err != nil {
 		return store.Result{}, err
-	}
-	if len(t.freeSequences) == 0 {
-		return store.Result{}, fmt.Errorf("cannot apply %s: %w: %w: the PostgreSQL server is a standby or is configured as read-only",
-			r.Txn.ID, errNothingWritten, store.ErrReadOnly)
 	}
 	c := store.Commit{Sequence: t.freeSequences[0], TransactionID: r.Txn.ID}
 	t.freeSequences = t.freeSequences[1:]

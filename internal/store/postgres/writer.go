@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -17,6 +18,7 @@ import (
 // writer commits queued requests and prunes the log. It is used by a single goroutine.
 type writer struct {
 	db    *database
+	pool  *pgxpool.Pool // the store's connections for reads
 	queue *commitlog.Queue
 	feed  *commitlog.Feed
 
@@ -89,7 +91,7 @@ func (w *writer) failBatch(batch []*commitlog.Request, cause error) {
 var (
 	errNothingWritten = errors.New("nothing was written")
 	errUnreplicated   = errors.New("PostgreSQL warned that the commit may not have reached the synchronous standby")
-	// errStaleConn reports that an idle connection was already broken when it was next used.
+	// errStaleConn reports that an idle connection was already broken or read-only when it was next used.
 	errStaleConn = errors.New("the connection was lost before anything was written")
 )
 
@@ -116,15 +118,15 @@ func (w *writer) tryBatch(batch []*commitlog.Request) error {
 	}
 	t, err := w.beginAndEvaluate(batch)
 	if err != nil {
-		lost := !isStatementRejected(err)
-		w.rollback(lost)
-		if lost && !fresh && !w.db.isClosed() && !errors.Is(err, context.DeadlineExceeded) {
-			return fmt.Errorf("%w: %w", errStaleConn, err)
+		w.abandon(err)
+		wasStale := w.conn == nil && !fresh && !errors.Is(err, context.DeadlineExceeded)
+		if wasStale {
+			err = fmt.Errorf("%w: %w", errStaleConn, err)
 		}
 		return w.orClosed(err)
 	}
 	if len(t.commits) == 0 {
-		w.rollback(false)
+		w.rollback()
 	} else if err := w.commit(t); err != nil {
 		return err
 	}
@@ -143,16 +145,26 @@ func (w *writer) orClosed(err error) error {
 	return err
 }
 
-// rollback aborts the transaction. It drops the connection if connBroken is set or ROLLBACK fails.
-func (w *writer) rollback(connBroken bool) {
+// abandon ends the transaction that failed with err. It keeps the connection only if that can serve the next one.
+func (w *writer) abandon(err error) {
+	switch {
+	case isReadOnly(err): // the server's name may pass to a new primary, which only new connections reach
+		w.dropConnection()
+		w.pool.Reset()
+	case isStatementRejected(err):
+		w.rollback()
+	default:
+		w.dropConnection()
+	}
+}
+
+// rollback aborts the transaction. It drops the connection if that fails.
+func (w *writer) rollback() {
 	ctx, cancel := context.WithTimeout(w.db.storeCtx, w.db.options.timeouts.connect)
 	defer cancel()
-	if !connBroken {
-		if _, err := w.conn.Exec(ctx, "ROLLBACK"); err == nil {
-			return
-		}
+	if _, err := w.conn.Exec(ctx, "ROLLBACK"); err != nil {
+		w.dropConnection()
 	}
-	w.dropConnection()
 }
 
 // beginAndEvaluate starts an SQL transaction, takes the write lock and computes each request's result
@@ -226,7 +238,7 @@ func (w *writer) commit(t *batchTx) error {
 	case err == nil:
 		err = errUnreplicated
 	case isStatementRejected(err) || errors.Is(err, errRolledBack):
-		w.rollback(false)
+		w.rollback()
 		return err
 	}
 	w.dropConnection()

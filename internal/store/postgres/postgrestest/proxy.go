@@ -22,11 +22,11 @@ type Proxy struct {
 	// URL connects to the server through the proxy.
 	URL string
 
-	socket   string // path of the server's Unix socket
 	listener net.Listener
 	running  sync.WaitGroup
 
 	mu        sync.Mutex
+	socket    string                // path of the server's Unix socket
 	conns     map[*proxiedConn]bool // open connections
 	armed     bool                  // whether cutoff is in effect
 	cutoff    Cutoff
@@ -108,6 +108,13 @@ func (p *Proxy) Refuse() {
 	p.refusing = true
 }
 
+// Redirect sends new connections to s and leaves the open ones, as a change of a DNS record does.
+func (p *Proxy) Redirect(s *Server) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.socket = filepath.Join(s.Dir, ".s.PGSQL.5432")
+}
+
 func (p *Proxy) accept() {
 	for {
 		client, err := p.listener.Accept()
@@ -121,7 +128,10 @@ func (p *Proxy) accept() {
 }
 
 func (p *Proxy) forward(client net.Conn) error {
-	server, err := net.Dial("unix", p.socket)
+	p.mu.Lock()
+	socket := p.socket
+	p.mu.Unlock()
+	server, err := net.Dial("unix", socket)
 	if err != nil {
 		return err
 	}
