@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/route53"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/targetgroup"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // newSinkDestination validates a sink's destination and selects its driver.
@@ -55,7 +56,7 @@ func targetGroupDestination(s *pb.TargetGroupSink) (sinks.Destination, error) {
 		return sinks.Destination{}, errcode.New(errcode.Invalid, "use the form arn:aws:elasticloadbalancing:REGION:ACCOUNT:targetgroup/NAME/ID",
 			"invalid target group ARN %q", s.GetArn())
 	}
-	return awsDestination("target-group", s.GetArn(), time.Minute, s.GetAws(), a.Region, func(cfg aws.Config, _ sink.Owner, ledger sink.Ledger) sink.Driver {
+	return awsDestination("target-group", s.GetArn(), targetGroupDelay, s.GetAws(), a.Region, func(cfg aws.Config, _ sink.Owner, ledger sink.Ledger) sink.Driver {
 		return targetgroup.New(cfg, s.GetArn(), s.GetAllZones(), ledger)
 	})
 }
@@ -111,3 +112,6 @@ func awsDestination(typ, id string, delay time.Duration, access *pb.AWSAccess, d
 		},
 	}, awsconfig.Validate(access)
 }
+
+// targetGroupDelay allows for a Network Load Balancer, which can take minutes to use a new target.
+const targetGroupDelay = routing.MaxGraceExtension

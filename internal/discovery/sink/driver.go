@@ -32,10 +32,10 @@ type Snapshot struct {
 	Traits
 	// Entries holds the entries that the sink owns.
 	Entries map[netip.AddrPort]Entry
-	// Foreign counts the entries that belong to others.
+	// Foreign counts the entries that belong to others and receive traffic.
 	Foreign int
-	// Taken holds the addresses that the sink cannot use, because a foreign entry has them.
-	Taken map[netip.AddrPort]bool
+	// Taken holds the addresses that the sink cannot use, because a foreign entry has them, with that entry's state.
+	Taken map[netip.AddrPort]EntryState
 }
 
 // Traits describes what a destination can represent.
@@ -66,15 +66,39 @@ type Entry struct {
 type EntryState int
 
 const (
-	Absent   EntryState = iota
-	Pending             // written, but not receiving traffic yet
-	Active              // receiving traffic
-	Draining            // withdrawn, but still has traffic
-	Drained             // withdrawn and idle, but not deleted
+	Absent    EntryState = iota
+	Pending              // written, but not receiving traffic yet
+	Active               // receiving traffic
+	Unhealthy            // fails the destination's own health check, and receives traffic at most if all entries do
+	Unused               // written, but the destination is not set up to send it traffic
+	Draining             // withdrawn, but still has traffic
+	Drained              // withdrawn and idle, but not deleted
 )
 
-// inService reports whether an entry receives traffic, or will without another write.
-func (s EntryState) inService() bool { return s == Pending || s == Active }
+// InService reports whether an entry receives traffic, or another write would not help it to.
+func (s EntryState) InService() bool { return s.service() > notWritten }
+
+// serviceLevel orders entries by how surely they receive traffic.
+type serviceLevel int
+
+const (
+	notWritten serviceLevel = iota
+	noTraffic
+	lastResort // a load balancer whose targets are all unhealthy may use them all
+	serving
+)
+
+func (s EntryState) service() serviceLevel {
+	switch s {
+	case Active:
+		return serving
+	case Unhealthy:
+		return lastResort
+	case Pending, Unused:
+		return noTraffic
+	}
+	return notWritten
+}
 
 // FormatAddress returns an entry's address, without the port if it has none.
 func FormatAddress(a netip.AddrPort) string {

@@ -27,6 +27,7 @@ const (
 	MTLSRequired         remote.Reason = "MTLSRequired"
 	TooManyEndpoints     remote.Reason = "TooManyEndpoints"
 	SplitIgnored         remote.Reason = "SplitIgnored"
+	EntriesInactive      remote.Reason = "EntriesInactive"
 	Lagging              remote.Reason = "Lagging"
 )
 
@@ -216,9 +217,12 @@ func representable(targets []balance.Target, t Traits) (map[netip.AddrPort]float
 type plan struct {
 	puts     []Entry
 	unwanted []Entry // in any state
-	// present counts the wanted addresses that are in service, and starting those not active yet.
-	present, starting int
-	taken             []netip.AddrPort // wanted addresses that foreign entries have
+	// best is the highest level of a wanted address.
+	best serviceLevel
+	// starting counts the wanted addresses that are expected to become active.
+	starting int
+	inactive []netip.AddrPort // wanted addresses that the destination has, but does not use
+	taken    []netip.AddrPort // wanted addresses that foreign entries have
 }
 
 func newPlan(want weights, s Snapshot) (p plan) {
@@ -226,18 +230,21 @@ func newPlan(want weights, s Snapshot) (p plan) {
 		return p
 	}
 	for _, a := range slices.SortedFunc(maps.Keys(want), netip.AddrPort.Compare) {
-		if s.Taken[a] {
-			p.taken, p.present = append(p.taken, a), p.present+1
+		if state := s.Taken[a]; state != Absent {
+			p.taken = append(p.taken, a)
+			p.best = max(p.best, state.service())
 			continue
 		}
 		e := s.Entries[a]
-		if e.State.inService() {
-			p.present++
-		}
-		if e.State != Active {
+		p.best = max(p.best, e.State.service())
+		switch e.State {
+		case Active:
+		case Unhealthy, Unused:
+			p.inactive = append(p.inactive, a)
+		default:
 			p.starting++
 		}
-		if !e.State.inService() || e.Weight != want[a] || e.Drifted {
+		if !e.State.InService() || e.Weight != want[a] || e.Drifted {
 			e.Address, e.Weight = a, want[a]
 			p.puts = append(p.puts, e)
 		}
@@ -250,15 +257,22 @@ func newPlan(want weights, s Snapshot) (p plan) {
 	return p
 }
 
-func (p plan) problems() []Problem {
-	if len(p.taken) == 0 {
-		return nil
+func (p plan) problems() (out []Problem) {
+	if len(p.taken) > 0 {
+		out = append(out, Problem{
+			Reason:  remote.NameCollision,
+			Message: fmt.Sprintf("%d endpoints, such as %s, were registered by someone else, so the sink will never remove them", len(p.taken), p.taken[0]),
+			Remedy:  "deregister them one at a time; the sink then registers them as its own",
+		})
 	}
-	return []Problem{{
-		Reason:  remote.NameCollision,
-		Message: fmt.Sprintf("%d endpoints, such as %s, were registered by someone else, so the sink will never remove them", len(p.taken), p.taken[0]),
-		Remedy:  "deregister them one at a time; the sink then registers them as its own",
-	}}
+	if len(p.inactive) > 0 {
+		out = append(out, Problem{
+			Reason:  EntriesInactive,
+			Message: fmt.Sprintf("the destination reports %d endpoints, such as %s, as unhealthy or unused", len(p.inactive), p.inactive[0]),
+			Remedy:  "correct the load balancer's health check, or let it reach the endpoints and their zones",
+		})
+	}
+	return out
 }
 
 // Action is a kind of change to an entry.
@@ -285,7 +299,7 @@ func Preview(v *view.Service, s Snapshot) (changes []Change, problems []Problem)
 		changes = append(changes, Change{putAction(e), e.Address, e.Weight})
 	}
 	for _, e := range p.unwanted {
-		if e.State.inService() {
+		if e.State.InService() {
 			changes = append(changes, Change{Remove, e.Address, 0})
 		}
 	}
@@ -293,7 +307,7 @@ func Preview(v *view.Service, s Snapshot) (changes []Change, problems []Problem)
 }
 
 func putAction(e Entry) Action {
-	if e.State.inService() {
+	if e.State.InService() {
 		return Update
 	}
 	return Add

@@ -227,7 +227,7 @@ func (r *Reconciler) report(p *pass, v *view.Service, err error) {
 	if p.read {
 		s.Entries = 0
 		for _, e := range p.snapshot.Entries {
-			if e.State.inService() {
+			if e.State.InService() {
 				s.Entries++
 			}
 		}
@@ -280,7 +280,7 @@ func (p *pass) run(ctx context.Context, v *view.Service) error {
 		return putErr
 	}
 	removeErr := p.write(ctx, p.driver.Remove, p.withdrawals.due(p.want, p.ejected, p.plan, time.Now()), func(e Entry) {
-		if e.State.inService() {
+		if e.State.InService() {
 			p.removed++
 		}
 	})
@@ -335,7 +335,7 @@ func (p *pass) write(ctx context.Context, method func(context.Context, []Entry) 
 
 // written reports whether the destination needs no more writes to stop or start traffic.
 func (p *pass) written() bool {
-	return len(p.plan.puts) == 0 && !slices.ContainsFunc(p.plan.unwanted, func(e Entry) bool { return e.State.inService() })
+	return len(p.plan.puts) == 0 && !slices.ContainsFunc(p.plan.unwanted, func(e Entry) bool { return e.State.InService() })
 }
 
 func (p *pass) acknowledge() {

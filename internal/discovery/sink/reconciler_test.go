@@ -159,6 +159,36 @@ func TestReconciler(t *testing.T) {
 			f.after(2*delay, "")
 			f.status(sink.Syncing, sink.Lagging)
 		},
+		"no replacement is active": func(f *fixture) {
+			f.Edit(func() { f.AddAs = sink.Pending })
+			v := viewOf(1, 4)
+			v.Endpoints[0].Weight = 0
+			f.Publish(v)
+			f.after(10*delay, "put 4")
+			f.SetState(sink.Pending, sink.Unused)
+			f.after(10*delay, "")
+			f.SetState(sink.Unused, sink.Unhealthy)
+			f.after(10*delay, "")
+			f.status(sink.Syncing, sink.EntriesInactive)
+			f.SetState(sink.Unhealthy, sink.Active)
+			f.after(moment, "remove 1 2 3")
+		},
+		"the load balancer fails open": func(f *fixture) {
+			f.SetState(sink.Active, sink.Unhealthy)
+			f.Publish(viewOf(1, 2))
+			f.after(moment, "remove 3")
+			f.Edit(func() { f.AddAs = sink.Pending })
+			f.Publish(viewOf(4))
+			f.after(10*delay, "put 4")
+			f.SetState(sink.Pending, sink.Unhealthy)
+			f.after(moment, "remove 1 2")
+		},
+		"no load balancer uses the entries": func(f *fixture) {
+			f.SetState(sink.Active, sink.Unused)
+			f.Publish(viewOf(1))
+			f.after(moment, "remove 2 3")
+			f.mayStop(2, true)
+		},
 		"an ejection does not wait for additions": func(f *fixture) {
 			f.Edit(func() { f.AddAs = sink.Pending })
 			v := viewOf(1, 2, 3, 4)

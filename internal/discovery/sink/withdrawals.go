@@ -12,6 +12,10 @@ import (
 // view, if they are the majority. A new leader's first views may lack instances that still run.
 const takeoverGrace = 15 * time.Second
 
+// maxReplacementWait limits how long an entry stays for pending replacements while others can serve. Its
+// orchestrator may not wait for the sink.
+const maxReplacementWait = 30 * time.Second
+
 // withdrawals tracks the entries that the view no longer has. It decides when they are removed, and
 // which view may be acknowledged meanwhile.
 type withdrawals struct {
@@ -43,7 +47,7 @@ func (w *withdrawals) observe(version view.Version, want weights, s Snapshot, no
 		_, wanted := want[a]
 		// A connection that never closes must not delay every later stop.
 		switch state := s.Entries[a].State; {
-		case state.inService(), state == Draining && now.Sub(x.since) < w.delay:
+		case state.InService(), state == Draining && now.Sub(x.since) < w.delay:
 			x.quietAt = time.Time{}
 		case x.quietAt.IsZero():
 			x.quietAt = now.Add(s.Linger)
@@ -59,7 +63,7 @@ func (x withdrawal) quiet(now time.Time) bool { return !x.quietAt.IsZero() && !n
 
 // due returns the unwanted entries to pass to Driver.Remove now.
 func (w *withdrawals) due(want weights, ejected map[netip.AddrPort]bool, p plan, now time.Time) []Entry {
-	inherited := func(e Entry) bool { return e.State.inService() && w.byAddress[e.Address].lastVersion.IsZero() }
+	inherited := func(e Entry) bool { return e.State.InService() && w.byAddress[e.Address].lastVersion.IsZero() }
 	inheritedCount := 0
 	for _, e := range p.unwanted {
 		if inherited(e) {
@@ -69,17 +73,17 @@ func (w *withdrawals) due(want weights, ejected map[netip.AddrPort]bool, p plan,
 	takingOver := !w.version.IsZero() && inheritedCount > len(want) && now.Sub(w.startedAt) < takeoverGrace
 	return slices.DeleteFunc(slices.Clone(p.unwanted), func(e Entry) (keep bool) {
 		switch {
-		case !e.State.inService():
+		case !e.State.InService():
 			return e.State == Draining
-		case len(want) > 0 && p.present == 0: // no replacement could be written
+		case len(want) > 0 && p.best < e.State.service(): // no replacement could take its traffic
 			return true
 		case takingOver && inherited(e):
 			return true
-		case ejected[e.Address] && p.starting < len(want): // it fails requests, and others can serve them
+		case ejected[e.Address] && p.best == serving: // it fails requests, and others can serve them
 			return false
 		}
 		// Wait for the replacements, but leave time to drain before the instance stops regardless.
-		return p.starting > 0 && now.Sub(w.byAddress[e.Address].since) < w.delay/2
+		return p.starting > 0 && now.Sub(w.byAddress[e.Address].since) < min(w.delay/2, maxReplacementWait)
 	})
 }
 

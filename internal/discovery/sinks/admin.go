@@ -151,7 +151,7 @@ func (m *Manager) Delete(ctx context.Context, c *resource.Change[*pb.SinkSpec]) 
 			"cannot read the destination: %w", err)
 	case len(changes) > 0 && snapshot.Foreign == 0:
 		return errcode.New(errcode.Conflict, "use --force to remove them, or --orphan to leave them in place",
-			"the sink's %d entries are the only ones in its destination", len(changes))
+			"the sink's %d entries are the only ones in its destination that can serve", len(changes))
 	}
 	noteChanges(c, changes)
 	c.Finalize = true

@@ -32,6 +32,13 @@ const (
 	maxResponseBytes = 64 << 20
 )
 
+// Values in the response to "show servers state".
+const (
+	operationalDown   = "0"  // srv_op_state of a server that is in maintenance or fails its check
+	checkInitializing = "1"  // srv_check_status before the first check
+	checkEnabled      = 0x04 // in srv_check_state
+)
+
 // Driver implements [sink.Driver] for one backend. It owns the servers whose names have its mark.
 type Driver struct {
 	Address       string // HOST:PORT or unix:PATH
@@ -122,7 +129,8 @@ func (d *Driver) parse(response string) (_ sink.Snapshot, freeSlots []string, _ 
 		return s, nil, unexpected(response)
 	}
 	_, stateTable, _ := strings.Cut(parts[1], "\n") // the first line is the format's version
-	states, ok := parseTable(stateTable, ' ', "srv_name", "srv_admin_state", "srv_uweight", "srv_addr", "srv_port")
+	states, ok := parseTable(stateTable, ' ', "srv_name", "srv_admin_state", "srv_uweight", "srv_addr", "srv_port",
+		"srv_op_state", "srv_check_status", "srv_check_state")
 	sessions, ok2 := parseTable(parts[2], ',', "svname", "scur", "qcur")
 	if !ok || !ok2 {
 		return s, nil, unexpected(response)
@@ -133,7 +141,7 @@ func (d *Driver) parse(response string) (_ sink.Snapshot, freeSlots []string, _ 
 		address, owned := d.Owner.ParseName(name)
 		admin, _ := strconv.Atoi(row[0])
 		withdrawn := admin&(adminMaintenance|adminDrain) != 0
-		e := sink.Entry{Address: address, State: sink.Active, Drifted: actual != address}
+		e := sink.Entry{Address: address, State: checkedState(row[4], row[5], row[6]), Drifted: actual != address}
 		switch isSlot := strings.HasPrefix(name, string(d.Owner)+"slot"); {
 		case isSlot && admin&adminMaintenance != 0 && idle:
 			freeSlots = append(freeSlots, name)
@@ -144,7 +152,7 @@ func (d *Driver) parse(response string) (_ sink.Snapshot, freeSlots []string, _ 
 		case isSlot:
 			e.Address, e.Drifted, e.Ref = actual, false, name
 		case !owned:
-			if !withdrawn {
+			if !withdrawn && row[4] != operationalDown {
 				s.Foreign++
 			}
 			continue
@@ -161,6 +169,19 @@ func (d *Driver) parse(response string) (_ sink.Snapshot, freeSlots []string, _ 
 		}
 	}
 	return s, freeSlots, nil
+}
+
+// checkedState returns the state of a server that is not withdrawn. HAProxy calls a new server up until its
+// first check, which may take it down.
+func checkedState(operational, checkStatus, checkState string) sink.EntryState {
+	flags, _ := strconv.Atoi(checkState)
+	switch {
+	case operational == operationalDown:
+		return sink.Unhealthy
+	case flags&checkEnabled != 0 && checkStatus == checkInitializing:
+		return sink.Pending
+	}
+	return sink.Active
 }
 
 func unexpected(response string) error {
@@ -217,7 +238,7 @@ func (d *Driver) Put(ctx context.Context, entries []sink.Entry) (rejected error)
 			commands = append(commands, fmt.Sprintf("set server %s addr %s port %d", server, e.Address.Addr(), e.Address.Port()))
 		}
 		commands = append(commands, fmt.Sprintf("set server %s weight %d", server, e.Weight))
-		if e.State != sink.Active { // a new server is in maintenance, with its checks disabled
+		if !e.State.InService() { // a new server is in maintenance, with its checks disabled
 			if e.Ref == nil && slices.Contains(strings.Fields(d.ServerOptions), "check") {
 				commands = append(commands, "enable health "+server)
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink/sinktest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/haproxytest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 func TestConformance_HAProxy(t *testing.T) {
@@ -105,6 +106,40 @@ func TestDriver_DrainsAndRepairs(t *testing.T) {
 	} {
 		disturb()
 		await(replacement)
+	}
+}
+
+func TestDriver_KeepsTheLastServerThatPassesItsCheck(t *testing.T) {
+	h, leader := haproxytest.Start(t), sinktest.NewLeader()
+	working := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(working.Close)
+	old, closed := netip.MustParseAddrPort(working.Listener.Addr().String()), netip.MustParseAddrPort(porttest.Free(t))
+	driver := func() *Driver {
+		return &Driver{Address: h.API, Backend: haproxytest.Backend, ServerOptions: "check inter 1s", Owner: "test-"}
+	}
+	await := func(address netip.AddrPort, want sink.EntryState) {
+		t.Helper()
+		sinktest.Eventually(t, func() string {
+			if s, err := driver().Read(t.Context()); err != nil || s.Entries[address].State != want {
+				return fmt.Sprint("the servers are ", s.Entries, err)
+			}
+			return ""
+		})
+	}
+	leader.Start(t, driver(), sink.Config{Delay: time.Second, Interval: 100 * time.Millisecond})
+	leader.Publish(sinktest.View(old.String()))
+	await(old, sink.Active)
+
+	leader.Publish(sinktest.View(closed.String()))
+	await(closed, sink.Unhealthy)
+	time.Sleep(time.Second) // the delay passes
+	resp, err := http.Get("http://" + h.Frontend)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusNotFound {
+		t.Errorf("got status %d, want the working server's 404", resp.StatusCode)
 	}
 }
 

@@ -88,7 +88,7 @@ func (d *Driver) Read(ctx context.Context) (s sink.Snapshot, err error) {
 	if err != nil {
 		return s, awsconfig.Classify("elasticloadbalancing:DescribeTargetHealth", err)
 	}
-	s = sink.Snapshot{Traits: *d.traits, Entries: map[netip.AddrPort]sink.Entry{}, Taken: map[netip.AddrPort]bool{}}
+	s = sink.Snapshot{Traits: *d.traits, Entries: map[netip.AddrPort]sink.Entry{}, Taken: map[netip.AddrPort]sink.EntryState{}}
 	for _, t := range out.TargetHealthDescriptions {
 		state := entryState(t.TargetHealth)
 		if t.Target == nil || state == sink.Absent {
@@ -98,8 +98,11 @@ func (d *Driver) Read(ctx context.Context) (s sink.Snapshot, err error) {
 		a := netip.AddrPortFrom(ip, uint16(aws.ToInt32(t.Target.Port)))
 		if _, claimed := d.claims[a]; claimed {
 			d.claims[a], s.Entries[a] = time.Time{}, sink.Entry{Address: a, State: state, Ref: t.Target.AvailabilityZone}
-		} else {
-			s.Taken[a], s.Foreign = true, s.Foreign+1
+			continue
+		}
+		s.Taken[a] = state
+		if state == sink.Active {
+			s.Foreign++
 		}
 	}
 	for a, keepUntil := range d.claims {
@@ -117,14 +120,26 @@ func (d *Driver) Read(ctx context.Context) (s sink.Snapshot, err error) {
 // entryState treats a draining target as absent. It stays in that state for the whole deregistration
 // delay, 300 s by default, whether or not it has requests.
 func entryState(h *types.TargetHealth) sink.EntryState {
-	switch {
-	case h == nil, h.State == types.TargetHealthStateEnumInitial:
+	if h == nil {
 		return sink.Pending
-	case h.State == types.TargetHealthStateEnumDraining, h.State == types.TargetHealthStateEnumUnhealthyDraining,
-		h.Reason == types.TargetHealthReasonEnumNotRegistered:
-		return sink.Absent
 	}
-	return sink.Active
+	switch h.Reason {
+	case types.TargetHealthReasonEnumNotRegistered:
+		return sink.Absent
+	case types.TargetHealthReasonEnumHealthCheckDisabled:
+		return sink.Active
+	}
+	switch h.State {
+	case types.TargetHealthStateEnumHealthy:
+		return sink.Active
+	case types.TargetHealthStateEnumDraining:
+		return sink.Absent
+	case types.TargetHealthStateEnumUnhealthy, types.TargetHealthStateEnumUnhealthyDraining: // the latter is still registered
+		return sink.Unhealthy
+	case types.TargetHealthStateEnumUnused:
+		return sink.Unused
+	}
+	return sink.Pending // initial, or its health is unavailable
 }
 
 // Put implements [sink.Driver].

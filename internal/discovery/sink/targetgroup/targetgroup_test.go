@@ -38,7 +38,7 @@ func TestDriver_Claims(t *testing.T) {
 		check := func(n int, state sink.EntryState, taken, claimed bool) {
 			t.Helper()
 			s, err := d.Read(t.Context())
-			if a := address(n); err != nil || s.Entries[a].State != state || s.Taken[a] != taken || slices.Contains(ledger.Addresses, a) != claimed {
+			if a := address(n); err != nil || s.Entries[a].State != state || (s.Taken[a] != sink.Absent) != taken || slices.Contains(ledger.Addresses, a) != claimed {
 				t.Errorf("target %d: snapshot %+v, %v; claims %v", n, s, err, ledger.Addresses)
 			}
 		}
@@ -61,6 +61,12 @@ func TestDriver_Claims(t *testing.T) {
 		check(1, sink.Absent, false, true) // not visible yet
 		states[1] = "initial"
 		check(1, sink.Pending, false, true)
+		for state, want := range map[string]sink.EntryState{
+			"healthy": sink.Active, "unhealthy": sink.Unhealthy, "unhealthy.draining": sink.Unhealthy, "unused": sink.Unused, "unavailable": sink.Pending,
+		} {
+			states[1] = state
+			check(1, want, false, true)
+		}
 		states[1] = "draining"
 		check(1, sink.Absent, false, false)
 		states[1] = "healthy" // registered by someone else
