@@ -192,8 +192,8 @@ func (c *controlRole) wireComponents() {
 		Requests:    c.discovery,
 		Analyzer:    c.discovery, RecompileRoute: api.RecompileRoute,
 		Tracer:     controller.NewTracer(c.p.traces.Tracer),
-		Federation: &c.federation,
-		MinReady:   c.opts.MinReady, RollbackWindow: c.opts.RollbackWindow, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
+		Federation: &c.federation, HasSink: sinkManager.HasSink,
+		MinReady: c.opts.MinReady, RollbackWindow: c.opts.RollbackWindow, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
 	})
 	c.elector = leader.New(leader.Config{
 		Store: deploy.Store, Tables: c.db, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),
@@ -322,6 +322,9 @@ func (c *controlRole) directSubscribers() int {
 // storeOutage returns the database's error if that is why there is no leader. A leader without the store
 // stays ready, because hosts and clients must still be able to connect to it.
 func (c *controlRole) storeOutage() error {
+	if outage := c.elector.StoreOutage(); outage > 0 {
+		return telemetry.Note(fmt.Sprintf("no write has succeeded for %s; health checks and withdrawals continue", outage.Round(time.Second)))
+	}
 	if !c.hasSharedStore() || standby.Ready(c.elector) == nil {
 		return nil
 	}

@@ -46,6 +46,8 @@ type Config struct {
 	// those that hold a lease from a queue. A scale-down stops them last. Neither may block.
 	BusyInstances func(service string) []string
 	BusyWorkers   func(queue string) []string
+	// HasSink reports whether a sink copies a service's endpoints into another system. It must not block.
+	HasSink func(service string) bool
 	// Federation supplies the evacuated zones, which placement avoids.
 	Federation *federation.Holder
 	// MinReady is how long an instance must stay up before it counts as ready. The default is 3s.

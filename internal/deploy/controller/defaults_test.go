@@ -32,6 +32,9 @@ func NewForTest(elector *leader.Elector, cfg Config) *Controller {
 	if cfg.Backlog == nil {
 		cfg.Backlog = func(string) (int, bool) { return 0, false }
 	}
+	if cfg.HasSink == nil {
+		cfg.HasSink = func(string) bool { return false }
+	}
 	for _, busy := range []*func(string) []string{&cfg.BusyInstances, &cfg.BusyWorkers} {
 		if *busy == nil {
 			*busy = func(string) []string { return nil }

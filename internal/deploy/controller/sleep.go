@@ -152,6 +152,8 @@ func (o *observer) ActivatorProblem(name string) (alert.Alert, bool) {
 	switch listeners := o.cache.activators(s, access, service.GatewayListeners(gateways)); {
 	case access.HasOtherSources:
 		return problem("it shares its traffic with other sources")
+	case o.cfg.HasSink(name):
+		return problem("it has a sink, whose requests could not wake it")
 	case !access.Routed:
 		return problem("gateways do not serve it")
 	case o.state.Now.Sub(o.termStart)-time.Duration(o.gatewaySeen.Load()) >= gatewayGracePeriod:

@@ -1,6 +1,7 @@
 package controller_test
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -39,6 +40,29 @@ func TestWake_WithdrawsProcessThatIsGoingToSleep(t *testing.T) {
 			if got := callers.isWithdrawn(i.ID); got != (i.ID == old) {
 				t.Errorf("the process that is %s: withdrawn = %t", i.State, got)
 			}
+		}
+	})
+}
+
+func TestSleep_SinkKeepsTheServiceAwake(t *testing.T) {
+	withCluster(t, 1, func(r *fixture) {
+		var hasSink atomic.Bool
+		r.start(options{edit: func(c *controller.Config) {
+			c.Callers, c.Requests = &fakeCallers{acknowledged: true}, noRequests{}
+			c.HasSink = func(string) bool { return hasSink.Load() }
+		}})
+		r.write("hello", func(d *service.Desired) {
+			d.Template.Command, d.Autoscaling = []string{"one"}, service.Autoscaling{Max: 1, IdleTimeout: 30 * time.Second}
+		})
+		r.awaitServing(30*time.Second, "hello", "hello-00001")
+		r.gateways.Gateway("g1").SetConnectedHosts("a", "b")
+		r.within(2*time.Minute, "the service sleeps", func() bool { return r.catalog("hello").Sleep.Asleep() })
+
+		hasSink.Store(true)
+		r.within(10*time.Second, "the service is awake", func() bool { return !r.catalog("hello").Sleep.Asleep() })
+		time.Sleep(10 * time.Minute)
+		if r.catalog("hello").Sleep.Asleep() || len(r.hosts.Running()) != 1 {
+			t.Errorf("the service sleeps again; its instances are %v", r.hosts.Running())
 		}
 	})
 }

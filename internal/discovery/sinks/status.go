@@ -1,6 +1,7 @@
 package sinks
 
 import (
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -23,6 +24,11 @@ type Status struct {
 func (m *Manager) List() ([]Status, error) {
 	_, err := m.term.Get()
 	return m.statuses(""), err
+}
+
+// HasSink reports whether the leader runs a sink of the named service.
+func (m *Manager) HasSink(service string) bool {
+	return slices.ContainsFunc(m.term.Load().runners(), func(r *runner) bool { return r.Value.Spec.GetService() == service })
 }
 
 // statuses returns the sinks of a service, or all if it is empty. m may be nil.

@@ -175,6 +175,7 @@ func (w *cluster) start() {
 		Backlog:       func(string) (int, bool) { return 0, false },
 		BusyInstances: func(string) []string { return nil },
 		BusyWorkers:   func(string) []string { return nil },
+		HasSink:       func(string) bool { return false },
 	}
 	if w.sleeps {
 		cfg.Requests = &w.traffic
