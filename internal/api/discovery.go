@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/overrides"
+	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -238,6 +239,17 @@ func (a *discoveryAPI) DiffRuntime(context.Context, *fairleadv1.DiffRuntimeReque
 			Source: string(d.Source), Name: d.Scope, Service: d.Service,
 			Instance: d.Instance, Kind: d.Kind, SourceValue: d.SourceValue, RegistryValue: d.RegistryValue,
 		})
+	}
+	for _, m := range a.Sources.Mismatches("") {
+		if m.EmptySource == "" { // they may be left out on purpose
+			continue
+		}
+		for _, u := range m.Workloads {
+			out.Differences = append(out.Differences, &fairleadv1.RuntimeDifference{
+				Source: string(registry.Orchestrator), Name: m.Orchestrator + "/" + m.Service, Service: m.Service,
+				Instance: u.Name, Kind: "unmatched", SourceValue: u.Has, RegistryValue: "-",
+			})
+		}
 	}
 	return out, nil
 }

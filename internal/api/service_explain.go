@@ -174,6 +174,9 @@ func (a *serviceAPI) explainSources(ctx context.Context, name string) (lines ale
 			AppendIf(t.GetWeighted(), " It has {percent}% of the traffic.", s.GetPercent()).
 			AppendIf(s.GetPercent() != s.GetDesiredPercent(), " Its weight asks for {desired}%.", s.GetDesiredPercent()))
 	}
+	for _, m := range a.Sources.Mismatches(name) {
+		lines.Add("InstancesUnmatched", "In {source}, {cause}. They get no traffic.", m.Orchestrator, m.String())
+	}
 	if r := t.GetRollout(); r != nil {
 		lines = append(lines, alert.Alert{Reason: alert.Reason(r.GetReasonCode()), Message: r.GetMessage()})
 	}

@@ -64,11 +64,10 @@ func (r statusReader) Observe(only string) (out []alerting.Alert, ok bool) {
 			add(name, explain.DescribeHTTPS(name, nil, states, time.Now()).Alerts...)
 		}
 	}
-	for _, a := range r.Sinks.ServiceAlerts(only) {
+	for _, a := range slices.Concat(r.Sinks.ServiceAlerts(only), r.Sources.ServiceAlerts(only)) {
 		add(a.Details["service"], a)
 	}
 	add("", slices.DeleteFunc(r.replicaAlerts(), func(a alert.Alert) bool { return only != "" && r.Controller.ConcernsAnother(only, a) })...)
-	add("", r.Sources.ServiceAlerts(only)...)
 	for name, alerts := range byService {
 		if len(alerts) == 0 {
 			continue

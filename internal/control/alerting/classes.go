@@ -36,7 +36,7 @@ type class struct {
 var needPerson = []alert.Reason{
 	"ReleaseRolledBack", "NeedsOperator", "CrashLoop", "ScheduledJobFailed", "HostUnreachable", "GatewayUnreachable",
 	"InstanceQuarantined", "SourceFailing", "CertificateExpiring", "CAExpiring", "VolumeDataLost", ReasonReceiverFailing,
-	"TokenExpiring", "NoStandby", "StandbyClockSkew", "DuplicateHost",
+	"TokenExpiring", "NoStandby", "StandbyClockSkew", "DuplicateHost", "NoInstances",
 }
 
 // allReasons is the element of a receiver's reasons that selects every warning.
@@ -54,6 +54,7 @@ var defaultClass = class{Warning, time.Minute, "host gateway prober source sink 
 var classes = map[alert.Reason]class{
 	"NoHealthyInstances":    {Critical, 10 * time.Second, "", "no-healthy-instances"},
 	"LastInstanceRemoved":   {Critical, 10 * time.Second, "", "no-healthy-instances"},
+	"NoSourceMatches":       {Critical, 10 * time.Second, "source", "no-healthy-instances"},
 	"RevisionBypassed":      {Warning, time.Minute, "", "store-problem"},
 	"SourceUnavailable":     {Warning, time.Minute, "", "no-healthy-instances"},
 	"NoInstances":           {Warning, time.Minute, "", "no-healthy-instances"},

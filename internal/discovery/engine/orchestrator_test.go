@@ -627,6 +627,28 @@ func TestOrchestrator(t *testing.T) {
 			f.mustList(green) // its instances must not join the other source
 			f.expect(settle, "a3 a4")
 		},
+		"RolloutLeavesTheSelectedRevision": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
+			run := func(revision, names string) []orchestrator.Instance {
+				list := pods(names)
+				for i := range list {
+					list[i].Revision = revision
+				}
+				return list
+			}
+			a.event(run("r1", all))
+			f.mustList(policy.Source{Name: "stable", Orchestrator: "a", Revision: "r1"})
+			a.event(append(run("r1", all), run("r3", "n1 n2 n3!")...))
+			f.expect(settle, all)
+			if alerts := f.manager.ServiceAlerts("web"); len(alerts) > 0 {
+				t.Errorf("while the selected revision serves: %v", alerts)
+			}
+			a.event(run("r3", "n1 n2 n3!"), strings.Fields(all)...)
+			f.expect(settle, "")
+			alerts := f.manager.ServiceAlerts("web")
+			if len(alerts) != 1 || alerts[0].Reason != orchestrator.NoSourceMatches || len(f.manager.Mismatches("web")[0].Workloads) != 2 {
+				t.Errorf("after the rollout: %v", alerts)
+			}
+		},
 		"FailingSourceCannotVerifyASelector": func(t *testing.T, f *clusterFixture, a *fakeCluster) {
 			a.reporter.Fail(errors.New("unreachable"))
 			unseen := policy.Sources{List: []policy.Source{{Name: "new", Orchestrator: "a", Revision: "r9"}}}

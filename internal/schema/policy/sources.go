@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"maps"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -81,12 +82,25 @@ type SourceHealth struct {
 	Answering int
 	// Unknown counts the healthy ones that serve only because there is no evidence against them, as when no prober works.
 	Unknown int
+	// Overruled counts the healthy ones that fail their health check, because their requests succeed or
+	// they have only begun to.
+	Overruled int
+	// Recovering counts the unhealthy ones that only probes have ejected, and that pass them again.
+	Recovering int
+	// Refusing counts the unhealthy ones that refuse connections.
+	Refusing int
 	// Starting counts those that have no verdict yet.
 	Starting int
 }
 
 // Serves reports whether some instance can be expected to serve requests.
 func (h SourceHealth) Serves() bool { return h.Healthy+h.Answering > 0 }
+
+// Listens reports whether some instance is not known to refuse connections.
+func (h SourceHealth) Listens() bool { return h.Instances > h.Refusing }
+
+// PassesCheck reports whether some healthy instance does not fail the health check.
+func (h SourceHealth) PassesCheck() bool { return h.Healthy > h.Overruled }
 
 // Declared reports whether the service lists any source.
 func (s Sources) Declared() bool { return len(s.List) > 0 }
@@ -102,6 +116,12 @@ func (s Sources) Has(types ...SourceType) bool {
 // External reports whether some source has instances that Fairlead does not deploy.
 func (s Sources) External() bool {
 	return s.Has(StaticSource, KubernetesSource, AWSSource, RegisteredSource)
+}
+
+// HasTraffic reports whether the named source is meant to receive requests now.
+func (s Sources) HasTraffic(name string) bool {
+	x, listed := s.Get(name)
+	return listed && (!s.Weighted || x.Percent > 0)
 }
 
 // Get returns the named source.
@@ -248,6 +268,12 @@ func (x Source) validateSelector(ports []view.Port) (errs problems) {
 			"source %s: port %s is %q: use a number from 1 to 65535", x.Name, name, x.Ports[name])
 	}
 	return errs
+}
+
+// SameSelector reports whether two sources select the same instances.
+func (x Source) SameSelector(y Source) bool {
+	x.Name, x.Weight, x.Percent, x.Tag, x.Ports = y.Name, y.Weight, y.Percent, y.Tag, y.Ports
+	return reflect.DeepEqual(x, y)
 }
 
 // Overlaps reports whether two sources of the named service could select the same instance.

@@ -341,7 +341,7 @@ func (c *cluster) build(name string) (result orchestrator.Service, exists bool) 
 				c.groupsOf[m.pod] = append(c.groupsOf[m.pod], g)
 				g.pods = append(g.pods, m.pod)
 			}
-			if in, ok := c.instance(f, m); ok {
+			if in, ok := c.instance(f, m); ok && c.matches(f, m) {
 				// An endpoint is listed twice while it moves between slices.
 				if other, duplicate := instances[identity{in.Key, in.Group}]; duplicate {
 					in.Ready, in.Terminating = in.Ready || other.Ready, in.Terminating || other.Terminating
@@ -355,6 +355,7 @@ func (c *cluster) build(name string) (result orchestrator.Service, exists bool) 
 	slices.SortFunc(result.Instances, func(a, b orchestrator.Instance) int {
 		return cmp.Or(strings.Compare(a.Key, b.Key), strings.Compare(a.Group, b.Group))
 	})
+	result.Unmatched = c.unmatched(g.feeds, result.Instances)
 	return result, true
 }
 

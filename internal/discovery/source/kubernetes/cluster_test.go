@@ -194,7 +194,10 @@ func TestCluster_Scripts(t *testing.T) {
 			=> web[old:a/0/8080 new:b/0/8080]
 			pod shop/a revision=v2
 			pod shop/b revision=v3
+			=> web[new:a/0/8080 (shop/b has pod-template-hash=v3)]
+			pod shop/b revision=v3 unready
 			=> web[new:a/0/8080]
+			pod shop/b revision=v3
 			select {}
 			=> web[a/0/8080 b/0/8080]`,
 		"a named Service needs no annotation, and may feed several services": `

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"unique"
 
 	"k8s.io/apimachinery/pkg/labels"
@@ -172,7 +173,57 @@ func (sl *slice) furtherPorts(names map[string]string, previous []member) func(e
 	}
 }
 
-// instance returns false if the member lacks the source's labels, or its pod is gone or has not been received yet.
+// podLabels returns the labels of a member's pod. An endpoint that is not a pod has none.
+func (c *cluster) podLabels(m member) string {
+	if p := c.pods[m.pod]; p != nil {
+		return p.labels.Value()
+	}
+	return ""
+}
+
+// matches reports whether a member has the labels of f's source.
+func (c *cluster) matches(f *feed, m member) bool { return hasLabels(c.podLabels(m), f.labels) }
+
+// unmatched returns the ready members of a service's feeds that have the labels of no source, sorted by name.
+func (c *cluster) unmatched(feeds []*feed, selected []orchestrator.Instance) (out []orchestrator.Unmatched) {
+	if !slices.ContainsFunc(feeds, func(f *feed) bool { return f.labels != "" }) {
+		return nil
+	}
+	seen := map[string]bool{} // by workload
+	for _, in := range selected {
+		seen[in.Workload] = true
+	}
+	for _, f := range feeds {
+		for _, m := range f.members {
+			in, exists := c.instance(f, m)
+			if !exists || seen[in.Workload] {
+				continue
+			}
+			seen[in.Workload] = true
+			if in.Ready && !in.Terminating {
+				out = append(out, orchestrator.Unmatched{Name: in.Name, Namespace: in.Namespace, Has: describeLabels(c.podLabels(m), f.source.Labels)})
+			}
+		}
+	}
+	slices.SortFunc(out, func(a, b orchestrator.Unmatched) int { return cmp.Compare(a.Name, b.Name) })
+	return out
+}
+
+// describeLabels returns the values that a pod has for the keys of wanted.
+func describeLabels(podLabels string, wanted map[string]string) string {
+	has, _ := labels.ConvertSelectorToLabelsMap(podLabels) // the API server has validated them
+	var parts []string
+	for _, key := range slices.Sorted(maps.Keys(wanted)) {
+		if value, set := has[key]; set {
+			parts = append(parts, key+"="+value)
+		} else {
+			parts = append(parts, "no label "+key)
+		}
+	}
+	return strings.Join(parts, " and ")
+}
+
+// instance returns false if the member's pod is gone or has not been received yet. It ignores the source's labels.
 func (c *cluster) instance(f *feed, m member) (orchestrator.Instance, bool) {
 	s := f.service
 	in := orchestrator.Instance{
@@ -182,10 +233,10 @@ func (c *cluster) instance(f *feed, m member) (orchestrator.Instance, bool) {
 	if m.pod == "" {
 		in.Key, in.Name = string(s.uid)+"/"+in.Address, s.key.Namespace+"/"+m.ip.String()
 		in.Workload = in.Key
-		return in, f.labels == ""
+		return in, true
 	}
 	p := c.pods[m.pod]
-	if p == nil || !hasLabels(p.labels.Value(), f.labels) {
+	if p == nil {
 		return in, false
 	}
 	in.Key = string(m.pod) + "/" + strconv.Itoa(int(p.restartsOf(m.port))) + "/" + strconv.Itoa(int(m.port))
@@ -208,7 +259,7 @@ func (c *cluster) preview(name string, x policy.Source) (out []orchestrator.Inst
 			f.port, err = f.service.ports[0].name, nil
 		}
 		for _, m := range c.members(f, nil, nil, false) {
-			if in, ok := c.instance(f, m); ok {
+			if in, ok := c.instance(f, m); ok && c.matches(f, m) {
 				out = append(out, in)
 			}
 		}

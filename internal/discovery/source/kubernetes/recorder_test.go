@@ -133,6 +133,9 @@ func (r *recorder) String() string {
 		for _, workload := range r.services[name].Stopped {
 			keys = append(keys, "-"+workload)
 		}
+		for _, u := range r.services[name].Unmatched {
+			keys = append(keys, fmt.Sprintf("(%s has %s)", u.Name, u.Has))
+		}
 		for _, p := range r.services[name].Problems {
 			reason, _ := remote.Describe(p.Err)
 			keys = append(keys, string(reason))

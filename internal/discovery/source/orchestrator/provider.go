@@ -74,6 +74,8 @@ type Service struct {
 	Selection *Selection
 	// Problems holds the reasons why sources cannot be evaluated in full.
 	Problems []SelectionProblem
+	// Unmatched holds the ready workloads that a [Selector] has left out of Instances only because of their labels.
+	Unmatched []Unmatched
 	// Stopped lists workloads that the orchestrator has confirmed to be stopped or deleted, for example
 	// by an event. Their omission from Instances needs no confirmation. So does that of an instance
 	// that was Terminating, or whose workload has a new instance.
@@ -120,3 +122,6 @@ type Instance struct {
 	// Terminating withdraws the instance at once.
 	Terminating bool
 }
+
+// serves reports whether the orchestrator would send the instance requests.
+func (i Instance) serves() bool { return i.Ready && !i.Terminating }

@@ -20,11 +20,12 @@ const exitRetention = time.Minute
 // scope holds one source's instances of one service. The term's lock guards it.
 type scope struct {
 	service   string
-	declared  bool       // the provider reports the service
-	report    Service    // the latest, for all namespaces
-	instances []Instance // those of report that the service selects
-	overlap   error      // set if several of its sources select one instance
-	restored  int        // instances that earlier leaders registered; zero after the first listing
+	declared  bool        // the provider reports the service
+	report    Service     // the latest, for all namespaces
+	instances []Instance  // those of report that the service selects
+	overlap   error       // set if several of its sources select one instance
+	unmatched []Unmatched // the ready workloads of report that no source selects
+	restored  int         // instances that earlier leaders registered; zero after the first listing
 
 	binding
 
@@ -108,8 +109,9 @@ func (sc *scope) bind(next binding) {
 // reselect updates the instances, and notes the exits that need no confirmation: those of the stopped
 // workloads, or all if an operator's change causes them.
 func (sc *scope) reselect(stopped []string, intended bool) {
-	var next []Instance
-	if next, sc.overlap = sc.selectInstances(); slices.Equal(sc.instances, next) && len(stopped) == 0 {
+	next, overlap := sc.selectInstances()
+	sc.overlap, sc.unmatched = overlap, sc.findUnmatched()
+	if slices.Equal(sc.instances, next) && len(stopped) == 0 {
 		sc.instances = next
 		return
 	}

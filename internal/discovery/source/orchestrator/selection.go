@@ -67,15 +67,9 @@ func (s Selection) isWithin(other Selection) bool {
 	return !slices.ContainsFunc(s.Sources, func(x policy.Source) bool { return !other.Has(x.Name) })
 }
 
-// sameSelector reports whether two sources select the same instances.
-func sameSelector(x, y policy.Source) bool {
-	x.Name, x.Weight, x.Percent, x.Tag, x.Ports = y.Name, y.Weight, y.Percent, y.Tag, y.Ports
-	return reflect.DeepEqual(x, y)
-}
-
 // nameOf returns the present name of an earlier source, or its old name if no source has its selector.
 func (s Selection) nameOf(x policy.Source) string {
-	if y, found := (policy.Sources{List: s.Sources}).Find(func(y policy.Source) bool { return sameSelector(x, y) }); found {
+	if y, found := (policy.Sources{List: s.Sources}).Find(x.SameSelector); found {
 		return y.Name
 	}
 	return x.Name
@@ -208,7 +202,7 @@ func (t *term) checkSelectors(service string, old, next policy.Sources, c claim)
 			if x.Orchestrator != p.name {
 				continue
 			}
-			before, unchanged := old.Find(func(y policy.Source) bool { return sameSelector(x, y) })
+			before, unchanged := old.Find(x.SameSelector)
 			candidates, problem := p.candidates(x)
 			if unchanged { // it may have instances that a new evaluation would not find
 				candidates = slices.DeleteFunc(slices.Clone(p.instances), func(i Instance) bool { return i.Group != before.Name })
@@ -237,12 +231,38 @@ func (t *term) checkSelectors(service string, old, next policy.Sources, c claim)
 	return nil
 }
 
+// GroupsSelectedBy returns the present sources of a service that have a ready instance which x would select. The
+// name is empty if the service lists no sources.
+func (m *Manager) GroupsSelectedBy(service string, x policy.Source) (groups []string) {
+	t := m.term.Load()
+	if t == nil {
+		return nil
+	}
+	for _, p := range t.previews(service) {
+		if p.name != x.Orchestrator {
+			continue
+		}
+		candidates, _ := p.candidates(x) // a selector with a problem selects nothing
+		selected := map[string]bool{}
+		for _, i := range candidates {
+			selected[i.Workload] = admits(x, p.bound, i)
+		}
+		for _, i := range p.instances {
+			if selected[i.Workload] && i.serves() {
+				groups = append(groups, i.Group)
+			}
+		}
+	}
+	return sortedSet(groups)
+}
+
 var errNoMatch = errors.New("nothing matches its selector")
 
 // preview holds one source's instances of a service, and can evaluate other selectors.
 type preview struct {
 	name       string
-	current    bool // see watcher.isCurrent
+	current    bool     // see watcher.isCurrent
+	bound      []string // the namespaces that are bound to the name
 	instances  []Instance
 	candidates func(policy.Source) ([]Instance, error) // must be called without the term's lock
 }
@@ -257,7 +277,7 @@ func (t *term) previews(service string) (out []preview) {
 			continue
 		}
 		reported := sc.report.Instances
-		out = append(out, preview{name, w.isCurrent(), sc.instances, func(x policy.Source) ([]Instance, error) {
+		out = append(out, preview{name, w.isCurrent(), sc.namespaces, sc.instances, func(x policy.Source) ([]Instance, error) {
 			if selector != nil {
 				return selector.Preview(service, x)
 			}

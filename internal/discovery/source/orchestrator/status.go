@@ -49,6 +49,7 @@ type Problem struct {
 	Subject         string // empty if the whole source is affected
 	Message, Remedy string
 	Since           time.Time // zero if unknown
+	Outage          bool      // the service that is the subject has no instance to serve its requests
 }
 
 // Status returns the state of the named source. It is zero if this replica has not loaded the source.
@@ -103,6 +104,9 @@ func (m *Manager) statuses() (out []Status) {
 			if t.allows(w, service) {
 				s.Services, s.Instances = append(s.Services, service), s.Instances+sc.count()
 				s.Problems = append(s.Problems, sc.problems()...)
+			}
+			if mismatch, _ := t.mismatch(w, sc); mismatch.EmptySource != "" {
+				s.Problems = append(s.Problems, mismatch.problem())
 			}
 			if _, ignored := sc.splitOrigins(name); len(ignored) > 0 && t.isAdopted(service) && !t.needsClaim(w, sc) {
 				s.Problems = append(s.Problems, t.collision(service, ignored))
@@ -229,6 +233,8 @@ func (m *Manager) ServiceAlerts(service string) (out []alert.Alert) {
 			case p.Subject == "" && (service == "" || slices.Contains(s.Services, service)):
 				a = alert.New(ReasonSourceFailing, "Source {source} cannot be read ({cause}), so its instances stay as they were. "+
 					"Run `fairlead get sources`.", s.Name, string(p.Reason))
+			case p.Outage && (service == "" || service == p.Subject):
+				a = outageAlert(s.Name, p)
 			case p.Subject != "" && (service == "" || service == p.Subject):
 				a = alert.New(ReasonSourceProblem, "Source {source} has a problem with {subject} ({cause}): {error}. "+
 					"Run `fairlead get sources`.", s.Name, p.Subject, string(p.Reason), p.Message)
