@@ -113,8 +113,9 @@ func (d *deps) moveTo(s *storedSources, next policy.Sources, strategy service.St
 	if err := checkMoveStrategy(strategy, next); err != nil {
 		return err
 	}
-	health := d.sourceHealth(s, next, "")
-	next, move := startMove(s.sources, next, s.move, strategy, health)
+	heirs := d.succession(*s, next, "")
+	health := d.sourceHealth(s, heirs)
+	next, move := startMove(*s, next, heirs, s.move, strategy)
 	if s.move.Phase == service.PhaseWatching && maps.Equal(withoutZeros(next.Percents()), withoutZeros(s.move.To)) {
 		move = s.move // repeating a command does not end the watch
 	}

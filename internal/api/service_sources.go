@@ -101,6 +101,8 @@ type storedSources struct {
 	sources                     policy.Sources
 	move                        rollout.Move
 	sourcesVersion, moveVersion uint64
+	// health has the present health of the sources. It is set by sourceHealth.
+	health map[string]policy.SourceHealth
 	// serving has the sources that serve. It is set by sourceHealth.
 	serving []string
 	// doubtful has the sources with traffic and with unhealthy instances, which may serve although their health check
@@ -143,24 +145,29 @@ func (h *serviceSettings) storeSources(ctx context.Context, c *settingsChange, s
 	if !next.Declared() {
 		return h.removeSources(ctx, c, old, owner, spec == nil)
 	}
-	health, move, desired := h.sourceHealth(&old, next, owner), old.move, next.DesiredPercents()
+	heirs := h.succession(old, next, owner)
+	health, move, desired := h.sourceHealth(&old, heirs), old.move, next.DesiredPercents()
 	move.Declared = strategy
+	if heirs.replacesFallback(old) {
+		move = move.Forgotten()
+	}
 	if maps.Equal(withoutZeros(desired), withoutZeros(old.sources.DesiredPercents())) && rollout.Retains(desired, move.From) {
 		next = next.WithPercents(old.sources.Percents())
 	} else {
-		next, move = startMove(old.sources, next, move, strategy, health)
+		next, move = startMove(old, next, heirs, move, strategy)
 	}
 	if old.sourcesVersion != 0 && reflect.DeepEqual(normalized(policy.KindSources, next), old.sources) && move.Declared.Equal(old.move.Declared) {
 		return nil
-	}
-	if err := cmp.Or(checkTraffic(old, next, health), h.checkMoveClients(ctx, old, next, portsOf(spec))); err != nil && !c.Force {
-		return err
 	}
 	var tx records.Tx
 	if err := ownership.SetSources(ctx, h.Store, &tx, c.Name, next); err != nil {
 		return err
 	}
 	if _, err := h.Sources.ChangeSources(ctx, c.Name, old.sources, next, c.Force); err != nil {
+		return err
+	}
+	// This comes second, because a refused selector says more than that its source has no healthy instance.
+	if err := cmp.Or(checkTraffic(old, next, health), h.checkMoveClients(ctx, old, next, portsOf(spec))); err != nil && !c.Force {
 		return err
 	}
 	records.Put(&tx, rollout.KindMove, c.Name, old.moveVersion, move)
@@ -191,9 +198,9 @@ func (d *deps) settledSourceHealth(service string) map[string]policy.SourceHealt
 
 // sourceHealth returns the present health of those of the next sources that the service already has, under
 // whichever name.
-func (d *deps) sourceHealth(old *storedSources, next policy.Sources, owner string) map[string]policy.SourceHealth {
-	current := d.settledSourceHealth(old.service)
-	for name, h := range current {
+func (d *deps) sourceHealth(old *storedSources, heirs succession) map[string]policy.SourceHealth {
+	old.health = d.settledSourceHealth(old.service)
+	for name, h := range old.health {
 		if h.Serves() {
 			old.serving = append(old.serving, name)
 		}
@@ -205,37 +212,21 @@ func (d *deps) sourceHealth(old *storedSources, next policy.Sources, owner strin
 	old.unprobed = observing && !slices.ContainsFunc(probers, func(p scheduler.ProberState) bool {
 		return p.Connected && !p.CutOff && p.SuspectSince.IsZero()
 	})
-	before := old.sources.List
-	for _, t := range map[string][]policy.SourceType{
-		ownership.Host: {policy.DeployedSource}, ownership.Lease: {policy.RegisteredSource},
-		ownership.Orchestrator: {policy.KubernetesSource, policy.AWSSource},
-	}[owner] {
-		if !old.sources.Declared() {
-			before = append(before, policy.Source{Type: t})
-		}
-	}
 	out := map[string]policy.SourceHealth{}
-	for _, x := range next.List {
-		for _, y := range before {
-			implicit := !old.sources.Declared() && x.Type == y.Type
-			sameList := x.Type == policy.StaticSource && y.Type == x.Type && x.Name == y.Name
-			if h, seen := out[x.Name]; (implicit || sameList || x.Overlaps(y, old.service)) && (!seen || current[y.Name].Healthy > h.Healthy) {
-				out[x.Name] = current[y.Name]
-			}
+	for _, link := range heirs {
+		if best, seen := out[link.next]; !seen || old.health[link.former].Healthy > best.Healthy {
+			out[link.next] = old.health[link.former]
 		}
 	}
 	return out
 }
 
-// startMove returns the next sources with their first shares, and the move that leads to the desired ones.
-func startMove(old, next policy.Sources, m rollout.Move, s service.Strategy, health map[string]policy.SourceHealth) (policy.Sources, rollout.Move) {
-	current := old.Percents()
-	if !old.Weighted { // the requests follow the instances
-		used := next.WithPercents(nil)
-		for i, x := range used.List {
-			used.List[i].Weight = health[x.Name].Healthy
-		}
-		current = used.DesiredPercents()
+// startMove returns the next sources with their first shares, and the move that leads to the desired ones. If
+// no shares of the next sources describe what serves now, the weights apply at once and nothing can be rolled back.
+func startMove(old storedSources, next policy.Sources, heirs succession, m rollout.Move, s service.Strategy) (policy.Sources, rollout.Move) {
+	current, known := heirs.servedShares(old, next)
+	if !known {
+		return next.WithPercents(next.DesiredPercents()), m.Forgotten()
 	}
 	if m = m.Next(current, next.DesiredPercents(), s, time.Now()); m.Active() {
 		return next.WithPercents(m.Shares()), m

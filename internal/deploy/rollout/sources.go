@@ -38,7 +38,16 @@ type Move struct {
 // downAfter is how long a source may have no healthy instance before its move is rolled back.
 const downAfter = 5 * time.Second
 
-// Next returns the move from the current shares to the desired ones, which replaces m.
+// recheckTime is how long after a health check has been corrected its next probe of an instance may come.
+const recheckTime = 15 * time.Second
+
+// Forgotten returns the record that replaces m if there are no earlier shares to return to.
+func (m Move) Forgotten() Move {
+	return Move{Declared: m.Declared, Rollout: service.Rollout{Generation: m.Generation + 1}}
+}
+
+// Next returns the move from the current shares to the desired ones, which replaces m. The current shares
+// must have served, because a rollback restores them.
 func (m Move) Next(current, desired map[string]int, strategy service.Strategy, now time.Time) Move {
 	next := Move{Declared: m.Declared, From: current, To: desired, Started: now}
 	next.Generation = m.Generation + 1
@@ -51,8 +60,11 @@ func (m Move) Next(current, desired map[string]int, strategy service.Strategy, n
 	}
 	stepping, back := m.Phase == service.PhaseProgressing, next.Baseline == m.Revision && next.Revision == m.Baseline
 	undoes := back && desired[m.Revision] <= m.From[m.Revision]
-	if next.Revision == "" || next.Baseline == "" || !Retains(desired, current) || stepping && undoes {
-		return Move{Declared: m.Declared, Rollout: service.Rollout{Generation: next.Generation}} // there is nothing to return to
+	if next.Revision == "" || next.Baseline == "" || !Retains(desired, current) {
+		return m.Forgotten()
+	}
+	if stepping && undoes || next.withdrawsCanary(m) {
+		return m.Forgotten()
 	}
 	switch sameTrial := next.Revision == m.Revision || back && !undoes && (stepping || len(strategy.Canary) == 0); {
 	case !m.Active() || !Retains(desired, m.From):
@@ -72,6 +84,20 @@ func (m Move) Next(current, desired map[string]int, strategy service.Strategy, n
 	}
 	next.Phase = service.PhaseProgressing
 	return next.atStep(0)
+}
+
+// withdrawsCanary reports whether m takes all traffic from a source that was being tried beside the one that gains
+// it. No rollback may then give it traffic again.
+func (m Move) withdrawsCanary(previous Move) bool {
+	switch {
+	case m.To[m.Baseline] > 0:
+		return false
+	case m.Revision == previous.Revision: // the last step of a migration
+		return false
+	case m.Revision == previous.Baseline && m.Baseline == previous.Revision:
+		return previous.To[m.Revision] > 0
+	}
+	return m.From[m.Baseline] < m.From[m.Revision]
 }
 
 // Retains reports whether desired still lists every source that has a share in from.
@@ -219,26 +245,57 @@ func (j moveJudge) compare() {
 	}, j.options())
 }
 
+// targetState is what the verdicts say about the source that gains traffic.
+type targetState int
+
+const (
+	targetHealthy           targetState = iota
+	targetAwaited                       // it is starting or recovering, and any other source with a share serves meanwhile
+	targetFailsWithBaseline             // a wrong check or a shared outage explains it, and a rollback would not help
+	targetDown
+)
+
+func (j moveJudge) targetState() targetState {
+	baselineFails := !j.baseline.PassesCheck()
+	ago, seen := j.observer.Since(j.s.Service, "move: both sources fail", j.target.Healthy == 0 && baselineFails)
+	switch {
+	case j.target.Healthy > 0:
+		return targetHealthy
+	case j.target.Unhealthy == 0 && j.Percent < 100:
+		return targetAwaited
+	case !j.target.Listens() && j.baseline.Listens(): // no health check is to blame for that
+		return targetDown
+	case baselineFails:
+		return targetFailsWithBaseline
+	case seen && (ago < recheckTime || j.target.Recovering > 0): // the baseline was only the first to recover
+		return targetAwaited
+	}
+	return targetDown
+}
+
 // decide returns the next state, or reports that the current canary step has passed.
 func (j moveJudge) decide() (_ service.Rollout, passed bool) {
 	if !j.inCanary() && (!*j.Strategy.AutoRollback || j.watchPeriod <= 0) {
 		return j.enter(service.PhaseComplete, service.ReasonNotVerified, "%s has %d%% of the traffic. Automatic rollback is off.", j.Revision, j.Percent), false
 	}
-	// Clients give the share of a source without ready instances to the others, if any has a share.
-	down := j.target.Healthy == 0 && (j.target.Unhealthy > 0 || j.Percent == 100) && j.baseline.Healthy > 0
-	if elapsed, _ := j.progress("down", down, 0); down && elapsed >= downAfter {
+	state := j.targetState()
+	if elapsed, _ := j.progress("down", state, 0); state == targetDown && elapsed >= downAfter {
 		return j.rollBack(alert.Reason(service.FailureNotReady), "it has no healthy instance"), false
 	}
 	shared := j.move.Shares()[j.Baseline] > 0
 	if j.Analysis = (canary.Result{}); shared {
 		j.compare()
 	}
-	if reason, cause := j.failure(); reason != "" && j.baseline.Healthy > 0 {
+	if reason, cause := j.failure(); reason != "" && j.baseline.Serves() {
 		return j.rollBack(reason, cause), false
 	}
 	elapsed, requests := j.progress("stage", fmt.Sprint(j.target.Healthy > 0, j.Analysis.BothFailing && j.inCanary()), j.Analysis.Compared)
 	switch {
-	case j.target.Healthy == 0:
+	case state == targetFailsWithBaseline:
+		j.waiting = true
+		return j.explain(service.ReasonBothFailing, "Neither %s nor %s has an instance that passes the health check, so the move is not rolled back. "+
+			"Check the health contract, the probers and their shared dependencies.", j.Revision, j.Baseline), false
+	case state != targetHealthy:
 		return j.explain(service.ReasonNoTraffic, "%s has %d%% of the traffic, but no healthy instance yet.", j.Revision, j.Percent), false
 	case j.inCanary() && j.move.Paused:
 		j.waiting = true

@@ -48,7 +48,13 @@ func (w *moveWorld) Suspect(string, string, string, canary.Options) canary.Suspi
 	return s
 }
 
-func (w *moveWorld) Since(string, string, bool) (time.Duration, bool) { return 0, false }
+func (w *moveWorld) Since(_, condition string, holds bool) (time.Duration, bool) {
+	if holds {
+		w.stages[condition] = moveStage{since: w.now}
+	}
+	stage, seen := w.stages[condition]
+	return w.now - stage.since, seen
+}
 
 func (w *moveWorld) WatchPeriod() time.Duration { return 10 * time.Minute }
 
@@ -93,6 +99,7 @@ func (w *moveWorld) run(d time.Duration) {
 
 func TestMove(t *testing.T) {
 	failing := canary.Result{Regression: canary.ErrorRate}
+	overruled, ejected := policy.SourceHealth{Instances: 2, Healthy: 2, Overruled: 2}, policy.SourceHealth{Instances: 2, Unhealthy: 2}
 	for name, tc := range map[string]struct {
 		script      func(*moveWorld)
 		want, alert string
@@ -180,6 +187,85 @@ func TestMove(t *testing.T) {
 			},
 			"Watching 100, RolledBack 0", "ReleaseRolledBack",
 		},
+		"a wrong check on both sides holds the canary": {
+			func(w *moveWorld) {
+				w.request(100, 10)
+				w.health["vms"], w.health["pods"] = overruled, ejected
+				w.run(time.Hour)
+			},
+			"Progressing 10", "BothRevisionsFailing",
+		},
+		"the canary continues once the check is corrected": {
+			func(w *moveWorld) {
+				healthy := w.health["vms"]
+				w.request(100, 10)
+				w.health["vms"], w.health["pods"] = overruled, ejected
+				w.run(time.Minute)
+				w.health["vms"] = healthy
+				w.run(10 * time.Second)
+				w.health["pods"] = policy.SourceHealth{Instances: 2, Unhealthy: 2, Recovering: 2}
+				w.run(time.Minute)
+				w.health["pods"] = healthy
+				w.run(time.Hour)
+			},
+			"Progressing 10, Watching 100, Complete 100", "",
+		},
+		"a canary that also fails the corrected check is rolled back": {
+			func(w *moveWorld) {
+				healthy := w.health["vms"]
+				w.request(100, 10)
+				w.health["vms"], w.health["pods"] = overruled, ejected
+				w.run(time.Minute)
+				w.health["vms"] = healthy
+				w.run(time.Minute)
+			},
+			"Progressing 10, RolledBack 0", "ReleaseRolledBack",
+		},
+		"a wrong check excuses no closed ports": {
+			func(w *moveWorld) {
+				w.request(100)
+				w.health["vms"], w.health["pods"] = ejected, policy.SourceHealth{Instances: 2, Unhealthy: 2, Refusing: 2}
+				w.run(time.Minute)
+			},
+			"Watching 100, RolledBack 0", "ReleaseRolledBack",
+		},
+		"a dead target is not exchanged for a dead baseline": {
+			func(w *moveWorld) {
+				w.request(100)
+				w.health["vms"], w.health["pods"] = policy.SourceHealth{}, policy.SourceHealth{}
+				w.run(time.Minute)
+			},
+			"Watching 100", "BothRevisionsFailing",
+		},
+		"a withdrawn canary gets no traffic back": {
+			func(w *moveWorld) {
+				w.request(60)
+				w.run(time.Hour)
+				w.request(0)
+				w.health["vms"] = ejected
+				w.run(time.Hour)
+			},
+			"Watching 60, Complete 60, none", "",
+		},
+		"the last step of a migration can be rolled back": {
+			func(w *moveWorld) {
+				w.request(90)
+				w.run(time.Hour)
+				w.request(100)
+				w.health["pods"] = ejected
+				w.run(time.Minute)
+			},
+			"Watching 90, Complete 90, Watching 100, RolledBack 90", "ReleaseRolledBack",
+		},
+		"a wrong check excuses no failing requests": {
+			func(w *moveWorld) {
+				w.request(100, 10)
+				w.health["vms"], w.health["pods"] = policy.SourceHealth{Instances: 2, Unhealthy: 2, Answering: 2}, ejected
+				w.comparison = failing
+				w.run(time.Second)
+			},
+			"Progressing 10, RolledBack 0", "ReleaseRolledBack",
+		},
 		"a stopped baseline gets no traffic": {
 			func(w *moveWorld) {
 				w.request(100)
@@ -205,6 +291,13 @@ func TestMove(t *testing.T) {
 				t.Errorf("got %s with the alert %q, want %s with %q", got, w.alert, tc.want, tc.alert)
 			}
 		})
+	}
+}
+
+func TestMove_WithdrawalOfADeclaredCanaryIsFinal(t *testing.T) {
+	m := Move{}.Next(map[string]int{"stable": 90, "canary": 10}, map[string]int{"stable": 100, "canary": 0}, service.Strategy{}, time.Time{})
+	if m.Active() {
+		t.Errorf("a rollback would restore %v", m.From)
 	}
 }
 

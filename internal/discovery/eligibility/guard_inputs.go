@@ -48,6 +48,12 @@ func (s *State) Standing(c *Params) (st Standing) {
 	return st
 }
 
+// FailsCheck reports whether the instance's latest probes have failed, whatever its verdict.
+func (s *State) FailsCheck(c *Params) bool {
+	_, fail := s.Probes.latest(c, s.EvaluatedAt)
+	return fail
+}
+
 // latest reports whether a prober's latest probe passed, or else whether one failed. It includes
 // suspect probers.
 func (p *ProbeState) latest(c *Params, nowTick int64) (pass, fail bool) {

@@ -218,9 +218,18 @@ func (m serviceMap) sourceHealth(eval *evaluate.Evaluator, service string) map[s
 			if h.Unhealthy++; !rule.IsHardFailure() && instance.RequestsSucceed() {
 				h.Answering++
 			}
+			if rule.IsHardFailure() {
+				h.Refusing++
+			}
+			if instance.Recovering() {
+				h.Recovering++
+			}
 		default:
 			if h.Healthy++; health.HealthUnknown(instance) {
 				h.Unknown++
+			}
+			if instance.FailsCheck() {
+				h.Overruled++
 			}
 		}
 		out[name] = h
@@ -238,11 +247,13 @@ func (sh *shard) idleSources(name string, s *serviceState) (idle, failed []strin
 		return nil, nil
 	}
 	health, othersServe := sh.services.sourceHealth(sh.eval, name), false
+	_, checkCanPass := s.sources.Find(func(x policy.Source) bool { return x.Percent > 0 && health[x.Name].PassesCheck() })
 	for _, source := range s.sources.List {
 		switch h := health[source.Name]; {
 		case source.Percent == 0:
 		case h.Healthy > 0:
 			othersServe = true
+		case h.Answering > 0 && !checkCanPass: // the others do no better, and may be too small for its share
 		// The guard would admit a starting instance as soon as it failed. Deployed instances may need requests to wake.
 		case h.Unhealthy > 0, h.Starting > 0 && source.Type != policy.DeployedSource:
 			failed = append(failed, source.Name)

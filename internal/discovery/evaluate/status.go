@@ -86,6 +86,14 @@ func (s InstanceState) RequestsSucceed() bool {
 	return s.State.Standing(s.instance.params()).RequestsSucceed
 }
 
+// FailsCheck reports whether the instance's latest probes have failed, whatever its verdict.
+func (s InstanceState) FailsCheck() bool { return s.State.FailsCheck(s.instance.params()) }
+
+// Recovering reports whether probes have ejected the instance, and no signal is against it any more.
+func (s InstanceState) Recovering() bool {
+	return s.State.Rule == eligibility.FailingProbes && s.State.Standing(s.instance.params()).SignalsAgainst == 0
+}
+
 // HealthUnknown reports whether there is no recent evidence about one of the service's instances.
 func (h ServiceHealth) HealthUnknown(s InstanceState) bool {
 	return s.State.HealthUnknown(s.instance.params(), h.now)
