@@ -101,7 +101,7 @@ func TestKubernetes_ListedSourcesSelectPods(t *testing.T) {
 	t.Log("a selector that matches nothing is refused")
 	for _, typo := range []string{"service: legder", "service: ledger, port: wbe", "labels: {version: v9}"} {
 		r := w.run("set", "ledger", "sources={name: pods, kubernetes: {source: prod-1, namespace: books, "+typo+"}}")
-		if t.Log(r.all()); r.code != 2 {
+		if t.Log(r.all()); r.code != 2 || !strings.Contains(r.stderr, "and has none") {
 			t.Fatalf("%s: exit code %d, want a refusal", typo, r.code)
 		}
 	}

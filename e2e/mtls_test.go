@@ -231,7 +231,10 @@ func TestMTLS(t *testing.T) {
 	w.must("set", "ledger", "endpoints=https://"+address)
 	w.must("expose", "ledger")
 	writeTree(t, w.data, map[string]string{"policy.yaml": "mtls: true"})
-	w.must("set", "ledger", "policy=@"+filepath.Join(w.data, "policy.yaml"))
+	if r := w.run("set", "ledger", "policy=@"+filepath.Join(w.data, "policy.yaml")); r.code == 0 || !strings.Contains(r.stderr, "does not complete a handshake") {
+		t.Errorf("turning on mTLS: exit %d\n%s", r.code, r.all())
+	}
+	w.must("set", "ledger", "policy=@"+filepath.Join(w.data, "policy.yaml"), "--force")
 	explains("ledger", "wrong-identity")
 
 	t.Log("a CA rotation fails no request, even with a handshake for each")

@@ -210,7 +210,7 @@ func isFirstPort(v *view.Service, number string) bool {
 
 // dialEndpoint connects to an instance, with mutual TLS if it requires that. The control plane's machine is
 // trusted, so only an admin may reach its loopback addresses, except for the instances of a host that runs there.
-func (a *serviceAPI) dialEndpoint(ctx context.Context, service string, e *view.Endpoint, protocol string) (net.Conn, func(), error) {
+func (d *deps) dialEndpoint(ctx context.Context, service string, e *view.Endpoint, protocol string) (net.Conn, func(), error) {
 	ctx, cancel := context.WithTimeout(ctx, forwardDialTimeout)
 	defer cancel()
 	runsHere := func(h fleet.HostState) bool {
@@ -219,9 +219,9 @@ func (a *serviceAPI) dialEndpoint(ctx context.Context, service string, e *view.E
 	admin := identity.PeerFromContext(ctx).Grants().Allow(rbac.ConfigureCluster, rbac.Object{})
 	dialer := remote.Dialer{Deny: func(target netip.AddrPort) error {
 		switch ip := target.Addr(); {
-		case a.IsOwnAddress != nil && a.IsOwnAddress(target):
+		case d.IsOwnAddress != nil && d.IsOwnAddress(target):
 			return fmt.Errorf("%s belongs to the control plane", target)
-		case !ip.IsGlobalUnicast() && !admin && !slices.ContainsFunc(a.Hosts.States(), runsHere):
+		case !ip.IsGlobalUnicast() && !admin && !slices.ContainsFunc(d.Hosts.States(), runsHere):
 			return fmt.Errorf("only an admin may forward to %s, which is local to the control plane", ip)
 		}
 		return nil
@@ -234,7 +234,7 @@ func (a *serviceAPI) dialEndpoint(ctx context.Context, service string, e *view.E
 	if err != nil || !e.MTLS {
 		return socket, func() {}, err
 	}
-	conn, release, err := identity.ServiceClient{Credential: a.Credential, Revoked: a.Revocations}.Handshake(ctx, socket, service, protocol)
+	conn, release, err := identity.ServiceClient{Credential: d.Credential, Revoked: d.Revocations}.Handshake(ctx, socket, service, protocol)
 	if err != nil {
 		socket.Close()
 	}

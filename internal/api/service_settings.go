@@ -279,7 +279,7 @@ func (h *serviceSettings) store(ctx context.Context, c *settingsChange, spec *pb
 	steps := []func() error{
 		func() error { return h.storeSources(ctx, c, spec, owner) },
 		func() error { return h.storeContract(ctx, change, spec.GetHealth()) },
-		func() error { return h.storePolicy(ctx, change, spec, c.Force) },
+		func() error { return h.storePolicy(ctx, change, c, spec) },
 		func() error { return h.storeExposure(ctx, c, spec.GetExposure()) },
 	}
 	if c.Exists && c.Old == nil && spec != nil {
@@ -313,8 +313,8 @@ func (h *serviceSettings) storeContract(ctx context.Context, r settingsWrite, m 
 	return h.settings.SetContract(ctx, r, contract, m.GetProfile() != nil)
 }
 
-func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, spec *pb.ServiceSettings, force bool) error {
-	p := policy.DefaultPolicy()
+func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, c *settingsChange, spec *pb.ServiceSettings) error {
+	p, force := policy.DefaultPolicy(), c.Force
 	if err := cmp.Or(protoToStruct(spec.GetPolicy(), &p), protoToStruct(spec.GetDisruptionBudget(), &p.DisruptionBudget)); err != nil {
 		return errcode.New(errcode.Invalid, policyHint, "invalid policy: %w", err)
 	}
@@ -335,6 +335,12 @@ func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, spec
 	}
 	if err != nil {
 		return err
+	}
+	if spec != nil && !deployed && !force {
+		change := transportChange{service: r.Service, exists: c.Exists, old: old, next: p, oldSources: sourcesOf(c.Old), newSources: sourcesOf(spec)}
+		if err := h.checkTransport(ctx, change); err != nil {
+			return err
+		}
 	}
 	return h.settings.SetPolicy(ctx, r, p, force)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 // sourcesFixture changes the sources of the service hello.
@@ -307,7 +308,7 @@ func TestMTLS_IsNotTurnedOnUnderClientsThatCannotUseIt(t *testing.T) {
 	request := &pb.DeployRequest{Service: "web", Template: &pb.Template{Command: []string{"sleep"}}}
 	w.mustDeploy(request)
 	request.ExpectedGeneration, request.Template.Mtls = 1, true
-	static := &pb.ServiceSettings{Endpoints: oneEndpoint, Policy: &pb.ServicePolicy{Mtls: true}}
+	static := &pb.ServiceSettings{Endpoints: []*pb.StaticEndpoint{{Address: porttest.Free(t)}}, Policy: &pb.ServicePolicy{Mtls: true}}
 	for _, library := range []string{"gRPC Go 1.76 (xDS)", "consul", "node proxy"} {
 		w.configure(func(c *Config) {
 			c.Views = fixedClients{listed: routing.Subscriptions{Subscribers: []routing.Subscription{{Name: "a1/shop", Library: library}}}}
