@@ -103,7 +103,7 @@ type storedSources struct {
 	sourcesVersion, moveVersion uint64
 	// health has the present health of the sources. It is set by sourceHealth.
 	health map[string]policy.SourceHealth
-	// serving has the sources that serve. It is set by sourceHealth.
+	// serving has the sources that have traffic and serve it. It is set by sourceHealth.
 	serving []string
 	// doubtful has the sources with traffic and with unhealthy instances, which may serve although their health check
 	// is wrong: not every client reports its outcomes. It is set by sourceHealth.
@@ -201,10 +201,13 @@ func (d *deps) settledSourceHealth(service string) map[string]policy.SourceHealt
 func (d *deps) sourceHealth(old *storedSources, heirs succession) map[string]policy.SourceHealth {
 	old.health = d.settledSourceHealth(old.service)
 	for name, h := range old.health {
+		if old.sources.Weighted && !old.sources.HasTraffic(name) {
+			continue
+		}
 		if h.Serves() {
 			old.serving = append(old.serving, name)
 		}
-		if x, _ := old.sources.Get(name); h.Unhealthy > 0 && (x.Percent > 0 || !old.sources.Weighted) {
+		if h.Unhealthy > 0 {
 			old.doubtful = append(old.doubtful, name)
 		}
 	}

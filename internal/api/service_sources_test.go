@@ -257,6 +257,28 @@ func TestSources_WrongHealthCheckExcusesNoMove(t *testing.T) {
 	}
 }
 
+func TestSources_IdleSourceDoesNotBlockARepair(t *testing.T) {
+	w := newSourcesFixture(t)
+	agents := func(revision string) string {
+		return `{"name": "agents", "weight": 1, "registered": {"revision": "` + revision + `"}}`
+	}
+	w.wantShares("create", w.declare("hello", listing(agents("v1"), vm("b", 0))), "agents=100 b=0")
+	w.healthy("b")
+	w.wantShares("select another revision", w.declare("hello", listing(agents("v3"), vm("b", 0))), "agents=100 b=0")
+}
+
+func TestSources_ReplacedSourceIsNoRollbackTarget(t *testing.T) {
+	w := newSourcesFixture(t)
+	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))), "a=100 b=0")
+	w.healthy("a", "b")
+	w.wantShares("move", w.move("b", 100), "a=0 b=100 Watching")
+	untried := strings.Replace(vm("a", 0), "a.example", "c.example", 1)
+	w.wantShares("other addresses", w.declare("hello", listing(untried, vm("b", 100))), "a=0 b=100")
+	if err := errorOf(w.services.RollbackService(w.ctx, &pb.RollbackServiceRequest{Service: "hello"})); err == nil {
+		t.Error("the traffic returned to addresses that never had any")
+	}
+}
+
 func TestSources_UnknownHealthIsNotHealthy(t *testing.T) {
 	w := newSourcesFixture(t)
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))), "a=100 b=0")

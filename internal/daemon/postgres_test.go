@@ -284,7 +284,9 @@ func TestPostgres_FollowsItsNameToTheNewPrimary(t *testing.T) {
 
 	name.Redirect(promoted)
 	waitForOutput(t, data, "after", "set", "after", "endpoints="+porttest.Free(t))
-	wantContains(t, mustRun(t, data, "get", "services"), "before", "after")
+	for _, service := range []string{"before", "after"} { // the standby may have lacked a renewal of the lease, which causes an election
+		waitForOutput(t, data, service, "get", "services")
+	}
 }
 
 func TestRevoke_AppliesToAllReplicas(t *testing.T) {
