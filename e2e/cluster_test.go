@@ -135,6 +135,9 @@ func (p *cluster) addGatewayAt(name string, at gatewayOptions, token string) {
 	m := p.member(name, "gateway is up", func() *exec.Cmd {
 		args := append(p.commandLine(at.enter...), fairlead, "gateway", "--name", name, "--data", p.data, "--control", at.control,
 			"--listen", at.listen, "--host-listen", at.hostListen, "--pprof", "--ops", "127.0.0.1:0", "--token", token)
+		if at.enter != nil { // the test's clients are in another network namespace
+			args = append(args, "--local-network", "0.0.0.0/0")
+		}
 		return exec.Command(args[0], args[1:]...)
 	})
 	m.start()

@@ -41,7 +41,7 @@ func TestMachine_PowerLoss(t *testing.T) {
 	const outage = 10 * time.Minute
 	m.boot(time.Now().Add(-2 * outage))
 	m.install(deb)
-	m.configure("up", `gateway: ":80"`, `api: ":7700"`, "min-ready: 200ms", "rollback-window: 1s", "volume: {data: /srv/data}",
+	m.configure("up", `gateway: ":80"`, "local-network: [10.0.2.0/24]", `api: ":7700"`, "min-ready: 200ms", "rollback-window: 1s", "volume: {data: /srv/data}",
 		"insecure-registry: ["+fromMachine(registry.Address+", ")+fromMachine(gone.Address+", ")+fromMachine(stalling.address)+"]")
 	m.shell(`mkdir /srv/data; systemctl enable fairlead@up; sync
 		echo data >/var/lib/unsynced; sync /var/lib

@@ -70,7 +70,7 @@ func (m *packageTest) checkCompletion() {
 
 func (m *packageTest) checkOneServer() {
 	m.step("one server")
-	m.configure("up", `gateway: ":80"`, `api: ":7700"`, "min-ready: 200ms", "volume: {data: /srv/data}",
+	m.configure("up", `gateway: ":80"`, "local-network: [10.0.2.0/24]", `api: ":7700"`, "min-ready: 200ms", "volume: {data: /srv/data}",
 		"insecure-registry: "+m.registryAddress())
 	m.shell(`install -d -o 101 /srv/data
 		systemctl enable --now fairlead@up
@@ -140,7 +140,7 @@ func (m *packageTest) checkOrdinaryUser() {
 	m.shell(`useradd --uid 1000 --create-home dev
 		sysctl net.ipv4.ip_unprivileged_port_start=80
 		systemctl start user@1000
-		` + asUser + `systemd-run --user --scope fairlead up --gateway :80 --api :7700 --min-ready 200ms \
+		` + asUser + `systemd-run --user --scope fairlead up --gateway :80 --local-network 10.0.2.0/24 --api :7700 --min-ready 200ms \
 			--insecure-registry ` + m.registryAddress() + ` &>/run/up.log &
 		echo $! >/run/up.pid`)
 	m.await("grep -q 'fairlead is up' /run/up.log")

@@ -107,7 +107,8 @@ func (r *region) startControl() {
 }
 
 func (r *region) startGateway() {
-	r.gateway = r.startRole("gateway", "--listen", r.ip+":8080", "--host-listen", r.ip+":7702", "--peer-listen", r.ip+":8443")
+	r.gateway = r.startRole("gateway", "--listen", r.ip+":8080", "--host-listen", r.ip+":7702", "--peer-listen", r.ip+":8443",
+		"--local-network", "0.0.0.0/0")
 }
 
 // startRole starts a role, and creates its join token if this is its first start.

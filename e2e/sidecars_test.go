@@ -28,7 +28,7 @@ stringData:
 ---
 apiVersion: serving.knative.dev/v1
 kind: Service
-metadata: {name: web}
+metadata: {name: web, labels: {networking.knative.dev/visibility: public}}
 spec:
   template:
     metadata:

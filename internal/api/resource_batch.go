@@ -216,7 +216,10 @@ func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse
 			if kind, _ := apikind.SpecOf(r); kind != k || listsDeployed(r) != listingDeployed {
 				continue
 			}
-			result, err := b.applyResource(r, resource.Options{Force: req.GetForce(), Merge: req.GetMerge(), Fields: req.GetFields(), Set: req.GetSet()})
+			result, err := b.applyResource(r, resource.Options{
+				Force: req.GetForce(), Merge: req.GetMerge(), Fields: req.GetFields(), Set: req.GetSet(),
+				Opens: slices.Contains(req.GetOpenedServices(), r.GetName()),
+			})
 			if out.Results = append(out.Results, result); err != nil {
 				return err
 			}

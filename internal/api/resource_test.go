@@ -361,7 +361,7 @@ func TestResources_MergeRemovesOnlyTheFieldsOfItsOwnSet(t *testing.T) {
 		{"", "", callers},
 		{"platform/file.yaml", health, health},
 	} {
-		w.mustApply(resources(`{"name": "pay", "service": {`+step.spec+`}}`), `"merge": true, "set": "`+step.set+`"`)
+		w.mustApply(resources(`{"name": "pay", "service": {`+step.spec+`}}`), `"merge": true, "openedServices": ["pay"], "set": "`+step.set+`"`)
 		w.expectSpec("service/pay", "{"+step.want+"}")
 	}
 }
@@ -641,7 +641,7 @@ func TestResources_PrivateRevisionStaysPrivateUntilItIsReplaced(t *testing.T) {
 	w.mustApply(payDeploy, resources(`{"name": "pay-api", "service": {"policy": {"allowedCallers": ["service/web"]}}}`), `"merge": true`)
 	w.put(service.KindRevision.Name, "pay-api-00001", service.Revision{Name: "pay-api-00001", Service: "pay-api", Number: 1, Digest: "older"})
 	w.put(service.KindCatalog.Name, "pay-api", service.Catalog{Service: "pay-api", Latest: "pay-api-00001"})
-	open, before := resources(`{"name": "pay-api", "service": {}}`)+`, "merge": true`, w.state()
+	open, before := resources(`{"name": "pay-api", "service": {}}`)+`, "merge": true, "openedServices": ["pay-api"]`, w.state()
 	if _, err := w.apply(open); !errcode.HasReason(err, "ReleasePending") || w.state() != before {
 		t.Errorf("error = %v, want ReleasePending and no change", err)
 	}

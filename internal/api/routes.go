@@ -78,6 +78,11 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 	if err != nil {
 		return err
 	}
+	if undoesCommand(c) && rules.DropsAccessControl(&old, &route.Set) {
+		return errcode.New(errcode.Invalid, "add the protection to the manifest, or add --force",
+			"this would remove an allow list or authentication from a route that a command has changed since the last apply").
+			WithReason(reasonRestrictionRemoved)
+	}
 	if len(route.Users) > 0 {
 		if err := hashPasswords(route.Users, workloadpb.CompileRoute(c.Name, c.Old).Users); err != nil {
 			return err

@@ -70,7 +70,7 @@ func (a *serviceAPI) storeDeployment(ctx context.Context, request desired.Reques
 		DeployEdit: service.DeployEdit{
 			Template: workloadpb.TemplateFromProto(req.GetTemplate()), Instances: int(req.GetInstances()),
 			HostNames: req.GetHostNames(), NoTraffic: req.GetNoTraffic(), Tag: req.GetTag(), DependsOn: req.GetDependsOn(),
-			Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
+			Labels: req.GetLabels(), Annotations: req.GetAnnotations(), Visibility: service.StatedVisibility(req.GetClusterLocal(), req.GetPublic()),
 			Autoscaling: workloadpb.AutoscalingFromProto(req.GetAutoscaling()), ZeroInstances: req.GetZeroInstances(),
 			Strategy: workloadpb.StrategyFromProto(req.GetStrategy()), StrategyOverride: workloadpb.StrategyFromProto(req.GetStrategyOverride()),
 		},

@@ -178,6 +178,9 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 	if len(c.New.GetEndpoints()) > 0 && len(c.New.GetSources()) > 0 {
 		return errcode.New(errcode.Invalid, "remove one of them", "a service cannot have both endpoints and sources")
 	}
+	if err := h.keepRestrictions(ctx, c); err != nil {
+		return err
+	}
 	before, err := h.state.Access(ctx, c.Name)
 	if err == nil && !c.Exists {
 		err = cmp.Or(h.unroute(ctx, c.Name), h.declare(ctx, c.Name))

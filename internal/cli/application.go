@@ -158,7 +158,7 @@ func (inv *invocation) withSiblings(cl *client, req *pb.DeployRequest) (_ *pb.Ap
 		default:
 			apply.Deploys = append(apply.Deploys, &pb.DeployRequest{
 				Service: m.name, ExpectedGeneration: m.generation, Template: t, DependsOn: s.GetDependsOn(), Strategy: s.GetStrategy(),
-				HostNames: s.GetHostNames(), ClusterLocal: s.GetClusterLocal(), Labels: s.GetLabels(), Annotations: s.GetAnnotations(),
+				HostNames: s.GetHostNames(), Labels: s.GetLabels(), Annotations: s.GetAnnotations(),
 			})
 			users = append(users, serviceImageUser(apply.Deploys[len(apply.Deploys)-1], s))
 		}

@@ -15,7 +15,6 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
@@ -55,8 +54,6 @@ func (f fileFlags) read(c *invocation) (names []string, texts [][]byte, err erro
 		if names, err = findManifests(first, map[string]bool{}); err != nil {
 			return nil, nil, errcode.New(errcode.Invalid, "", "cannot read %s: %w", first, err)
 		}
-	} else if override := compose.OverrideFile(first); len(names) == 1 && override != "" {
-		names = []string{first, override}
 	}
 	for _, name := range names {
 		text, readErr := c.readInput(name)
@@ -246,6 +243,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 			fmt.Fprintf(c.env.Stderr, "%s: %s\n", set.services[i].Name, sanitize(d.GetMessage()))
 		}
 	}
+	set.printAccess(c, cl, resp)
 	op := cmd.operation("", "deploy", 0)
 	op.follow = !cmd.watching
 	members := appliedMembers(req, resp)

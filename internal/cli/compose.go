@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -38,9 +39,6 @@ func (f fileFlags) translateCompose(c *invocation, names []string, texts [][]byt
 	case i > 0 || names[0] != f.Files[0]:
 		return nil, errcode.New(errcode.Invalid, "apply it by itself, with -f "+names[i], "%s is a Compose file, not a manifest", names[i])
 	}
-	if len(names) > len(f.Files) {
-		fmt.Fprintf(c.env.Stderr, "Merging %s into %s.\n", sanitize(names[1]), sanitize(names[0]))
-	}
 	var files []compose.File
 	for i, name := range names {
 		files = append(files, compose.File{Name: name, Text: texts[i]})
@@ -60,21 +58,33 @@ func (f fileFlags) translateCompose(c *invocation, names []string, texts [][]byt
 // keepSettings gives a workload from a Compose file the deployed settings that the file cannot know.
 func (set *manifestSet) keepSettings(c *invocation, cl *client, s *manifest.Service, deployed *fairleadv1.Service) error {
 	if set.compose == nil {
+		s.KeepMTLS(deployed)
 		return nil
 	}
 	if set.compose.FitPorts(s, workloadpb.TemplateFromProto(liveTemplate(deployed))) {
 		set.resources = slices.DeleteFunc(set.resources, func(r *fairleadv1.Resource) bool { return r.GetName() == s.Name && r.GetService() != nil })
 	}
-	for _, r := range set.resources {
-		if r.GetName() == s.Name && r.GetService().GetPolicy() != nil && deployed != nil && !deployed.GetDeleted() {
-			stored, err := c.getResource(cl, ref{serviceKind, s.Name})
-			if err != nil && !errors.Is(err, errcode.NotFound) {
-				return err
-			}
-			set.compose.KeepPolicy(s.Name, r.GetService(), stored.GetService().GetPolicy())
+	if err := set.compose.Keep(s, deployed); err != nil {
+		return err
+	}
+	i := slices.IndexFunc(set.resources, func(r *fairleadv1.Resource) bool { return r.GetName() == s.Name })
+	if i < 0 { // a pool or job has no settings
+		return nil
+	}
+	var stored *fairleadv1.Resource
+	if deployed == nil || deployed.GetDeleted() {
+		deployed = nil
+	} else {
+		var err error
+		if stored, err = c.getResource(cl, ref{serviceKind, s.Name}); err != nil && !errors.Is(err, errcode.NotFound) {
+			return err
 		}
 	}
-	return set.compose.Keep(s, deployed)
+	set.compose.KeepAccess(s, set.resources[i].GetService(), deployed, stored.GetService().GetPolicy())
+	if s.Visibility == service.Public && !slices.Contains(set.opened, s.Name) {
+		set.opened = append(set.opened, s.Name)
+	}
+	return nil
 }
 
 // changedSecret returns the name of a stored secret that the set would update or stop using. A secret

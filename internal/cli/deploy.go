@@ -34,7 +34,7 @@ type deployCmd struct {
 
 	Instances  *int32   `group:"Service" placeholder:"N" help:"Fixed number of instances, which may be 0 for a pool. Turns autoscaling off. Default: 1."`
 	HostName   []string `group:"Service" sep:"none" placeholder:"HOST[/PATH]" help:"Additional host name to route to the service. With a path, only the requests below it, unchanged. May be repeated. Replaces the current list; an empty value clears it."`
-	Visibility *string  `group:"Service" enum:"public,cluster-local" placeholder:"MODE" help:"public (default), or cluster-local to stay off public listeners."`
+	Visibility *string  `group:"Service" enum:"public,cluster-local" placeholder:"MODE" help:"public, or cluster-local to stay off public listeners. Default: the current one, or public. Without a host name or a route, even a public service is served only to local clients."`
 	Label      []string `group:"Service" sep:"none" placeholder:"K=V" help:"Set a label of the service; K- removes it. May be repeated."`
 	Readiness  *string  `group:"Service" enum:"evidence,follow" placeholder:"MODE" help:"Set the readiness in the service's policy. Use follow for a primary with standbys: one ready instance is enough, and the handover is exclusive unless --handover is given."`
 
@@ -264,7 +264,8 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		req.HostNames = nonEmpty(cmd.HostName)
 	}
 	if cmd.Visibility != nil {
-		req.ClusterLocal = *cmd.Visibility != "public"
+		req.ClusterLocal = service.Visibility(*cmd.Visibility) == service.ClusterLocal
+		req.Public = !req.ClusterLocal
 	}
 	maps.Copy(req.Labels, base.GetLabels())
 	return req, executable, editMap(req.Labels, "--label", cmd.Label)

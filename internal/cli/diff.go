@@ -69,6 +69,7 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 		fmt.Fprintln(c.env.Stderr, "warning: only the templates are compared:", sanitize(err.Error()))
 		return nil, true, nil
 	}
+	set.printDeployedAccess(c, resp)
 	for _, r := range resp.GetResults() {
 		name := resultName(r)
 		if set.deploys(r) {

@@ -28,6 +28,7 @@ type manifestSet struct {
 	secrets     map[string]manifest.Secret
 	keptSecrets []string // declared without their values
 	keep        []string // see ApplyResourcesRequest
+	opened      []string // see ApplyResourcesRequest.opened_services
 	resources   []*fairleadv1.Resource
 	compose     *compose.Application // nil unless the manifests are its translation
 }
@@ -59,7 +60,7 @@ func (set manifestSet) deploys(r *fairleadv1.ResourceResult) bool {
 func (set manifestSet) request(force bool) *fairleadv1.ApplyResourcesRequest {
 	req := &fairleadv1.ApplyResourcesRequest{
 		Resources: slices.Clone(set.resources), KeptSecrets: set.keptSecrets, Merge: true, Set: set.name, Prune: set.prune, Force: force,
-		Keep: set.keep,
+		Keep: set.keep, OpenedServices: set.opened,
 	}
 	for _, name := range slices.Sorted(maps.Keys(set.secrets)) {
 		s := set.secrets[name]
@@ -135,6 +136,7 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 	case file.Empty() && !f.Prune:
 		return set, errcode.New(errcode.Invalid, hint, "%s contains no manifests", fileLabel(f.Files[0]))
 	}
+	set.opened = file.Opened
 	if set.resources = file.Resources; !file.Empty() {
 		for _, name := range file.Skipped {
 			set.keep = append(set.keep, "Service/"+name)
@@ -272,9 +274,6 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 		if len(s.Traffic) == 0 && slices.ContainsFunc(s.base.GetTraffic(), pinned) && !c.nextDeployUnpins(cl, s.base) {
 			fmt.Fprintf(c.env.Stderr, "warning: the traffic of %s is pinned, so this manifest's template may not be what serves; "+
 				"to end that, run: fairlead traffic %[1]s LATEST=100\n", s.Name)
-		}
-		if s.base.GetClusterLocal() && !s.ClusterLocal {
-			fmt.Fprintf(c.env.Stderr, "warning: %s is cluster-local, and this manifest makes it public\n", s.Name)
 		}
 	}
 	for _, j := range set.jobs {

@@ -393,23 +393,37 @@ func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
 		inv.out.line("%s (once its certificate is issued; see `fairlead status %s`)", pending, op.service)
 		return
 	}
-	host := naming.LocalHost(op.service)
-	if op.tag != "" {
-		tagged := op.tag + naming.TagSeparator + host
-		host, url = tagged, strings.Replace(url, host, tagged, 1)
-	}
 	gateway := ""
 	// The deploy has succeeded, so a failed lookup is not an error.
 	if info, err := cl.admin.GetInfo(inv.ctx, &fairleadv1.GetInfoRequest{}); err == nil {
 		gateway = info.GetGatewayUrl()
 	}
-	// The service's certificate may not cover the tag, and NAME.localhost reaches only a local gateway.
-	if !secure && !isRemoteURL(gateway) {
-		inv.out.line("%s", url)
+	host, prefix := naming.LocalHost(op.service), ""
+	if op.tag != "" {
+		prefix = op.tag + naming.TagSeparator
+	}
+	if isRemoteURL(gateway) {
+		printRemoteCommand(inv, s.GetAccess(), prefix, gateway)
+		return
+	}
+	if !secure { // the service's certificate may not cover the tag
+		inv.out.line("%s", strings.Replace(url, host, prefix+host, 1))
 	}
 	if gateway != "" {
-		inv.out.line("curl -H 'Host: %s' %s", host, gateway)
+		inv.out.line("curl -H 'Host: %s' %s", prefix+host, gateway)
 	}
+}
+
+// printRemoteCommand prints a curl command for a gateway that does not serve NAME.localhost to this client, or else
+// why there is none. prefix selects a tag.
+func printRemoteCommand(inv *invocation, access *fairleadv1.Condition, prefix, gateway string) {
+	first, _, _ := strings.Cut(access.GetDetails()["hosts"], ",")
+	if first == "" {
+		inv.out.line("%s", access.GetMessage())
+		return
+	}
+	host, path := naming.CutPath(strings.Replace(first, "*", "www", 1))
+	inv.out.line("curl -H 'Host: %s' %s%s", prefix+host, gateway, strings.TrimPrefix(path, "/"))
 }
 
 // pendingURL returns the URL that the service has once gateways have obtained a certificate for it, or "".

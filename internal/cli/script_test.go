@@ -553,6 +553,7 @@ func (p *fakeServer) finishDeploy(d service.Desired) error {
 func updatedCatalog(d service.Desired, c service.Catalog, latest string) service.Catalog {
 	primary := service.Primary(c.Traffic)
 	c.Service, c.ObservedGeneration, c.Latest, c.Traffic = d.Service, d.Generation, latest, nil
+	c.ClusterLocal = d.ClusterLocal
 	for _, t := range d.Traffic {
 		name := cmp.Or(t.Revision, latest)
 		c.Traffic = append(c.Traffic, service.TrafficShare{Revision: name, Percent: t.Percent, Tag: t.Tag, Group: name})

@@ -57,7 +57,7 @@ func newCertificateManager(o options.Listeners, cfg https.Config, acmeCfg https.
 func (g *gatewayRole) configureListeners(cfg enroll.Config, o options.Listeners, dir string) (gateway.ListenerConfig, error) {
 	out := gateway.ListenerConfig{
 		Internal: o.InternalListen, Peer: o.PeerListen, HTTPS: o.HTTPS, Redirect: o.HTTPSRedirect, ProxyProtocol: o.ProxyProtocol,
-		Listen: keptSockets.listen,
+		LocalNetworks: o.LocalNetworks, Listen: keptSockets.listen,
 	}
 	if o.HTTPS == "" {
 		return out, nil

@@ -87,9 +87,9 @@ func (c *passwordChecker) check(ctx context.Context, p *protection, client netip
 }
 
 // checkPassword performs basic authentication. If that fails, it responds and returns false.
-func (x *exchange) checkPassword(client netip.Addr) bool {
+func (x *exchange) checkPassword(r *http.Request, client netip.Addr) bool {
 	// The instance could take the user's name from a second field.
-	if user, text, ok := x.r.BasicAuth(); ok && len(x.r.Header["Authorization"]) == 1 {
+	if user, text, ok := r.BasicAuth(); ok && len(r.Header["Authorization"]) == 1 {
 		if ok, err := x.g.passwords.check(x.ctx, x.protection, client, user, text); err != nil {
 			return x.refuseUndecided("cannot check the password: too many others are waiting")
 		} else if ok {
@@ -111,12 +111,12 @@ func (x *exchange) refuseUndecided(text string) bool {
 }
 
 // askAuthService performs forward authentication. If that fails, it responds and returns false.
-func (x *exchange) askAuthService(client netip.Addr) bool {
+func (x *exchange) askAuthService(r *http.Request, client netip.Addr) bool {
 	auth := x.protection.ForwardAuth
 	if auth.Service == "" {
 		return x.refuseUndecided("cannot authenticate the request: the route's authentication service was deleted")
 	}
-	answer, problem := x.callAuthService(client)
+	answer, problem := x.callAuthService(r, client)
 	switch {
 	case problem != "":
 		return x.refuseUndecided("cannot ask service " + auth.Service + " to authenticate the request: " + problem)
@@ -147,7 +147,7 @@ func (x *exchange) askAuthService(client netip.Addr) bool {
 
 // callAuthService describes the request to the authentication service, in an exchange of its own. It returns
 // the complete answer, or else an error code.
-func (x *exchange) callAuthService(client netip.Addr) (_ *authAnswer, problem string) {
+func (x *exchange) callAuthService(request *http.Request, client netip.Addr) (_ *authAnswer, problem string) {
 	auth := x.protection.ForwardAuth
 	svc := x.g.router.index.liveService(auth.Service)
 	u, err := url.ParseRequestURI(cmp.Or(auth.Path, "/"))
@@ -158,12 +158,12 @@ func (x *exchange) callAuthService(client netip.Addr) (_ *authAnswer, problem st
 	defer cancel()
 	defer context.AfterFunc(x.ctx, cancel)()
 	// The service must see the name that selected the rule, because its own rules may depend on that.
-	_, host, _ := naming.CutTag(normalizeHostname(x.r.Host))
-	described, _ := ruleRequest(x.r, host)
-	if _, port, err := net.SplitHostPort(x.r.Host); err == nil {
+	_, host, _ := naming.CutTag(normalizeHostname(request.Host))
+	described, _ := ruleRequest(request, host)
+	if _, port, err := net.SplitHostPort(request.Host); err == nil {
 		host += ":" + port
 	}
-	h := headersForAuthentication(x.r.Header)
+	h := headersForAuthentication(request.Header)
 	for name, value := range map[string]string{
 		"X-Forwarded-Method": described.Method, "X-Forwarded-Proto": described.Scheme, "X-Forwarded-Host": host,
 		"X-Forwarded-Uri": described.Path + strings.Repeat("?", min(1, len(described.Query))) + described.Query,

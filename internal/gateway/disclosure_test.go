@@ -50,7 +50,7 @@ func TestErrorResponse_DetailsOnlyForLocalClients(t *testing.T) {
 			for name, code := range codes {
 				req := r.request("POST", name+".localhost", "/", nil)
 				if tc.header != "" {
-					req.Header.Set(tc.header, "192.0.2.1")
+					req.Header.Set(tc.header, "127.0.0.1")
 				}
 				resp, body := r.do(req)
 				if got := resp.Header.Get("Fairlead-Error"); got != code {

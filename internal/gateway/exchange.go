@@ -168,14 +168,8 @@ func (x *exchange) route(ix *routeIndex) bool {
 	}
 	to := ix.followSession(x.r, ix.selectTarget(x.r))
 	x.svc, x.entry.Tag, x.decision = to.svc, to.tag, to.decision
-	if to.vouched != nil {
-		x.vouched = http.Header{}
-		for _, name := range to.vouched {
-			x.vouched[name] = nil
-		}
-	}
 	switch {
-	case len(to.protections) > 0 && !x.admit(to.protections):
+	case !x.admit(x.r, to):
 	case x.svc != nil:
 		return true
 	case x.decision != nil:

@@ -151,7 +151,7 @@ func twoRegions(t *testing.T, change ...func(*gateway.Config)) (eu, us *region) 
 func (r *region) callAsPeer(c *credential.Credential) (crossregion.Refusal, error) {
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{c.TLS}}}
 	req, _ := http.NewRequest(http.MethodGet, "https://"+r.peerAddress(), nil)
-	req.Header = crossregion.RequestHeader(http.Header{}, "hello")
+	req.Header = crossregion.RequestHeader(http.Header{}, "hello", crossregion.Client{})
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		return "", err
@@ -240,8 +240,8 @@ func TestPeerListener_AcceptsOnlyGatewaysOfThePeer(t *testing.T) {
 	hidden := route("hello", 1)
 	hidden.Visibility = routing.Hidden
 	us.tables.publish(2, hidden)
-	if refusal, err := us.callAsPeer(eu.ca.issue("eu", "gateway")); refusal != "" || err != nil {
-		t.Errorf("an exported service that is hidden from local listeners: refusal = %q, %v", refusal, err)
+	if refusal, err := us.callAsPeer(eu.ca.issue("eu", "gateway")); refusal != crossregion.RefusedDenied || err != nil {
+		t.Errorf("an unknown client of a service that is hidden from local listeners: refusal = %q, %v", refusal, err)
 	}
 	revoked := eu.asPeer()
 	revoked.Revoked = []string{"gateway/g1"}

@@ -23,7 +23,7 @@ func (c *crossing) forward(to *crossregion.Gateway) (retry bool) {
 	a.call.HTTP2, a.call.VerifyIdle, a.call.OnInterim = !a.upgrading, true, x.interim.forward
 	var req http.Request
 	a.buildRequest(&req)
-	req.Header = crossregion.RequestHeader(req.Header, x.svc.name)
+	req.Header = crossregion.RequestHeader(req.Header, x.svc.name, x.describeClient())
 	if n := req.ContentLength; !x.info.grpc && (n < 0 || n > uploadBufferSize) {
 		req.Header.Set("Expect", "100-continue") // keeps the body for another attempt until the peer accepts
 	}
@@ -55,7 +55,7 @@ func (c *crossing) forward(to *crossregion.Gateway) (retry bool) {
 // forwardTCP is like forward for a connection. Any failure is safe to retry, because nothing was sent.
 func (c *crossing) forwardTCP(to *crossregion.Gateway) (retry bool) {
 	g, service, t := c.x.g, c.x.svc.name, c.x.tunnel
-	server, reason, err := to.Connect(c.x.ctx, service)
+	server, reason, err := to.Connect(c.x.ctx, service, c.x.describeClient())
 	switch {
 	case err != nil:
 		to.Failed(service, upstream.Unreachable, err)

@@ -154,7 +154,7 @@ func headersForAuthentication(request http.Header) http.Header {
 
 // isProxied reports whether a request header claims to have passed through a proxy.
 func isProxied(h http.Header) bool {
-	return h["Forwarded"] != nil || h["X-Forwarded-For"] != nil || h["X-Real-Ip"] != nil || h["Via"] != nil
+	return slices.ContainsFunc(rules.ProxyHeaders, func(name string) bool { return h[name] != nil })
 }
 
 func peerIP(address string) string {

@@ -51,7 +51,7 @@ func TestHostIndex_VisibilityWildcardsAndTags(t *testing.T) {
 		var got [2]string
 		for i, kind := range []ListenerKind{HTTPListener, InternalListener} {
 			ctx := context.WithValue(t.Context(), listenerKey{}, servedListener{kind: kind})
-			if to := ix.selectTarget((&http.Request{Host: host}).WithContext(ctx)); to.svc != nil {
+			if to := ix.selectTarget((&http.Request{Host: host, RemoteAddr: "127.0.0.1:1"}).WithContext(ctx)); to.svc != nil {
 				got[i] = strings.TrimSpace(to.svc.name + " " + to.tag)
 			}
 		}

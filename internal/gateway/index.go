@@ -177,6 +177,9 @@ const (
 	declaredName                  // listed in the route, or NAME.localhost of a deleted service
 )
 
+// isBuiltIn reports whether c is for a name that every service has.
+func (c claim) isBuiltIn() bool { return c.svc != nil && c.kind < aliasName }
+
 // compareClaims orders the claims on one name: by kind, then live services first, then older routes.
 func compareClaims(a, b claim) int {
 	if a.kind == b.kind && a.svc.deleted != b.svc.deleted {

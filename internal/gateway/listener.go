@@ -56,6 +56,9 @@ type ListenerConfig struct {
 	Redirect bool
 	// ProxyProtocol lets trusted proxies send a PROXY header to the HTTP and HTTPS listeners.
 	ProxyProtocol bool
+	// LocalNetworks lists the clients, besides those on loopback, to which the HTTP and HTTPS listeners serve
+	// built-in names such as NAME.localhost.
+	LocalNetworks []netip.Prefix
 	// Listen, if set, replaces [net.Listen], also for the ports of TCP services.
 	Listen func(network, address string) (net.Listener, error)
 }
@@ -129,7 +132,7 @@ func (s *Listeners) Serve(srv *http.Server, wrap func(l net.Listener, name strin
 		if kind == HTTPSListener {
 			l = tls.NewListener(l, s.cfg.Certificates.TLSConfig())
 		}
-		go func() { errs <- srv.Serve(servedListener{l, kind, s.trusted}) }()
+		go func() { errs <- srv.Serve(servedListener{l, kind, s.trusted, s.cfg.LocalNetworks}) }()
 	}
 	return <-errs
 }
@@ -139,6 +142,7 @@ type servedListener struct {
 	net.Listener
 	kind    ListenerKind
 	trusted TrustedProxies
+	local   []netip.Prefix
 }
 
 type listenerKey struct{}

@@ -71,15 +71,15 @@ func (c *crossing) serveGuestTCP(g *Gateway, w http.ResponseWriter, r *http.Requ
 	_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\n\r\n") // a failure also ends the tunnel
 	open, ended := context.WithCancel(context.Background())
 	for c.x.proxyTCP(&tcpTunnel{client: conn}, ended); retry.Sleep(open, time.Second); {
-		if !g.regions.Allows(r, c.guest) {
+		svc := g.router.index.liveService(c.guest.Service) // the connections of a deleted service may finish
+		if !g.regions.Allows(r, c.guest) || svc != nil && !g.router.mayReach(svc, c.guest.Client) {
 			c.x.tunnel.reset()
 		}
 	}
 }
 
 // routeGuest selects the service of a request from a peer. It refuses the request before its body is
-// read, so that the sender still has all of it. The route's visibility does not apply, because the peer is
-// authenticated, and has applied its own rules to the client.
+// read, so that the sender still has all of it.
 func (c *crossing) routeGuest(ix *routeIndex) bool {
 	svc := ix.liveService(c.guest.Service)
 	if svc == nil {
@@ -87,12 +87,17 @@ func (c *crossing) routeGuest(ix *routeIndex) bool {
 		c.x.fail(http.StatusServiceUnavailable, "not-exposed", "gateways do not serve service "+c.guest.Service)
 		return false
 	}
+	if !c.x.g.router.mayReach(svc, c.guest.Client) {
+		c.refusal = crossregion.RefusedDenied
+		c.x.fail(http.StatusServiceUnavailable, "denied", "service "+c.guest.Service+" does not admit this client")
+		return false
+	}
 	c.x.svc = svc
 	_, supply := c.x.selectSupply()
 	if supply != dispatch.Available {
 		c.refuseUnavailable(supply)
 	}
-	return supply == dispatch.Available
+	return supply == dispatch.Available && c.x.protectGuest(ix, c.guest.Client)
 }
 
 func (c *crossing) refuseUnavailable(supply dispatch.Supply) {

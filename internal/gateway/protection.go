@@ -87,10 +87,20 @@ type applied struct {
 	only rules.Controls
 }
 
-// admit enforces a request's protections. If one refuses it, admit responds and returns false. Rate limits precede
-// authentication, so that they limit guessing.
-func (x *exchange) admit(list []applied) bool {
-	client, _ := netip.ParseAddr(x.g.cfg.TrustedProxies.ClientIP(x.r)) // an invalid one is in no network
+// admit enforces the protections that were selected for r, the request as its client sent it. If one refuses it, admit
+// responds and returns false. Rate limits precede authentication, so that they limit guessing.
+func (x *exchange) admit(r *http.Request, to selection) bool {
+	if to.vouched != nil {
+		x.vouched = http.Header{}
+		for _, name := range to.vouched {
+			x.vouched[name] = nil
+		}
+	}
+	list := to.protections
+	if len(list) == 0 {
+		return true
+	}
+	client, _ := netip.ParseAddr(x.g.cfg.TrustedProxies.ClientIP(r)) // an invalid one is in no network
 	client = client.Unmap().WithZone("")
 	for _, p := range list {
 		x.protection = p.protection
@@ -116,12 +126,12 @@ func (x *exchange) admit(list []applied) bool {
 		return x.refuseBody()
 	}
 	if i := slices.IndexFunc(list, func(p applied) bool { return p.only&rules.Password != 0 }); i >= 0 {
-		if x.protection = list[i].protection; !x.checkPassword(clientKey(client)) {
+		if x.protection = list[i].protection; !x.checkPassword(r, clientKey(client)) {
 			return false
 		}
 	}
 	for _, p := range list {
-		if x.protection = p.protection; p.only&rules.Approval != 0 && !x.askAuthService(client) {
+		if x.protection = p.protection; p.only&rules.Approval != 0 && !x.askAuthService(r, client) {
 			return false
 		}
 	}
@@ -156,6 +166,9 @@ func (x *exchange) refuseWith(status int, code, page string) bool {
 	h := x.finalHeader()
 	x.editResponse(h)
 	h[errorHeader], h["X-Request-Id"] = []string{code}, x.info.id
+	if x.crossing != nil {
+		x.crossing.markIfNotExecuted(status, h)
+	}
 	_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now().Add(clientIdleTimeout))
 	x.w.WriteHeader(status)
 	_, _ = io.WriteString(x.w, page) // the client has gone, or the status allows no body

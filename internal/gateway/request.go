@@ -18,6 +18,7 @@ import (
 type requestInfo struct {
 	id           []string // the X-Request-Id field
 	proxied      bool     // the request claims to come through a proxy
+	credentials  []string // the Authorization field
 	upgrade      string   // requested protocols, if any
 	grpc         bool
 	callDeadline time.Time // from grpc-timeout; zero if there is none
@@ -25,7 +26,7 @@ type requestInfo struct {
 
 func inspectRequest(r *http.Request, now time.Time) requestInfo {
 	info := requestInfo{
-		id: r.Header["X-Request-Id"], proxied: isProxied(r.Header),
+		id: r.Header["X-Request-Id"], proxied: isProxied(r.Header), credentials: r.Header["Authorization"],
 		upgrade: requestedUpgrade(r), grpc: isGRPC(r),
 	}
 	if len(info.id) != 1 || info.id[0] == "" {
@@ -105,6 +106,10 @@ func (a *attempt) buildRequest(out *http.Request) {
 	case !x.info.callDeadline.IsZero() && a.start.Sub(x.start) > time.Millisecond:
 		out.Header = maps.Clone(r.Header)
 		setGRPCTimeout(out.Header, x.info.callDeadline.Sub(a.start))
+	}
+	if a.toActivator() && !strings.HasPrefix(a.backend.address, view.MTLSScheme) {
+		out.Header = maps.Clone(out.Header)
+		rules.RemoveProxyHeaders(out.Header)
 	}
 	if s := x.session; s != nil && s.OfRule && a.relays() {
 		out.Header = maps.Clone(out.Header)

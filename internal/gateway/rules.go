@@ -142,6 +142,12 @@ func (ix *routeIndex) selectTarget(r *http.Request) (out selection) {
 		named, specificity := ix.hostsFor(r).find(name)
 		tables := ix.rules
 		ix.mu.RUnlock()
+		if (named.isBuiltIn() || naming.IsLocalHost(name)) && !mayUseBuiltInNames(r) {
+			if naming.IsLocalHost(name) { // routes can have these names too
+				return selection{}
+			}
+			named, specificity = claim{}, 0
+		}
 		if out, current = (selection{target: target{svc: named.svc}}), true; len(tables.sets) > 0 {
 			out, current = ix.selectByRules(tables, r, name, tag, named, specificity)
 		}
@@ -176,13 +182,18 @@ func (ix *routeIndex) selectByRules(
 		}
 	}
 	protections, ok := guard.Protections(request, tag, out.decision, out.decision == nil && named.kind < declaredName)
-	for _, p := range protections {
-		out.protections = append(out.protections, applied{tables.protections.of[p.Protection], p.Only})
-	}
+	return tables.protect(out, protections, ok), current
+}
+
+// protect adds the result of [rules.Guard.Protections] to s.
+func (t *ruleTables) protect(s selection, protections rules.Protections, ok bool) selection {
 	if !ok {
-		out = selection{decision: &rules.Decision{Status: http.StatusBadRequest, Reason: rules.ReasonAmbiguous}}
+		return selection{decision: &rules.Decision{Status: http.StatusBadRequest, Reason: rules.ReasonAmbiguous}}
 	}
-	return out, current
+	for _, p := range protections {
+		s.protections = append(s.protections, applied{t.protections.of[p.Protection], p.Only})
+	}
+	return s
 }
 
 // selectBackend finds the service that a rule has chosen. One that the listener does not serve counts as missing,

@@ -127,7 +127,7 @@ func (s *workloadServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		WriteError(w, r, http.StatusForbidden, "denied", "service "+service+" does not exist or does not allow this caller")
 		return
 	}
-	r = new(*r)
+	r = withCaller(r, *r.TLS)
 	r.TLS = nil // the application used http, which X-Forwarded-Proto must say
 	s.g.proxy(w, r, nil, selection{target: target{svc, tag}})
 }

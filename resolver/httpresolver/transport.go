@@ -268,6 +268,9 @@ func (x *exchange) attempt(pick resolver.Pick) *attempt {
 		return a
 	}
 	out.Host = cmp.Or(pick.Host(), out.Host)
+	if pick.Host() != "" && !pick.MTLS() {
+		rules.RemoveProxyHeaders(out.Header)
+	}
 	if s := x.session; s != nil && s.OfRule && pick.Host() != "" { // the gateway does not know the rule
 		out.Header.Set(rules.SessionHeader, s.Value)
 	}

@@ -320,8 +320,10 @@ type DeployRequest struct {
 	Traffic     []*TrafficTarget  `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
 	Labels      map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Annotations map[string]string `protobuf:"bytes,13,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Hides the service from the gateways' public listeners.
+	// Hides the service from the gateways' public listeners. A service that is hidden stays so, unless public is set.
 	ClusterLocal bool `protobuf:"varint,14,opt,name=cluster_local,json=clusterLocal,proto3" json:"cluster_local,omitempty"`
+	// Returns a cluster-local service to the public listeners. It has no effect together with cluster_local.
+	Public bool `protobuf:"varint,15,opt,name=public,proto3" json:"public,omitempty"`
 	// Sets a worker pool's instance count to zero, which the instances field cannot express.
 	ZeroInstances bool `protobuf:"varint,50,opt,name=zero_instances,json=zeroInstances,proto3" json:"zero_instances,omitempty"`
 	// Replaces the service's rollout strategy.
@@ -458,6 +460,13 @@ func (x *DeployRequest) GetAnnotations() map[string]string {
 func (x *DeployRequest) GetClusterLocal() bool {
 	if x != nil {
 		return x.ClusterLocal
+	}
+	return false
+}
+
+func (x *DeployRequest) GetPublic() bool {
+	if x != nil {
+		return x.Public
 	}
 	return false
 }
@@ -6523,7 +6532,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
 	"\fclient_names\x18\x03 \x03(\tR\vclientNames\x126\n" +
 	"\bdeadline\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"\xa3\a\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\xbb\a\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
@@ -6542,7 +6551,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\atraffic\x18\v \x03(\v2\x1a.fairlead.v1.TrafficTargetR\atraffic\x12>\n" +
 	"\x06labels\x18\f \x03(\v2&.fairlead.v1.DeployRequest.LabelsEntryR\x06labels\x12R\n" +
 	"\vannotations\x18\r \x03(\v2+.fairlead.v1.DeployRequest.AnnotationsEntryB\x03\x80\x01\x01R\vannotations\x12#\n" +
-	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x12%\n" +
+	"\rcluster_local\x18\x0e \x01(\bR\fclusterLocal\x12\x16\n" +
+	"\x06public\x18\x0f \x01(\bR\x06public\x12%\n" +
 	"\x0ezero_instances\x182 \x01(\bR\rzeroInstances\x128\n" +
 	"\bstrategy\x18< \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\bstrategy\x12I\n" +
 	"\x11strategy_override\x18= \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\x10strategyOverride\x12\x1d\n" +

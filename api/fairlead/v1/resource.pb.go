@@ -1913,8 +1913,11 @@ type ApplyResourcesRequest struct {
 	// With dry_run, only returns what the images of jobs and deploys declare. It needs the permission to deploy
 	// them, and an image from the user's machine must have been uploaded.
 	InspectImages bool `protobuf:"varint,15,opt,name=inspect_images,json=inspectImages,proto3" json:"inspect_images,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// A merge keeps a service's allowed callers and cluster-local exposure if the spec omits them, except for the
+	// services listed here.
+	OpenedServices []string `protobuf:"bytes,20,rep,name=opened_services,json=openedServices,proto3" json:"opened_services,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ApplyResourcesRequest) Reset() {
@@ -2050,6 +2053,13 @@ func (x *ApplyResourcesRequest) GetInspectImages() bool {
 		return x.InspectImages
 	}
 	return false
+}
+
+func (x *ApplyResourcesRequest) GetOpenedServices() []string {
+	if x != nil {
+		return x.OpenedServices
+	}
+	return nil
 }
 
 type ApplyResourcesResponse struct {
@@ -2495,7 +2505,7 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\"g\n" +
 	"\x16WatchResourcesResponse\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x12\x18\n" +
-	"\adeleted\x18\x02 \x03(\tR\adeleted\"\x93\x04\n" +
+	"\adeleted\x18\x02 \x03(\tR\adeleted\"\xbc\x04\n" +
 	"\x15ApplyResourcesRequest\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x127\n" +
 	"\asecrets\x18\x02 \x03(\v2\x1d.fairlead.v1.SetSecretRequestR\asecrets\x121\n" +
@@ -2514,7 +2524,8 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"deferPrune\x12\x1f\n" +
 	"\vprune_token\x18\x0e \x01(\tR\n" +
 	"pruneToken\x12%\n" +
-	"\x0einspect_images\x18\x0f \x01(\bR\rinspectImages\"\xfc\x02\n" +
+	"\x0einspect_images\x18\x0f \x01(\bR\rinspectImages\x12'\n" +
+	"\x0fopened_services\x18\x14 \x03(\tR\x0eopenedServices\"\xfc\x02\n" +
 	"\x16ApplyResourcesResponse\x125\n" +
 	"\aresults\x18\x01 \x03(\v2\x1b.fairlead.v1.ResourceResultR\aresults\x122\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x1e.fairlead.v1.DeployJobResponseR\x04jobs\x125\n" +

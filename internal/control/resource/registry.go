@@ -158,7 +158,7 @@ func (k *typedKind[S]) begin(ctx context.Context, name string, opts Options) (*C
 			Message: fmt.Sprintf("it was %s, so its version is %d and not %d", by, version, *opts.Version),
 		}
 	}
-	c := &Change[S]{Options: opts, Name: name, Exists: o.exists, Deleting: o.Deleting}
+	c := &Change[S]{Options: opts, Name: name, Exists: o.exists, Edited: o.Edited, Deleting: o.Deleting}
 	c.result = &pb.ResourceResult{Kind: k.info.GetName(), Name: name}
 	if old, err := o.Open(k.Keyring, name); err == nil && o.corrupt == nil { // an unreadable spec is replaced
 		c.Old = old
@@ -180,13 +180,14 @@ func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Messag
 	if err != nil {
 		return nil, err
 	}
-	next := Record[S]{Meta: Meta{By: opts.By, At: time.Now().UTC(), Merged: o.Merged}, Spec: newSpec[S]()}
+	next := Record[S]{Meta: Meta{By: opts.By, At: time.Now().UTC(), Merged: o.Merged, Edited: true}, Spec: newSpec[S]()}
 	if c.New = proto.Clone(spec).(S); len(opts.Fields) > 0 {
 		if err := keepOtherFields(c.New.ProtoReflect(), c.Old.ProtoReflect(), opts); err != nil {
 			return nil, err
 		}
 	} else if opts.Merge {
 		next.Merged = merge(c.New.ProtoReflect(), c.Old.ProtoReflect(), o.Merged, opts.Set)
+		next.Edited = o.Edited && !proto.Equal(c.New, spec) // it has kept other fields
 		for _, field := range slices.Sorted(maps.Keys(next.Merged)) {
 			isOwn := func(set string) bool { return related(set, opts.Set) }
 			if sets := next.Merged[field]; len(sets) > 1 || slices.ContainsFunc(o.Merged[field], isOwn) && !isOwn(sets[0]) {
@@ -208,13 +209,15 @@ func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Messag
 	case c.Same() && commits == k.DB.Staged(ctx):
 		c.result.Action, c.result.Version, created = pb.ResourceResult_ACTION_UNCHANGED, o.version, false
 		next.By, next.At = cmp.Or(o.By, next.By), cmp.Or(o.At, next.At)
+		next.Edited = next.Edited && o.Edited
 	case o.exists:
 		c.result.Action = pb.ResourceResult_ACTION_UPDATED
 	default:
 		c.result.Action = pb.ResourceResult_ACTION_CREATED
 	}
 	next.Set = NextSet(o.Set, opts.Set, created)
-	if c.result.Action == pb.ResourceResult_ACTION_UNCHANGED && next.Set == o.Set && maps.EqualFunc(next.Merged, o.Merged, slices.Equal) {
+	sameOwners := next.Set == o.Set && next.Edited == o.Edited && maps.EqualFunc(next.Merged, o.Merged, slices.Equal)
+	if c.result.Action == pb.ResourceResult_ACTION_UNCHANGED && sameOwners {
 		return c.result, nil
 	}
 	if c.result.Version = 0; k.loader == nil {

@@ -31,6 +31,8 @@ type Meta struct {
 	// Merged maps each top-level field that a merge has set to the sets that declare it.
 	Merged   map[string][]string `json:"declaredBy,omitempty"`
 	Deleting bool                `json:"deleting,omitempty"` // see [Change.Finalize]
+	// Edited is set while the spec may have a value that came from a command, and not from a manifest.
+	Edited bool `json:"edited,omitempty"`
 }
 
 // Record is a stored resource.
@@ -148,6 +150,7 @@ type Options struct {
 	Force   bool     // accepts an unsafe change
 	Orphan  bool     // a deletion leaves what the resource has created in other systems
 	Merge   bool     // see ApplyResourcesRequest
+	Opens   bool     // see ApplyResourcesRequest.opened_services
 	Fields  []string // see ApplyResourcesRequest
 	Set     string   // see [NextSet]
 	// Authorize, if set, may refuse a change after seeing both specs. Either may be a nil pointer.
@@ -162,6 +165,7 @@ type Change[S proto.Message] struct {
 	// resource exists and is readable.
 	Old, New S
 	Exists   bool
+	Edited   bool // see [Meta]
 	// KeepsCredential means that New has a stored credential, which the caller may not know.
 	KeepsCredential bool
 	// Deleting means that an earlier deletion is unfinished. Applying the resource cancels it.

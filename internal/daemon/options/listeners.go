@@ -2,6 +2,7 @@ package options
 
 import (
 	"errors"
+	"net/netip"
 	"slices"
 	"time"
 )
@@ -24,6 +25,8 @@ type Listeners struct {
 	ACMEDNSDomains []string `name:"acme-dns-domain" placeholder:"DOMAIN" help:"Domain in which wildcard host names get certificates. May be repeated."`
 
 	ACMEDNSDelay time.Duration `name:"acme-dns-delay" default:"30s" help:"Time that secondary name servers need to copy an update."`
+
+	LocalNetworks []netip.Prefix `name:"local-network" placeholder:"CIDR" help:"Clients that may use NAME.localhost, NAME and NAME.fairlead.internal on the public listeners, as those on loopback may. May be repeated."`
 
 	ProxyProtocol bool   `help:"Accept PROXY protocol headers (v1 and v2) from --trusted-proxy networks."`
 	PeerListen    string `placeholder:"ADDR" help:"Listen address for requests from the gateways of peer regions, which use mutual TLS."`

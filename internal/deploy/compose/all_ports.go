@@ -24,7 +24,7 @@ func (t *translator) addAllPorts(w *workload, settings object) {
 	}
 	settings["allPorts"] = true
 	settings.set("furtherPorts", t.furtherPorts(w))
-	if peers := t.networkPeers(w); w.public && len(peers) < len(t.workloads) { // a private service's policy lists them
+	if peers := t.peersOf(w); w.public && len(peers) < len(t.workloads) { // a private service's policy lists them
 		settings["allPortsCallers"] = peers
 	}
 }
@@ -45,21 +45,6 @@ func (t *translator) furtherPorts(w *workload) (ports []int) {
 	}
 	slices.Sort(ports)
 	return slices.DeleteFunc(slices.Compact(ports), func(port int) bool { return port == 0 || port == w.port })
-}
-
-// networkPeers returns the names of the workloads that share a network with w, which include w.
-func (t *translator) networkPeers(w *workload) (names []string) {
-	for _, other := range t.workloads {
-		shared := other == w
-		for name := range w.Networks {
-			_, attached := other.Networks[name]
-			shared = shared || attached
-		}
-		if shared {
-			names = append(names, other.name)
-		}
-	}
-	return names
 }
 
 // serves reports whether anything shows that w listens on a port.
@@ -85,6 +70,8 @@ func (a *Application) FitPorts(s *manifest.Service, deployed service.Template) (
 			delete(t.Env, "PORT")
 		}
 	})
-	s.ClusterLocal = s.ClusterLocal && !isPool
+	if isPool {
+		s.Visibility = service.Unstated
+	}
 	return isPool
 }

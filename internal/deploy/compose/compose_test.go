@@ -314,14 +314,14 @@ shop-web all ports = shop-silent, shop-two, shop-web`,
 	}, {
 		name:     "a loopback port for a reverse proxy",
 		archive:  `services: {base: &b {image: a}, web: {<<: *b, ports: ["127.0.0.1:80:3000"]}, off: {image: a, scale: 0}}`,
-		want:     "shop-web port = 3000\nshop-web visibility =\nshop-base kind =\nshop-off kind = service\nshop-off instances = 0",
+		want:     "shop-web port = 3000\nshop-web visibility = cluster-local\nshop-base kind =\nshop-off kind = service\nshop-off instances = 0",
 		problems: "NoEffect services.base\nDiffers services.web.ports",
 	}, {
 		name:     "no port for a reverse proxy",
 		options:  Options{Application: "blog"},
 		archive:  `services: {web: {image: a, labels: [traefik.http.services.web.loadbalancer.server.port=2368]}}`,
 		want:     "blog-web port = 2368\nblog-web protocol =\nblog-web visibility = cluster-local",
-		problems: "Differs services.web\nNotEnforced services.web.labels",
+		problems: "Differs services.web\nNoEffect services.web.labels",
 	}, {
 		name: "refusals come all at once",
 		archive: `

@@ -112,27 +112,9 @@ func (t *translator) checkFields(w *workload) {
 		t.add(manifest.NoEffect, w.at("pull_policy"), "has no effect: a tag is resolved when the service changes, or with --force")
 	}
 	if w.hasProxyLabels() {
-		t.add(manifest.NotEnforced, w.at("labels"), "a reverse proxy's labels have no effect, including any that restrict access")
+		t.add(manifest.NoEffect, w.at("labels"), "a reverse proxy's labels have no effect")
 	}
-	for name, attachment := range w.Networks {
-		t.check(w.at("networks."+name), attachment, attachmentFields)
-		if n := t.project.Networks[name]; n.Internal {
-			t.add(manifest.NotEnforced, "networks."+name+".internal", "is not enforced: containers can make outbound connections")
-		} else if n.External {
-			t.add(manifest.Differs, "networks."+name+".external", "other applications' services are called as APP-NAME, if they allow it")
-		}
-	}
-	for _, other := range t.workloads {
-		shared := false
-		for name := range w.Networks {
-			_, attached := other.Networks[name]
-			shared = shared || attached
-		}
-		if !shared && len(w.Networks) > 0 && len(other.Networks) > 0 {
-			t.add(manifest.NotEnforced, "networks", "do not separate services: all of an application's can call each other, "+
-				"unless x-fairlead.policy.allowedCallers says otherwise")
-		}
-	}
+	t.checkNetworks(w)
 }
 
 func (w *workload) hasProxyLabels() bool {

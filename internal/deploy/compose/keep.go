@@ -1,11 +1,6 @@
 package compose
 
 import (
-	"cmp"
-	"slices"
-
-	"google.golang.org/protobuf/proto"
-
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -65,19 +60,4 @@ func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 	})
 	s.Labels, s.Annotations = deployed.GetLabels(), deployed.GetAnnotations()
 	return nil
-}
-
-// KeepPolicy is like [Application.Keep] for the policy of a private service. The callers that the translation
-// allows are added to the stored policy, which may be nil.
-func (a *Application) KeepPolicy(name string, settings *pb.ServiceSettings, stored *pb.ServicePolicy) {
-	if _, given := a.extensions[name].Settings["policy"]; given || settings.GetPolicy() == nil {
-		return
-	}
-	policy := proto.CloneOf(cmp.Or(stored, &pb.ServicePolicy{}))
-	for _, caller := range settings.GetPolicy().GetAllowedCallers() {
-		if !slices.Contains(policy.AllowedCallers, caller) {
-			policy.AllowedCallers = append(policy.AllowedCallers, caller)
-		}
-	}
-	settings.Policy = policy
 }

@@ -50,15 +50,6 @@ func IsCompose(text []byte) bool {
 	return fields["apiVersion"].Kind == 0 && (fields["services"].Kind != 0 || fields["include"].Kind != 0)
 }
 
-// OverrideFile returns the path of the file that Compose merges into the named one by default, or "".
-func OverrideFile(name string) string {
-	if !slices.Contains(defaultNames, filepath.Base(name)) {
-		return ""
-	}
-	return firstFile(filepath.Dir(name),
-		"compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml")
-}
-
 func firstFile(dir string, names ...string) string {
 	for _, name := range names {
 		if info, err := os.Stat(filepath.Join(dir, name)); err == nil && !info.IsDir() {
@@ -79,12 +70,8 @@ func ApplicationIn(dir string, environ []string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	var files []File
-	for _, name := range []string{main, OverrideFile(main)} {
-		if text, err := os.ReadFile(name); err == nil {
-			files = append(files, File{name, text})
-		}
-	}
+	text, _ := os.ReadFile(main) // the directory then gives the name
+	files := []File{{main, text}}
 	var name string
 	collectWarnings(func() {
 		var env types.Mapping

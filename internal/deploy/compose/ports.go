@@ -3,7 +3,6 @@ package compose
 import (
 	"cmp"
 	"maps"
-	"net/netip"
 	"path"
 	"regexp"
 	"slices"
@@ -212,11 +211,6 @@ func (w *workload) webPorts() (ports []types.ServicePortConfig) {
 	return ports
 }
 
-func isLoopback(p types.ServicePortConfig) bool {
-	ip, err := netip.ParseAddr(p.HostIP)
-	return err == nil && ip.IsLoopback()
-}
-
 // declaredPorts returns the TCP ports that w publishes or exposes.
 func (w *workload) declaredPorts() (ports []int) {
 	for _, p := range w.Ports {
@@ -267,7 +261,7 @@ func (t *translator) expectsProxy(w *workload) bool {
 
 // choosePort decides whether w is a service or a pool, and a service's main port, protocol and visibility.
 func (t *translator) choosePort(w *workload) {
-	calls, web, declared := t.callsTo(w), w.webPorts(), w.declaredPorts()
+	calls, web, declared := t.callsTo(w), t.preferOpenPorts(w, w.webPorts()), w.declaredPorts()
 	var called, surelyCalled int
 	var calledByHTTP bool
 	for _, c := range calls {
@@ -328,30 +322,6 @@ func (t *translator) choosePort(w *workload) {
 		t.add(manifest.Differs, w.at(""), "publishes no port, so it is private; to serve it through gateways, set x-fairlead.hostNames")
 	}
 	t.reportUnserved(w)
-}
-
-// publishes reports whether gateways should serve w, given the web ports that it publishes for its port.
-func (t *translator) publishes(w *workload, web []types.ServicePortConfig) bool {
-	const advice = "reach it with `fairlead port-forward %s PORT`"
-	open := func(ports []types.ServicePortConfig) bool {
-		return len(slices.DeleteFunc(slices.Clone(ports), isLoopback)) > 0
-	}
-	switch {
-	case len(w.Ports) == 0:
-	case len(web) == 0:
-		t.add(manifest.Differs, w.at("ports"), "stays private, because it is not a plain HTTP front end; "+advice, w.name)
-	case hasWord(adminImages, imageName(w.Image)):
-		t.add(manifest.Differs, w.at("ports"), "an administration tool stays private unless x-fairlead.public is true; "+advice, w.name)
-	case open(web):
-		return true
-	case slices.ContainsFunc(t.workloads, func(o *workload) bool { return open(o.webPorts()) }):
-		t.add(manifest.Differs, w.at("ports"), "a loopback port stays private unless x-fairlead.public is true; "+advice, w.name)
-	default: // the file expects a reverse proxy on the machine
-		t.add(manifest.Differs, w.at("ports"), "gateways serve this loopback port to all their clients; "+
-			"to keep it private, set x-fairlead.public to false")
-		return true
-	}
-	return false
 }
 
 // reportUnserved reports the published ports that gateways do not serve.

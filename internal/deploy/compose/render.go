@@ -189,13 +189,8 @@ func (t *translator) completeService(w *workload, d *document, container object)
 	if w.protocol != view.HTTP {
 		d.Fairlead["protocol"] = string(w.protocol)
 	}
+	t.addAccess(w, d)
 	if !w.public {
-		var callers []string
-		for _, other := range t.workloads {
-			callers = append(callers, "service/"+other.name)
-		}
-		d.Metadata["labels"] = object{"networking.knative.dev/visibility": "cluster-local"}
-		d.Fairlead["policy"] = object{"allowedCallers": callers}
 		d.Fairlead["mtls"] = true // otherwise anyone who can reach a host's port could bypass the policy
 	}
 }

@@ -108,7 +108,9 @@ func (s State) ViewAttributes(service string, a view.Attributes, gateways routin
 	a.ScaledToZero = snapshot.Catalog.Value.Sleep.Asleep() && !snapshot.Stopped()
 	switch s.cache.accessOf(snapshot).Visibility {
 	case routing.Public:
-		a.Gateways = gateways.Public
+		if a.Gateways = gateways.Public; len(a.Gateways) == 0 {
+			a.Gateways = gateways.Internal
+		}
 	case routing.Internal:
 		a.Gateways = gateways.Internal
 	}

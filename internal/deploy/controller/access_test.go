@@ -16,7 +16,7 @@ import (
 func (r *fixture) deployWithVisibility(release string, clusterLocal bool) {
 	r.t.Helper()
 	r.update("hello", func(d service.Desired) (service.Desired, error) {
-		edit := service.DeployEdit{Template: service.Template{Command: []string{release}}, ClusterLocal: clusterLocal}
+		edit := service.DeployEdit{Template: service.Template{Command: []string{release}}, Visibility: service.StatedVisibility(clusterLocal, true)}
 		return service.Deploy(&d, "hello", edit, r.catalog("hello"), list[service.Revision](r, service.KindRevision.Name, "hello"))
 	})
 }

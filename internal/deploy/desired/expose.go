@@ -111,7 +111,7 @@ func checkExposable(e policy.Exposure, owner string, s *service.Snapshot, ix *ex
 	case !tcp && e.TCPPort != 0 && s.Desired.Value.Template.Protocol != view.TCP:
 		return errcode.New(errcode.Invalid, "use --tcp-port 0, or first set the protocol in the service's deployment or policy",
 			"cannot expose %s with exposure.tcpPort: its protocol is not tcp", e.Service)
-	case s.ClusterLocal() && !e.ClusterLocal:
+	case s.Desired.Value.ClusterLocal && !e.ClusterLocal:
 		return errcode.New(errcode.Invalid,
 			"add --visibility cluster-local, or first run: fairlead deploy "+e.Service+" --visibility public",
 			"cannot expose %s on public listeners: it is deployed as cluster-local", e.Service)

@@ -2,7 +2,9 @@ package exposure
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -36,6 +38,8 @@ type Access struct {
 	Callers    []string
 	Restricted bool
 	Exposed    bool
+	// Opening is set while the service is cluster-local only because the deploy that makes it public is unfinished.
+	Opening bool
 	// HasOtherSources is set if the service lists a source that Fairlead does not deploy.
 	HasOtherSources bool
 	// TCP is the gateways' port for the service, and ServicePort the one at which workloads call it. Both may be zero.
@@ -65,6 +69,7 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		Callers: p.Value.AllowedCallers, Restricted: authz.Restricts(p.Value.AllowedCallers),
 		HostNames: append([]string{naming.LocalHost(s.Service)}, hosts...),
 	}
+	a.Opening = s.Desired.Exists() && s.ClusterLocal() && !s.Desired.Value.ClusterLocal && !e.Value.ClusterLocal
 	corrupt := e.corrupt || p.corrupt && !e.Exists()
 	notExposed := !s.Deployed() && !e.Value.External && !(others && e.Exists()) || ix.ListsSources(s.Service) && !e.Exists()
 	a.Routed = !s.IsPool() && !corrupt && !notExposed
@@ -97,6 +102,16 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 	return a
 }
 
+// OpensWithoutCallers reports whether more clients could reach a service if its policy listed no callers. Under
+// default deny no workload could, but gateways would serve a service that is not cluster-local.
+func (ix *Index) OpensWithoutCallers(s *service.Snapshot) bool {
+	a := ix.Access(s)
+	if ix.mode == authz.Deny {
+		return a.Reason == ReasonCallerRestricted && !s.ClusterLocal()
+	}
+	return a.Restricted
+}
+
 // unreachableCauses explains each reason for which no listener serves a service.
 var unreachableCauses = map[alert.Reason]string{
 	ReasonPool:       "{service} is a worker pool, which has no port.",
@@ -109,14 +124,54 @@ var unreachableCauses = map[alert.Reason]string{
 		"Replace it with `fairlead set {service} policy=@FILE` or `fairlead expose {service}`.",
 }
 
-// Condition describes the decision for operators. The detail "visibility" is always set.
+// PublicNames returns the host names that are not limited to local clients.
+func (a Access) PublicNames() []string {
+	return slices.DeleteFunc(slices.Clone(a.HostNames), func(name string) bool {
+		host, _ := naming.CutPath(name)
+		return naming.IsLocalHost(host)
+	})
+}
+
+// Summary says in a few words who can reach the service.
+func (a Access) Summary() string {
+	text := a.gatewaySummary()
+	if a.Opening {
+		text += ", until this release makes it public"
+	}
+	if a.Restricted {
+		text += "; callers: " + strings.Join(a.Callers, ", ")
+	}
+	return text
+}
+
+func (a Access) gatewaySummary() string {
+	switch {
+	case a.Reason == ReasonPool:
+		return "private (a worker pool)"
+	case a.TCP.Internal:
+		return fmt.Sprintf("private (cluster-local), on the gateways' internal TCP port %d", a.TCP.Number)
+	case a.TCP.Number != 0:
+		return fmt.Sprintf("public, on the gateways' TCP port %d", a.TCP.Number)
+	case a.Visibility == routing.Hidden:
+		return "private"
+	case a.Visibility == routing.Internal:
+		return "private (cluster-local)"
+	case len(a.PublicNames()) > 0:
+		return "public, as " + strings.Join(a.PublicNames(), ", ")
+	}
+	return "public only through routes; local clients reach it as " + naming.LocalHost(a.Service)
+}
+
+// Condition describes the decision for operators. The details "visibility" and "summary" are always set.
 func (a Access) Condition() alert.Alert {
-	c := alert.Alert{Reason: a.Reason, Details: map[string]string{"visibility": a.Visibility.String()}}
+	c := alert.Alert{Reason: a.Reason, Details: map[string]string{"visibility": a.Visibility.String(), "summary": a.Summary()}}
 	switch {
 	case a.Reason == ReasonTCP:
 		return a.describeTCP(c)
+	case a.Visibility == routing.Public && len(a.PublicNames()) > 0:
+		c = c.Append("Reachable on all gateway listeners as {hosts}, and by local clients as {local}.", a.PublicNames(), naming.LocalHost(a.Service))
 	case a.Visibility == routing.Public:
-		c = c.Append("Reachable on all gateway listeners as {hosts}.", a.HostNames)
+		c = c.Append("Reachable by the gateways' local clients as {local}. Other clients need a host name or a route.", naming.LocalHost(a.Service))
 	case a.Visibility == routing.Internal:
 		c = c.Append("Cluster-local: workloads call it as http://{service}. Gateways serve it as {hosts} only at their --internal-listen address.",
 			a.Service, a.HostNames)

@@ -276,6 +276,7 @@ func (c converter) extensions() {
 	t.User, t.Drain, t.Idempotent = in.User, in.Drain, in.Idempotent
 	t.Group, t.Handover, t.MTLS, t.ServicePort = in.RequestGroup, in.Handover, in.MTLS, in.ServicePort
 	c.furtherPorts()
+	c.out.disablesMTLS = !in.MTLS && c.lines["fairlead.mtls"] != 0
 	t.SessionAffinity = t.SessionAffinity || in.SessionAffinity
 	t.Protocol = cmp.Or(view.Protocol(in.Protocol), t.Protocol)
 	t.ReadyTimeout = cmp.Or(in.ReadyTimeout, t.ReadyTimeout)

@@ -374,7 +374,7 @@ type fairleadSpec struct {
 	Instances *int     `yaml:"instances" doc:"A fixed count, overriding the autoscaling annotations. 0 stops the service. With neither, nothing changes."`
 	HostNames []string `yaml:"hostNames" doc:"Host names in addition to NAME.localhost. With a path, such as shop.example.com/api, only the requests below it."`
 	Protocol  string   `yaml:"protocol" enum:"http http2 grpc tcp"`
-	MTLS      bool     `yaml:"mtls" doc:"Encrypt and authenticate all connections to the instances. The program does not change."`
+	MTLS      bool     `yaml:"mtls" doc:"Encrypt and authenticate all connections to the instances. The program does not change. Default: the deployed setting, or false."`
 
 	ServicePort  int    `yaml:"servicePort" doc:"The port on which programs call the service by name. The default is the container's port."`
 	User         string `yaml:"user" doc:"The user that runs the instances."`

@@ -31,6 +31,8 @@ type File struct {
 	Secrets map[string]Secret
 	// Skipped has the names of the Kubernetes Services that were ignored. One may be a mistyped manifest.
 	Skipped []string
+	// Opened has the names of the services whose manifests say that they are public.
+	Opened []string
 }
 
 // Secret is a Secret or ConfigMap object.
@@ -134,6 +136,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 		f.addResourceDocument(r, n, resourceKinds()[known])
 	case isGatewayAPI(header.APIVersion) && hasWord("Gateway GatewayClass ReferenceGrant", kind):
 		r.add(NoEffect, "kind", "%s is skipped: routes attach to Fairlead's gateways, whose flags set their listeners and certificates", kind)
+		checkSkippedGateway(r, n)
 	case core && (kind == "Secret" || kind == "ConfigMap"):
 		f.addSecret(r, n, kind == "ConfigMap")
 	case hasWord(skippedKinds, kind):
@@ -182,7 +185,11 @@ func (f *File) addService(r *report, n *yaml.Node) {
 	if s := doc.Fairlead.settingsSpec; len(s.Endpoints) > 0 || len(s.Sources) > 0 && !slices.ContainsFunc(s.Sources, deployed) {
 		r.add(Invalid, "fairlead", "a service with a template and other instances must list them all in sources, with {name: NAME, deployed: {}}")
 	}
-	if f.Services = append(f.Services, convert(r, doc)); !r.failed() {
+	s := convert(r, doc)
+	if s.Visibility == service.Public {
+		f.Opened = append(f.Opened, s.Name)
+	}
+	if f.Services = append(f.Services, s); !r.failed() {
 		f.addResource(r, resourceMeta{Name: doc.Metadata.Name}, doc.Fairlead.settingsSpec.proto())
 	}
 }

@@ -32,6 +32,10 @@ func annotated(entry string) string {
 	return replace("name: web", "name: web, annotations: {"+entry+"}")
 }
 
+func routeWith(metadata, parent string) string {
+	return "{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: " + metadata + ", spec: {parentRefs: [" + parent + "]}}"
+}
+
 func mounting(volume, options string) string {
 	return replace("web}]", "web, volumeMounts: [{name: v, mountPath: /v, "+options+"}]}], volumes: [{name: v, "+volume+"}]")
 }
@@ -61,7 +65,7 @@ func mustParse(t rapid.TB, text string) *File {
 func TestParse_CloudRunService(t *testing.T) {
 	got, problems := parseOne(readFile(t, "testdata/cloud-run.yaml"))
 	want := &File{Services: []Service{{
-		Name: "shop",
+		Name: "shop", Visibility: service.ClusterLocal,
 		Settings: service.Settings{
 			Autoscaling: service.Autoscaling{Min: 2, Max: 100}, Traffic: []service.Target{{Percent: 100}},
 			Labels: map[string]string{"team": "sales", namespaceLabel: "123456"},
@@ -128,7 +132,7 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{replace("image: web", "image: example.com/Web"), NeedsImage, "image"},
 		{annotated("networking.knative.dev/ingress-class: contour-internal"), Unsupported, "class]"},
 		{annotated("networking.knative.dev/ingress.class: kourier.ingress.networking.knative.dev"), NoEffect, "class]"},
-		{annotated("konghq.com/protocols: https"), NotEnforced, "]"},
+		{annotated("konghq.com/protocols: https"), Unsupported, "]"},
 		{replace("/v1", "/v2"), Unsupported, "apiVersion"},
 		{replace("name: web", ""), Invalid, "metadata.name"},
 		{replace("{image: web}", ""), Invalid, "containers"},
@@ -191,9 +195,14 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{annotated("security.opendatahub.io/enable-auth: true"), Unsupported, "]"},
 		{annotated("contour.networking.knative.dev/extension-service: a"), Unsupported, "]"},
 		{annotated("fairlead.dev/instances: 2"), UnknownField, "]"},
-		{annotated("example.com/public: false"), NotEnforced, "]"},
-		{annotated("example.com/mode: oauth2"), NotEnforced, "]"},
-		{annotated("visibility: team"), NotEnforced, "]"},
+		{annotated("example.com/public: false"), Unsupported, "]"},
+		{annotated("example.com/mode: oauth2"), Unsupported, "]"},
+		{annotated("visibility: team"), Unsupported, "]"},
+		{annotated("example.com/mode: oauth2, networking.knative.dev/visibility: public"), NotEnforced, "mode]"},
+		{"{apiVersion: fairlead.dev/v1, kind: Service, metadata: {name: a, labels: {networking.knative.dev/visibility: cluster-local}}}", Unsupported, "]"},
+		{routeWith("{name: a, annotations: {konghq.com/plugins: key-auth}}", "{name: edge}"), Unsupported, "plugins]"},
+		{routeWith("{name: a}", "{name: internal-gateway, sectionName: https}"), Unsupported, "parentRefs[0]"},
+		{"{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, spec: {gatewayClassName: gke-l7-rilb}}", Unsupported, "spec"},
 		{annotated("run.googleapis.com/novelty: x"), NoEffect, "novelty]"},
 	} {
 		f, problems := parseOne([]byte(c.text))
@@ -214,7 +223,7 @@ func TestParse_RestrictionsApplyWhereverTheyAppear(t *testing.T) {
 	} {
 		for _, field := range []string{"labels: {" + entry + "}", "annotations: {" + entry + "}"} {
 			for _, text := range []string{replace("name:", field+", name:"), replace("template: {", "template: {metadata: {"+field+"}, ")} {
-				if !mustParse(t, text).Services[0].ClusterLocal {
+				if mustParse(t, text).Services[0].Visibility != service.ClusterLocal {
 					t.Errorf("the service is public:\n%s", text)
 				}
 			}
@@ -222,8 +231,24 @@ func TestParse_RestrictionsApplyWhereverTheyAppear(t *testing.T) {
 	}
 }
 
+func TestParse_OnlyAStatementMakesAServicePublic(t *testing.T) {
+	for entry, want := range map[string]service.Visibility{
+		"team: a": service.Unstated,
+		"networking.knative.dev/visibility: public":                                             service.Public,
+		"run.googleapis.com/ingress: all":                                                       service.ClusterLocal,
+		"run.googleapis.com/ingress: all, networking.knative.dev/visibility: public":            service.Public,
+		"run.googleapis.com/invoker-iam-disabled: 'true'":                                       service.Unstated,
+		"run.googleapis.com/invoker-iam-disabled: 'true', run.googleapis.com/ingress: internal": service.ClusterLocal,
+	} {
+		if got := mustParse(t, annotated(entry)).Services[0].Visibility; got != want {
+			t.Errorf("%s: visibility = %q, want %q", entry, got, want)
+		}
+	}
+}
+
 func TestParse_HasNoNeedlessWarnings(t *testing.T) {
 	for _, text := range []string{
+		routeWith("{name: a, annotations: {team: a}}", "{name: internal-gateway, sectionName: internal}"),
 		annotated("app: auth-service, example.com/author: ann"),
 		replace("image: web", "image: gcr.io/knative-samples/helloworld-go"),
 		replace("image: web", "image: 'Example.com:5000/web:RC1'"),

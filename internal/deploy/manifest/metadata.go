@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -17,11 +18,14 @@ const (
 	cloudRun    = "run.googleapis.com/"
 
 	visibilityLabel = networking + "visibility"
-	clusterLocal    = "cluster-local"
+	clusterLocal    = string(service.ClusterLocal)
 )
 
 // ComposeImageAnnotation is the annotation in which a revision from a Compose file records what it takes from its image.
 const ComposeImageAnnotation = "fairlead.dev/compose-image"
+
+// ComposeCallersAnnotation is the annotation in which a private service records the callers that its Compose file last gave it.
+const ComposeCallersAnnotation = "fairlead.dev/compose-callers"
 
 // A keyRule applies a label or annotation, and reports whether to store it. Those that restrict
 // visibility are not stored, since `deploy --visibility` could then contradict them.
@@ -33,8 +37,8 @@ var keyRules = []struct {
 	prefix, names string
 	apply         keyRule
 }{
-	{networking, "visibility", restricts(clusterLocal, "external public")},
-	{serving, "visibility", restricts(clusterLocal, "external public")},
+	{networking, "visibility", statesVisibility},
+	{serving, "visibility", statesVisibility},
 	{cloudRun, "ingress", restricts("internal internal-and-cloud-load-balancing", "all")},
 	{cloudRun, "default-url-disabled", restricts("true", "false")},
 	{"serving.knative.openshift.io/", "disableRoute", restricts("true", "false")},
@@ -74,7 +78,7 @@ var keyRules = []struct {
 	{serving, "no-gc rollout-duration", ignores("")},
 
 	{cloudRun, "client-name client-version description launch-stage startupProbeType", stores},
-	{"fairlead.dev/", "compose-image", stores},
+	{"fairlead.dev/", "compose-callers compose-image", stores},
 	{"client.knative.dev/", "nonce updateTimestamp user-image", stores},
 	{cloudRun, "creator ingress-status lastModifier lastUpdatedTime operation-id satisfiesPzs urls", discards},
 	{serving, "creator lastModifier", discards},
@@ -82,13 +86,11 @@ var keyRules = []struct {
 	{"kubectl.kubernetes.io/", "last-applied-configuration", discards}, // it repeats environment values
 }
 
-const noAuthentication = "gateways do not authenticate clients"
+const noAuthentication = "gateways do not check Google's credentials"
 
 var (
-	punctuation    = strings.NewReplacer("-", "", "_", "", ".", "")
-	googleRegistry = regexp.MustCompile(`(gcr\.io|pkg\.dev)/`)
-	projectNumber  = regexp.MustCompile(`^[0-9]{6,}$`)
-	platformKey    = regexp.MustCompile(`(^|\.)(knative\.dev|run\.googleapis\.com)/`)
+	punctuation = strings.NewReplacer("-", "", "_", "", ".", "")
+	platformKey = regexp.MustCompile(`(^|\.)(knative\.dev|run\.googleapis\.com)/`)
 )
 
 // findRule returns the rule for key, or else the known key that it resembles, if any. Knative
@@ -125,23 +127,7 @@ func (c converter) metadata() {
 	if inner.Namespace != "" && inner.Namespace != outer.Namespace {
 		c.add(NoEffect, "spec.template.metadata.namespace", "has no effect")
 	}
-	if c.isCloudRun() && !c.out.ClusterLocal && outer.Annotations[cloudRun+"invoker-iam-disabled"] != "true" {
-		c.add(Unauthenticated, "metadata", "Cloud Run requires IAM credentials by default, but here the service is open to "+
-			"anyone who can reach a gateway; to keep it private, add the annotation %singress: internal", cloudRun)
-	}
-}
-
-// isCloudRun guesses whether the manifest was written for Cloud Run, which uses Knative's apiVersion.
-func (c converter) isCloudRun() bool {
-	for path := range c.lines {
-		if strings.Contains(path, ".googleapis.com/") {
-			return c.isKnative()
-		}
-	}
-	image := c.container.Image
-	onGoogle := googleRegistry.MatchString(image) && !strings.HasPrefix(image, "gcr.io/knative-") ||
-		strings.HasSuffix(c.pod.ServiceAccount, ".gserviceaccount.com")
-	return c.isKnative() && (onGoogle || projectNumber.MatchString(c.doc.Metadata.Namespace))
+	c.decideVisibility()
 }
 
 func (c converter) labelsAndAnnotations(at string, m objectMeta) (labels, annotations map[string]string) {
@@ -186,21 +172,6 @@ func ignores(explanation string) keyRule {
 	return func(c converter, at, _ string) bool {
 		c.add(NoEffect, at, "has no effect%s", explanation)
 		return true
-	}
-}
-
-// restricts returns a rule under which the private values make the service cluster-local.
-func restricts(private, public string) keyRule {
-	return func(c converter, at, value string) bool {
-		switch value = strings.ToLower(value); {
-		case hasWord(private, value):
-			if c.out.ClusterLocal = true; value != clusterLocal {
-				c.add(Differs, at, "the service is cluster-local: gateways serve it only on --internal-listen")
-			}
-		case value != "" && !hasWord(public, value):
-			c.add(Unsupported, at, "%q is not supported; use %s", value, strings.ReplaceAll(private+" "+public, " ", " or "))
-		}
-		return false
 	}
 }
 

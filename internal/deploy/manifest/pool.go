@@ -98,7 +98,7 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 	s.applyBacklogSettings(r, backlog)
 	part := service.Template{Kind: service.PoolWorkload, Queue: queue, Container: service.Container{Image: "image"}}
 	if r.check(queuePath, part.Validate()); !r.failed() {
-		d := service.Desired{Service: s.Name, Template: part, Instances: 1, Autoscaling: s.Autoscaling, ClusterLocal: s.ClusterLocal}
+		d := service.Desired{Service: s.Name, Template: part, Instances: 1, Autoscaling: s.Autoscaling, ClusterLocal: s.Visibility.Hides(false)}
 		r.check("metadata.annotations", d.Validate())
 	}
 	f.Services = append(f.Services, s)

@@ -119,9 +119,7 @@ func (f *File) addSettings(r *report, doc serviceDocument) {
 			r.add(Invalid, path, "needs spec.template, because it applies only to a deployed service")
 		}
 	}
-	if len(doc.Metadata.Labels) > 0 {
-		r.add(NoEffect, "metadata.labels", "has no effect without spec.template; use fairlead.policy.labels")
-	}
+	f.readSettingsMetadata(r, doc.Metadata)
 	if doc.APIVersion != nativeAPIVersion {
 		r.add(Invalid, "spec.template", "is required")
 	}

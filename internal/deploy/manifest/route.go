@@ -26,12 +26,13 @@ func (routeDocument[S]) foreign() foreignFields { return foreignFields{descripti
 
 type routeMeta struct {
 	resourceMeta
-	UID string `yaml:"uid" doc:"Marks an object that was read from Kubernetes, whose resourceVersion is ignored."`
+	UID         string            `yaml:"uid" doc:"Marks an object that was read from Kubernetes, whose resourceVersion is ignored."`
+	Annotations map[string]string `yaml:"annotations" doc:"Ignored, but those that restrict access are refused."`
 }
 
 func (routeMeta) foreign() foreignFields {
 	return foreignFields{
-		descriptive: "annotations creationTimestamp generation labels managedFields selfLink",
+		descriptive: "creationTimestamp generation labels managedFields selfLink",
 		ignored:     "finalizers generateName namespace ownerReferences",
 	}
 }
@@ -58,6 +59,7 @@ func (f *File) addRoute(r *report, meta routeMeta, spec proto.Message) {
 	if f.addResource(r, meta.resourceMeta, spec); r.failed() {
 		return
 	}
+	checkRouteAccess(r, meta, spec.(workloadpb.RouteSpec))
 	for _, p := range workloadpb.CompileRoute(meta.Name, spec.(workloadpb.RouteSpec)).Problems {
 		r.add(Invalid, p.Path, "%s", p.Message)
 	}

@@ -21,8 +21,10 @@ const namespaceLabel = "fairlead.dev/namespace"
 type Service struct {
 	Name string
 	service.Settings
-	Strategy  service.Strategy
-	DependsOn []string
+	// Visibility takes the place of Settings.ClusterLocal, which depends on the deployed service too.
+	Visibility service.Visibility
+	Strategy   service.Strategy
+	DependsOn  []string
 	// SourceDir or Executable is a local path to upload, as written in the manifest. At most one is set.
 	SourceDir, Executable string
 	// Build or ImageArchive is set instead if the image comes from this machine.
@@ -32,6 +34,7 @@ type Service struct {
 	template      service.Template
 	zeroInstances bool // Instances is zero, rather than unset
 	ownUsers      bool // the manifest requires a user namespace
+	disablesMTLS  bool // fairlead.mtls is false, rather than unset
 }
 
 // Template returns the revision template, given the digest of the local program or image, if any.
@@ -87,9 +90,11 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 	req := &fairleadv1.DeployRequest{
 		Service: s.Name, ExpectedGeneration: deployed.GetService().GetGeneration(), Force: force,
 		Template: workloadpb.TemplateProto(t), Instances: wire.ClampInt32(s.Instances), HostNames: s.HostNames,
-		Labels: s.Labels, Annotations: s.Annotations, ClusterLocal: s.ClusterLocal, SetTraffic: len(s.Traffic) > 0,
+		Labels: s.Labels, Annotations: s.Annotations, SetTraffic: len(s.Traffic) > 0,
 		Autoscaling: workloadpb.AutoscalingProto(s.Autoscaling), Strategy: workloadpb.StrategyProto(s.Strategy),
 	}
+	req.ClusterLocal = s.Visibility.Hides(current != nil && cmp.Or(deployed.GetLastSuccessful(), current).GetClusterLocal())
+	req.Public = s.Visibility == service.Public
 	req.ZeroInstances, req.DependsOn = s.zeroInstances, s.DependsOn
 	if deployed.GetService().GetDeleted() {
 		req.ExpectedGeneration = 0 // the deletion may finish before the request arrives

@@ -133,7 +133,7 @@ func TestExport_RoundTripsSidecars(t *testing.T) {
 
 func TestDiff_HidesTheVariablesOfSidecars(t *testing.T) {
 	text := podOf(everySidecarField, "")
-	base := &fairleadv1.Service{Instances: 1, Template: resolved(mustParse(t, text).Services[0].Template(""))}
+	base := &fairleadv1.Service{Instances: 1, ClusterLocal: true, Template: resolved(mustParse(t, text).Services[0].Template(""))}
 	changed := mustParse(t, strings.Replace(text, "localhost:", "hunter2:", 1)).Services[0]
 	req, err := changed.Request(&fairleadv1.GetServiceResponse{Service: base}, "", false)
 	diffs := slices.DeleteFunc(Diff(base, req, false), func(d Difference) bool { return strings.HasSuffix(d.Field, "image digest") })

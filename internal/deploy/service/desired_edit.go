@@ -27,7 +27,7 @@ type DeployEdit struct {
 	ZeroInstances       bool // applies Instances although it is zero
 	HostNames           []string
 	Labels, Annotations map[string]string
-	ClusterLocal        bool
+	Visibility          Visibility
 	DependsOn           []string
 	// NoTraffic pins traffic to the serving revisions, so the new revision gets 0%.
 	NoTraffic bool
@@ -70,7 +70,8 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 		next.Traffic = nil // unlike a service, a pool does not stay pinned after a rollback
 	}
 	next.Template = request.Template.clone()
-	next.Labels, next.Annotations, next.ClusterLocal = request.Labels, request.Annotations, request.ClusterLocal
+	next.Labels, next.Annotations = request.Labels, request.Annotations
+	next.ClusterLocal = request.Visibility.Hides(next.ClusterLocal)
 	if err := next.applyScaling(request); err != nil {
 		return Desired{}, err
 	}
@@ -112,7 +113,7 @@ func (d Desired) WithMTLS(c Catalog, revs []Revision) (Desired, error) {
 	t := d.Template.clone()
 	t.MTLS, t.Metadata.Name = true, "" // a name belongs to one revision
 	return Deploy(&d, d.Service, DeployEdit{
-		Template: t, HostNames: d.HostNames, Labels: d.Labels, Annotations: d.Annotations, ClusterLocal: d.ClusterLocal, Strategy: d.Strategy,
+		Template: t, HostNames: d.HostNames, Labels: d.Labels, Annotations: d.Annotations, Strategy: d.Strategy,
 		DependsOn: d.DependsOn,
 	}, c, revs)
 }

@@ -158,10 +158,19 @@ func GatewayListeners(gateways []KnownGateway) routing.GatewayListeners {
 	}
 	return routing.GatewayListeners{
 		Secure:   secure,
-		Public:   listenerAddresses(gateways, func(g KnownGateway) string { return g.Public }),
+		Public:   listenerAddresses(gateways, KnownGateway.publicByName),
 		Internal: listenerAddresses(gateways, func(g KnownGateway) string { return g.Internal }),
 		Peer:     listenerAddresses(gateways, func(g KnownGateway) string { return g.PeerListener }),
 	}
+}
+
+// publicByName returns the public listener if it serves built-in names to the clients that can reach it, or else "".
+func (g KnownGateway) publicByName() string {
+	address, _ := g.dialable(g.Public)
+	if a, _ := netip.ParseAddrPort(address); a.Addr().IsLoopback() || g.HasLocalNetworks {
+		return g.Public
+	}
+	return ""
 }
 
 func listenerAddresses(gateways []KnownGateway, listener func(KnownGateway) string) []string {

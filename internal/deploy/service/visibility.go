@@ -14,6 +14,43 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
 
+// Visibility is what a flag, a manifest or an imported file says about the listeners that may serve a service.
+type Visibility string
+
+// The statements about visibility.
+const (
+	Unstated     Visibility = ""
+	Public       Visibility = "public"
+	ClusterLocal Visibility = "cluster-local"
+)
+
+// StatedVisibility converts the two fields of a request.
+func StatedVisibility(clusterLocal, public bool) Visibility {
+	switch {
+	case clusterLocal:
+		return ClusterLocal
+	case public:
+		return Public
+	}
+	return Unstated
+}
+
+// And returns the effect of both statements, in which a restriction wins.
+func (v Visibility) And(other Visibility) Visibility {
+	if v == ClusterLocal || other == Unstated {
+		return v
+	}
+	return other
+}
+
+// Hides reports whether a service is cluster-local after a deploy that states v. Silence never makes it public.
+func (v Visibility) Hides(wasClusterLocal bool) bool {
+	if v == Unstated {
+		return wasClusterLocal
+	}
+	return v == ClusterLocal
+}
+
 // Deployed reports whether the service has a desired state or, if that is lost, any live route.
 func (s *Snapshot) Deployed() bool {
 	return s.Desired.Exists() || s.Catalog.Exists() || s.Routes.Exists() && !s.Routes.Value.Current.Deleted

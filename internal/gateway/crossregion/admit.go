@@ -43,7 +43,10 @@ func (c *peerConn) identify(s *snapshot) string {
 }
 
 // Guest is a request from a peer region.
-type Guest struct{ Region, Service string }
+type Guest struct {
+	Region, Service string
+	Client          Client
+}
 
 // Allows reports whether the exports still allow a guest, which made the request req.
 func (r *Regions) Allows(req *http.Request, guest *Guest) bool {
@@ -56,10 +59,7 @@ func (r *Regions) Allows(req *http.Request, guest *Guest) bool {
 func (r *Regions) Handler(serve func(http.ResponseWriter, *http.Request, *Guest) Refusal) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		s := r.state.Load()
-		guest := &Guest{
-			Region: req.Context().Value(peerConnKey{}).(*peerConn).identify(s), Service: req.Header.Get(serviceHeader),
-		}
-		req.Header.Del(serviceHeader)
+		guest := takeGuest(req.Header, req.Context().Value(peerConnKey{}).(*peerConn).identify(s))
 		export := s.Exports[guest.Service]
 		switch {
 		case guest.Region == "":

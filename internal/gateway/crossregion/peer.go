@@ -254,7 +254,7 @@ func (g *Gateway) Do(ctx context.Context, call *upstream.Call, req *http.Request
 
 // Connect asks for a connection to a TCP service with an HTTP/1.1 CONNECT request. It returns a *tls.Conn, a
 // refusal or an error.
-func (g *Gateway) Connect(ctx context.Context, service string) (net.Conn, Refusal, error) {
+func (g *Gateway) Connect(ctx context.Context, service string, client Client) (net.Conn, Refusal, error) {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	conn, _, err := g.pool.DialTCP(ctx, "", "")
@@ -262,7 +262,7 @@ func (g *Gateway) Connect(ctx context.Context, service string) (net.Conn, Refusa
 		return nil, "", err
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Host: g.address}, Header: RequestHeader(http.Header{}, service)}
+	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Host: g.address}, Header: RequestHeader(http.Header{}, service, client)}
 	_ = req.Write(conn) // reading then fails too
 	// The response has a TLS record to itself, so none of the service's data is buffered.
 	resp, err := http.ReadResponse(bufio.NewReader(conn), req)

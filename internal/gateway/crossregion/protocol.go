@@ -1,6 +1,7 @@
 package crossregion
 
 import (
+	"encoding/json"
 	"maps"
 	"net/http"
 )
@@ -10,6 +11,8 @@ import (
 const (
 	// serviceHeader selects the service, because host names may differ between regions.
 	serviceHeader = "Fairlead-Peer-Service"
+	// clientHeader has a [Client] as JSON.
+	clientHeader = "Fairlead-Peer-Client"
 	// refusedHeader marks a response to a request that no instance received. Its value is a Refusal.
 	refusedHeader = "Fairlead-Peer-Refused"
 	// RegionHeader tells the client which other region served its request.
@@ -24,6 +27,7 @@ const (
 	RefusedUnknownPeer Refusal = "unknown-peer"
 	RefusedNotExported Refusal = "not-exported"
 	RefusedNotExposed  Refusal = "not-exposed"
+	RefusedDenied      Refusal = "denied"
 	RefusedOverLimit   Refusal = "over-limit"
 	RefusedNoInstances Refusal = "no-instances"
 	RefusedRestarting  Refusal = "restarting"
@@ -33,6 +37,7 @@ var explanations = map[Refusal]string{
 	RefusedUnknownPeer: "it does not accept this region as a peer",
 	RefusedNotExported: "it does not export the service to this region; run `fairlead set export/SERVICE to+=REGION` there",
 	RefusedNotExposed:  "its gateways do not serve the service; run `fairlead expose` there",
+	RefusedDenied:      "the service's visibility or allowed callers there do not admit this client",
 	RefusedOverLimit:   "the export's limit of concurrent requests is reached",
 	RefusedNoInstances: "it has no available instance",
 	RefusedRestarting:  "its gateway is restarting",
@@ -53,11 +58,39 @@ func RefusalOf(resp *http.Response) Refusal {
 	return r
 }
 
-// RequestHeader returns a copy of h that asks a peer's gateway for the given service.
-func RequestHeader(h http.Header, service string) http.Header {
+// Client describes a forwarded request as the sending gateway received it, so that the receiver can apply its own
+// rules for access. The zero value is an unknown client of a public listener.
+type Client struct {
+	// Caller is the identity, as ROLE/NAME, that the sender has verified. If it is set, the other fields are not.
+	Caller string `json:"caller,omitempty"`
+	// Internal is set for a client of the internal listener, or of a cluster-local TCP port.
+	Internal bool   `json:"internal,omitempty"`
+	IP       string `json:"ip,omitempty"`
+	HTTPS    bool   `json:"https,omitempty"`
+	// The sender's rules may have changed these in the request. Path is percent-encoded.
+	Host          string   `json:"host,omitempty"`
+	Path          string   `json:"path,omitempty"`
+	Authorization []string `json:"authorization,omitempty"`
+}
+
+// RequestHeader returns a copy of h that asks a peer's gateway for the given service, on behalf of a client.
+func RequestHeader(h http.Header, service string, client Client) http.Header {
+	description, _ := json.Marshal(client) // cannot fail for this type
 	h = maps.Clone(h)
 	h.Set(serviceHeader, service)
+	h.Set(clientHeader, string(description))
 	return h
+}
+
+// takeGuest removes the fields that [RequestHeader] has added, and returns their content.
+func takeGuest(h http.Header, region string) *Guest {
+	guest := &Guest{Region: region, Service: h.Get(serviceHeader)}
+	if json.Unmarshal([]byte(h.Get(clientHeader)), &guest.Client) != nil { // an earlier release sends none
+		guest.Client = Client{}
+	}
+	h.Del(serviceHeader)
+	h.Del(clientHeader)
+	return guest
 }
 
 // CopyResponseHeader adds to dst the peer gateway's own fields that clients may see.

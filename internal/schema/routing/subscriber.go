@@ -126,6 +126,8 @@ type GatewayState struct {
 	Library       string // self-reported program name and version
 	// InternalAddress receives requests for cluster-local services. It may be empty.
 	InternalAddress string
+	// HasLocalNetworks is set if the public listeners serve built-in names to some other machines.
+	HasLocalNetworks bool
 	// PeerAddress receives requests from the gateways of other regions. It may be empty.
 	PeerAddress string
 	// PeerIP is the address from which the gateway connected. It may be empty.
@@ -184,6 +186,7 @@ type RegionTraffic struct {
 
 // GatewayListeners holds the sorted IP:port addresses at which clients can reach gateways.
 type GatewayListeners struct {
+	// Public omits the listeners that would refuse a call by a built-in name, such as NAME.fairlead.internal.
 	Public, Internal []string
 	// Secure lists the listeners for hosts, which also serve workloads. Each has the [view.MTLSScheme].
 	Secure []string

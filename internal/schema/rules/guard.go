@@ -287,6 +287,30 @@ func KeepsProtection(previous, next []*Set) bool {
 	return true
 }
 
+// DropsAccessControl reports whether previous has an allow list or authentication for some match, and next lacks that
+// kind of control for it.
+func DropsAccessControl(previous, next *Set) bool {
+	kept := next.accessControls()
+	for match, controls := range previous.accessControls() {
+		if controls&^kept[match] != 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// accessControls returns the access controls of each of the set's matches, by its encoding.
+func (s *Set) accessControls() map[string]Controls {
+	all := map[string]Controls{}
+	for _, r := range s.Rules {
+		for _, m := range r.Matches {
+			key, _ := json.Marshal(m) // cannot fail for this type
+			all[string(key)] |= r.Protection.Controls() & access
+		}
+	}
+	return all
+}
+
 // DenyProtected returns rules that refuse the requests to which the sets in text, which [Decode] has rejected,
 // seem to apply protection. It returns "" if it finds none.
 func DenyProtected(text string) string {

@@ -32,6 +32,9 @@ spec:
         - --listen=:8080
         - --host-listen=[$(POD_IP)]:7702
         - --drain={{ $values.drainSeconds }}s
+        {{- range $values.localNetworks }}
+        - --local-network={{ . }}
+        {{- end }}
         {{- if $values.tlsSecret }}
         - --https=:8443
         - --tls-cert=/etc/fairlead/tls/tls.crt
