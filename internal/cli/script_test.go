@@ -542,7 +542,7 @@ func (p *fakeServer) finishDeploy(d service.Desired) error {
 	return errors.Join(
 		p.put(service.KindRevision.Name, name, service.Revision{
 			Name: name, Service: d.Service, Number: d.Generation, State: service.RevisionServing, Template: d.Template, Force: d.Force,
-			Slots: []service.Slot{{ID: name + ".0", Host: "h1"}}, CreatedAt: time.Now(),
+			Digest: d.Template.Digest(p.store.Incarnation()), Slots: []service.Slot{{ID: name + ".0", Host: "h1"}}, CreatedAt: time.Now(),
 		}),
 		p.put(service.KindCatalog.Name, d.Service, updatedCatalog(d, before, name)),
 		p.put(service.KindSaga.Name, r.ID, r),

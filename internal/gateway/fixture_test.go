@@ -146,7 +146,7 @@ func startPreparedFixture(t testing.TB, prepare func(*gateway.Gateway), change .
 		Tables: r.tables, Views: &fakeViews{}, Metrics: r.reg, Drain: 2 * time.Second,
 		Logger: slog.New(slog.NewTextHandler(r.logs, nil)),
 	}
-	cfg.Listeners.LocalNetworks = networks("10.0.0.0/8", "192.0.2.0/24") // the clients that tests' proxies name
+	cfg.Listeners.LocalNetworks = networks("0.0.0.0/0", "::/0") // tests pose as proxies for other clients
 	for _, f := range change {
 		f(&cfg)
 	}

@@ -69,7 +69,9 @@ func (a *attempt) switchProtocols(resp *http.Response) error {
 	}
 	defer closeBoth()
 	defer context.AfterFunc(x.g.aborted, closeBoth)() // http.Server ignores hijacked connections
-	defer a.backend.openEnded.add(a.start, closeBoth)()
+	if a.backend != nil { // a request to another region has none
+		defer a.backend.openEnded.add(a.start, closeBoth)()
+	}
 	fromClient := io.MultiReader(io.LimitReader(buffered, int64(buffered.Reader.Buffered())), client)
 	tunnel(client, fromClient, instance, x.firstByteTimeout(), closeBoth)
 	return nil

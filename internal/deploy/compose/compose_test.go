@@ -310,7 +310,6 @@ shop-silent port =
 shop-silent protocol = tcp
 shop-silent all ports = open to the application
 shop-web all ports = shop-silent, shop-two, shop-web`,
-		problems: "NotEnforced networks",
 	}, {
 		name:     "a loopback port for a reverse proxy",
 		archive:  `services: {base: &b {image: a}, web: {<<: *b, ports: ["127.0.0.1:80:3000"]}, off: {image: a, scale: 0}}`,
