@@ -39,7 +39,7 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 }
 
 func trafficTargetProto(t service.Target) *fairleadv1.TrafficTarget {
-	return &fairleadv1.TrafficTarget{Revision: cmp.Or(t.Revision, t.Alias), Percent: int32(t.Percent), Tag: t.Tag}
+	return &fairleadv1.TrafficTarget{Revision: cmp.Or(t.Revision, t.Alias), Percent: int32(t.Percent), Tag: t.Tag, UntilNextRelease: t.UntilNextRelease}
 }
 
 // protoToStruct copies the populated fields of m to record, a Go struct with the same JSON form.

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -67,9 +68,13 @@ func (o *releaseOutput) stop() {
 	}
 }
 
-// query selects the output of the revision's release command. ok is false if that has no host.
+// query selects the output of the revision's release command. ok is false if that has no host. A traffic change has no
+// revision, and selects the deferred command that started last.
 func (o *releaseOutput) query(ctx context.Context, revision string) (q service.LogQuery, ok bool) {
 	revisions, _ := o.api.state.Revisions(ctx, o.service)
+	if revision == "" && len(revisions) > 0 {
+		revision = slices.MaxFunc(revisions, func(a, b service.Revision) int { return cmp.Compare(a.Release.Generation, b.Release.Generation) }).Name
+	}
 	for _, r := range revisions {
 		if host := r.Release.Slot.Host; r.Name == revision && host != "" {
 			return service.LogQuery{

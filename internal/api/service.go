@@ -50,9 +50,15 @@ func (a *serviceAPI) GetService(ctx context.Context, req *fairleadv1.GetServiceR
 	if err != nil {
 		return nil, err
 	}
+	base := d.LastSuccessful(catalog, revisions)
+	serving, staged := base.ServingInPlace(revisions)
+	d.Traffic, base.Traffic = d.StatedTraffic(revisions), base.StatedTraffic(revisions)
 	out := &fairleadv1.GetServiceResponse{Service: serviceProto(d)}
-	if base := serviceProto(d.LastSuccessful(catalog, revisions)); !d.Deleted && !proto.Equal(base, out.Service) {
+	if base := serviceProto(base); !d.Deleted && !proto.Equal(base, out.Service) {
 		out.LastSuccessful = base
+	}
+	if staged && !d.Deleted {
+		out.ServingTemplate = workloadpb.TemplateProto(serving.Template)
 	}
 	return out, nil
 }

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 
@@ -73,6 +74,7 @@ func (a *serviceAPI) storeDeployment(ctx context.Context, request desired.Reques
 			Labels: req.GetLabels(), Annotations: req.GetAnnotations(), Visibility: service.StatedVisibility(req.GetClusterLocal(), req.GetPublic()),
 			Autoscaling: workloadpb.AutoscalingFromProto(req.GetAutoscaling()), ZeroInstances: req.GetZeroInstances(),
 			Strategy: workloadpb.StrategyFromProto(req.GetStrategy()), StrategyOverride: workloadpb.StrategyFromProto(req.GetStrategyOverride()),
+			RunRelease: req.GetRunRelease(),
 		},
 		SetTraffic: req.GetSetTraffic(), Traffic: wire.MapSlice(req.GetTraffic(), targetFromProto),
 	}
@@ -97,6 +99,14 @@ func desiredStateRequest(ctx context.Context, m interface{ GetService() string }
 	return r
 }
 
+// failIfStopUnconfirmed makes the result of stopping a workload a failure, if problem says that it may still run.
+func failIfStopUnconfirmed(result *fairleadv1.DeploymentResult, problem string) {
+	if problem != "" {
+		result.Outcome, result.Reason, result.ReasonCode = "failed", problem, string(service.FailureHostUnreachable)
+		result.Hint = "It stops once they reconnect. If one is shut down permanently, run `fairlead cluster hosts retire HOST`."
+	}
+}
+
 // WatchDeployment streams the progress and result of rolling out one generation of a service.
 func (a *serviceAPI) WatchDeployment(
 	ctx context.Context, req *fairleadv1.WatchDeploymentRequest, stream *connect.ServerStream[fairleadv1.WatchDeploymentResponse],
@@ -113,7 +123,7 @@ func (a *serviceAPI) WatchDeployment(
 	}}
 	defer output.stop()
 	return state.Watch(ctx, a.Store, a.Leader, target, func(p state.Progress) error {
-		if target.Kind == "" || target.Kind == service.WorkDeploy || target.Kind == "resume" {
+		if slices.Contains([]string{"", service.WorkDeploy, service.WorkTraffic, "resume"}, target.Kind) {
 			output.update(ctx, p)
 		}
 		out := &fairleadv1.WatchDeploymentResponse{}
@@ -137,7 +147,7 @@ func (a *serviceAPI) WatchDeployment(
 			}
 			if e.Stopped && e.Hint == "" && a.Leader.Leading() {
 				if s, cluster, err := a.state.Snapshot(ctx, req.GetService()); err == nil {
-					out.Result.Hint = s.UnconfirmedStopWarning(cluster)
+					failIfStopUnconfirmed(out.Result, s.UnconfirmedStop(cluster))
 				}
 			}
 			if !e.Deleted {

@@ -168,7 +168,7 @@ func TestRollback_MatchesDryRun(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := w.desiredState()
-		if r.Generation != 3 || targetsText(got.Traffic) != "hello-00001 100 " || got.Template.Command[0] != "one" {
+		if r.Generation != 3 || targetsText(w.status().DesiredTraffic) != "hello-00001 100 " || got.Template.Command[0] != "one" {
 			t.Errorf("got %v", got)
 		}
 		if !strings.Contains(w.history(), "rollback to hello-00001 (it served until") {
@@ -267,28 +267,30 @@ func TestPauseAndResume_ReportCompletion(t *testing.T) {
 	})
 }
 
-func TestDeploy_WarnsWhenTrafficIsPinned(t *testing.T) {
+func TestDeploy_NeedsNoTrafficWhenTrafficIsPinned(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		pin := []*fairleadv1.TrafficTarget{{Revision: "hello-00002", Percent: 100}}
 		if _, err := w.services.SetTraffic(w.ctx, &fairleadv1.SetTrafficRequest{Service: "hello", Traffic: pin}); err != nil {
 			t.Fatal(err)
 		}
-		r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 3, Template: &fairleadv1.Template{Command: []string{"three"}}})
-		if !strings.Contains(r.Message, "the new revision gets 0%") {
-			t.Errorf("message = %q", r.Message)
+		req := &fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 3, Template: &fairleadv1.Template{Command: []string{"three"}}}
+		if _, err := w.deploy(req); err == nil || !strings.Contains(err.Error(), "would get none") {
+			t.Fatalf("a deploy that gets no traffic: %v", err)
 		}
+		req.NoTraffic = true
+		w.mustDeploy(req)
 		w.put(service.KindCatalog.Name, "hello", service.Catalog{
 			Service: "hello", ObservedGeneration: 4, Latest: "hello-00003", Traffic: []service.TrafficShare{{Revision: "hello-00002", Percent: 100}},
 		})
 		w.put(service.KindSaga.Name, "hello.s4", sagaRecord(4, saga.Done, step("finalize", "done", "")))
 		p := w.watch(4)
 		p.readUntil("")
-		want := "hello-00003 receives 0% because traffic is pinned (100% hello-00002); to send all traffic to the latest revision: fairlead traffic hello LATEST=100"
+		want := "hello-00003 was deployed without traffic; to send all traffic to it: fairlead traffic hello LATEST=100"
 		if p.result.Outcome != "done" || p.result.Hint != want {
 			t.Errorf("result = %v", p.result)
 		}
-		if s := w.status(); !s.Pinned || targetsText(s.DesiredTraffic) != "hello-00002 100 " {
+		if s := w.status(); !s.Pinned || !strings.HasPrefix(targetsText(s.DesiredTraffic), "hello-00002 100 ") {
 			t.Errorf("pinned = %v, desired traffic = %v", s.Pinned, s.DesiredTraffic)
 		}
 	})

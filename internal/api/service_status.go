@@ -38,7 +38,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 		HostNames:          d.AllHostNames(),
 		Paused:             d.Paused,
 		DesiredTraffic:     wire.MapSlice(d.Traffic, trafficTargetProto),
-		Pinned:             d.PinnedTrafficText() != "" && !d.IsPool() && !d.Release.Rollback,
+		Pinned:             d.ExplicitlyPinned(),
 		Warm:               catalog.Warm,
 		WarmUntil:          wire.TimestampProto(catalog.WarmUntil),
 		Traffic:            wire.MapSlice(catalog.Traffic, trafficShareProto),

@@ -311,10 +311,13 @@ type DeployRequest struct {
 	Instances   int32        `protobuf:"varint,4,opt,name=instances,proto3" json:"instances,omitempty"`
 	Autoscaling *Autoscaling `protobuf:"bytes,55,opt,name=autoscaling,proto3" json:"autoscaling,omitempty"`
 	HostNames   []string     `protobuf:"bytes,5,rep,name=host_names,json=hostNames,proto3" json:"host_names,omitempty"`
-	// Pins traffic to the current revisions, so that the new one gets 0%.
-	NoTraffic bool   `protobuf:"varint,6,opt,name=no_traffic,json=noTraffic,proto3" json:"no_traffic,omitempty"`
-	Tag       string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
-	Force     bool   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"` // Creates a revision even if the template is unchanged.
+	// Keeps the traffic on the current revisions, so that the new one gets 0%. Otherwise a deploy whose revision
+	// would get no traffic is refused, unless traffic lists that revision.
+	NoTraffic bool `protobuf:"varint,6,opt,name=no_traffic,json=noTraffic,proto3" json:"no_traffic,omitempty"`
+	// Runs the release command even if the revision gets no traffic. By default, it then runs when the revision first does.
+	RunRelease bool   `protobuf:"varint,71,opt,name=run_release,json=runRelease,proto3" json:"run_release,omitempty"`
+	Tag        string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
+	Force      bool   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"` // Creates a revision even if the template is unchanged.
 	// If set, traffic replaces the desired traffic split, including tags.
 	SetTraffic  bool              `protobuf:"varint,10,opt,name=set_traffic,json=setTraffic,proto3" json:"set_traffic,omitempty"`
 	Traffic     []*TrafficTarget  `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
@@ -411,6 +414,13 @@ func (x *DeployRequest) GetHostNames() []string {
 func (x *DeployRequest) GetNoTraffic() bool {
 	if x != nil {
 		return x.NoTraffic
+	}
+	return false
+}
+
+func (x *DeployRequest) GetRunRelease() bool {
+	if x != nil {
+		return x.RunRelease
 	}
 	return false
 }
@@ -1005,8 +1015,11 @@ type GetServiceResponse struct {
 	// The last settings that were deployed successfully, which a new deploy inherits. Set only if the
 	// latest deploy or rollback has not succeeded.
 	LastSuccessful *Service `protobuf:"bytes,2,opt,name=last_successful,json=lastSuccessful,proto3" json:"last_successful,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The template that has the traffic, while the latest revision was deployed with no_traffic. A deploy that is
+	// to get traffic inherits this one.
+	ServingTemplate *Template `protobuf:"bytes,11,opt,name=serving_template,json=servingTemplate,proto3" json:"serving_template,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GetServiceResponse) Reset() {
@@ -1049,6 +1062,13 @@ func (x *GetServiceResponse) GetService() *Service {
 func (x *GetServiceResponse) GetLastSuccessful() *Service {
 	if x != nil {
 		return x.LastSuccessful
+	}
+	return nil
+}
+
+func (x *GetServiceResponse) GetServingTemplate() *Template {
+	if x != nil {
+		return x.ServingTemplate
 	}
 	return nil
 }
@@ -1754,11 +1774,13 @@ func (x *Service) GetDependsOn() []string {
 type TrafficTarget struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A revision name. Empty or LATEST selects the latest revision.
-	Revision      string `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	Percent       int32  `protobuf:"varint,2,opt,name=percent,proto3" json:"percent,omitempty"`
-	Tag           string `protobuf:"bytes,3,opt,name=tag,proto3" json:"tag,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Revision string `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Percent  int32  `protobuf:"varint,2,opt,name=percent,proto3" json:"percent,omitempty"`
+	Tag      string `protobuf:"bytes,3,opt,name=tag,proto3" json:"tag,omitempty"`
+	// Output only. A rollback, or a deploy with no_traffic, put the traffic here, and the next release takes it.
+	UntilNextRelease bool `protobuf:"varint,4,opt,name=until_next_release,json=untilNextRelease,proto3" json:"until_next_release,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *TrafficTarget) Reset() {
@@ -1810,6 +1832,13 @@ func (x *TrafficTarget) GetTag() string {
 		return x.Tag
 	}
 	return ""
+}
+
+func (x *TrafficTarget) GetUntilNextRelease() bool {
+	if x != nil {
+		return x.UntilNextRelease
+	}
+	return false
 }
 
 type GetStatusRequest struct {
@@ -1890,7 +1919,7 @@ type GetStatusResponse struct {
 	Paused bool `protobuf:"varint,14,opt,name=paused,proto3" json:"paused,omitempty"`
 	// Empty sends all traffic to the latest revision.
 	DesiredTraffic []*TrafficTarget `protobuf:"bytes,15,rep,name=desired_traffic,json=desiredTraffic,proto3" json:"desired_traffic,omitempty"`
-	// True if desired_traffic gives new revisions no traffic.
+	// True if desired_traffic gives new revisions no traffic, and the next release does not end that.
 	Pinned bool `protobuf:"varint,16,opt,name=pinned,proto3" json:"pinned,omitempty"`
 	// The revision that is kept running for a fast rollback.
 	Warm           string                 `protobuf:"bytes,17,opt,name=warm,proto3" json:"warm,omitempty"`
@@ -6532,7 +6561,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
 	"\fclient_names\x18\x03 \x03(\tR\vclientNames\x126\n" +
 	"\bdeadline\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"\xbb\a\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\xdc\a\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
@@ -6542,7 +6571,9 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"host_names\x18\x05 \x03(\tR\thostNames\x12\x1d\n" +
 	"\n" +
-	"no_traffic\x18\x06 \x01(\bR\tnoTraffic\x12\x10\n" +
+	"no_traffic\x18\x06 \x01(\bR\tnoTraffic\x12\x1f\n" +
+	"\vrun_release\x18G \x01(\bR\n" +
+	"runRelease\x12\x10\n" +
 	"\x03tag\x18\a \x01(\tR\x03tag\x12\x14\n" +
 	"\x05force\x18\b \x01(\bR\x05force\x12\x1f\n" +
 	"\vset_traffic\x18\n" +
@@ -6612,10 +6643,11 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x06access\x18\x14 \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x12/\n" +
 	"\arollout\x18\x84\x02 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"-\n" +
 	"\x11GetServiceRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\x83\x01\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xc5\x01\n" +
 	"\x12GetServiceResponse\x12.\n" +
 	"\aservice\x18\x01 \x01(\v2\x14.fairlead.v1.ServiceR\aservice\x12=\n" +
-	"\x0flast_successful\x18\x02 \x01(\v2\x14.fairlead.v1.ServiceR\x0elastSuccessful\"6\n" +
+	"\x0flast_successful\x18\x02 \x01(\v2\x14.fairlead.v1.ServiceR\x0elastSuccessful\x12@\n" +
+	"\x10serving_template\x18\v \x01(\v2\x15.fairlead.v1.TemplateR\x0fservingTemplate\"6\n" +
 	"\x13ListServicesRequest\x12\x1f\n" +
 	"\vallow_stale\x18\x01 \x01(\bR\n" +
 	"allowStale\"|\n" +
@@ -6700,11 +6732,12 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"W\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x01\n" +
 	"\rTrafficTarget\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x10\n" +
-	"\x03tag\x18\x03 \x01(\tR\x03tag\"S\n" +
+	"\x03tag\x18\x03 \x01(\tR\x03tag\x12,\n" +
+	"\x12until_next_release\x18\x04 \x01(\bR\x10untilNextRelease\"S\n" +
 	"\x10GetStatusRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12%\n" +
 	"\x0eomit_instances\x18\x02 \x01(\bR\romitInstances\"\xf6\f\n" +
@@ -7325,157 +7358,158 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	101, // 19: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
 	17,  // 20: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
 	17,  // 21: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
-	15,  // 22: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	100, // 23: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
-	0,   // 24: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
-	14,  // 25: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	91,  // 26: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
-	1,   // 27: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
-	16,  // 28: fairlead.v1.ServiceSummary.requests:type_name -> fairlead.v1.RequestRates
-	102, // 29: fairlead.v1.ServiceSummary.volumes:type_name -> fairlead.v1.VolumeMount
-	103, // 30: fairlead.v1.ServiceSummary.usage:type_name -> fairlead.v1.ResourceUsage
-	104, // 31: fairlead.v1.ServiceSummary.resources:type_name -> fairlead.v1.Resources
-	100, // 32: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
-	100, // 33: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
-	98,  // 34: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	33,  // 35: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
-	33,  // 36: fairlead.v1.Service.previous_autoscaling:type_name -> fairlead.v1.Autoscaling
-	18,  // 37: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	97,  // 38: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	92,  // 39: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
-	93,  // 40: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
-	99,  // 41: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
-	1,   // 42: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
-	23,  // 43: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
-	24,  // 44: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
-	27,  // 45: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	28,  // 46: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
-	29,  // 47: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
-	29,  // 48: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
-	1,   // 49: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
-	18,  // 50: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	97,  // 51: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	22,  // 52: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
-	1,   // 53: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
-	21,  // 54: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	3,   // 55: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
-	14,  // 56: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 57: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
-	33,  // 58: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
-	1,   // 59: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
-	105, // 60: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
-	1,   // 61: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
-	101, // 62: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
-	1,   // 63: fairlead.v1.GetStatusResponse.named_by:type_name -> fairlead.v1.Condition
-	103, // 64: fairlead.v1.GetStatusResponse.usage:type_name -> fairlead.v1.ResourceUsage
-	100, // 65: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	26,  // 66: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	25,  // 67: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	97,  // 68: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	100, // 69: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	97,  // 70: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	103, // 71: fairlead.v1.InstanceStatus.usage:type_name -> fairlead.v1.ResourceUsage
-	97,  // 72: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	27,  // 73: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	33,  // 74: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	100, // 75: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
-	18,  // 76: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	94,  // 77: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	99,  // 78: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
-	1,   // 79: fairlead.v1.RollbackServiceResponse.warnings:type_name -> fairlead.v1.Condition
-	1,   // 80: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	56,  // 81: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	14,  // 82: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	55,  // 83: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
-	55,  // 84: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
-	1,   // 85: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	59,  // 86: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	97,  // 87: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	95,  // 88: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	97,  // 89: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	64,  // 90: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	97,  // 91: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	66,  // 92: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	100, // 93: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	97,  // 94: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	74,  // 95: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	100, // 96: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 97: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	85,  // 98: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 99: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	100, // 100: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 101: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	96,  // 102: fairlead.v1.HostStatus.labels:type_name -> fairlead.v1.HostStatus.LabelsEntry
-	1,   // 103: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	4,   // 104: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	6,   // 105: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	10,  // 106: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	12,  // 107: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	19,  // 108: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	30,  // 109: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	32,  // 110: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	35,  // 111: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	37,  // 112: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	39,  // 113: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	41,  // 114: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	43,  // 115: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	106, // 116: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
-	107, // 117: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
-	45,  // 118: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	47,  // 119: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	49,  // 120: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	51,  // 121: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	53,  // 122: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	57,  // 123: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	62,  // 124: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	60,  // 125: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
-	65,  // 126: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	68,  // 127: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	70,  // 128: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	72,  // 129: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	75,  // 130: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	83,  // 131: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	77,  // 132: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	79,  // 133: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	81,  // 134: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	86,  // 135: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	5,   // 136: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	7,   // 137: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	11,  // 138: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	13,  // 139: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	20,  // 140: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	31,  // 141: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	34,  // 142: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	36,  // 143: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	38,  // 144: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	40,  // 145: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	42,  // 146: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	44,  // 147: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	108, // 148: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
-	109, // 149: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
-	46,  // 150: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	48,  // 151: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	50,  // 152: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	52,  // 153: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	54,  // 154: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	58,  // 155: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	63,  // 156: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	61,  // 157: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
-	67,  // 158: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	69,  // 159: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	71,  // 160: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	73,  // 161: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	76,  // 162: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	84,  // 163: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	78,  // 164: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	80,  // 165: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	82,  // 166: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	87,  // 167: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	136, // [136:168] is the sub-list for method output_type
-	104, // [104:136] is the sub-list for method input_type
-	104, // [104:104] is the sub-list for extension type_name
-	104, // [104:104] is the sub-list for extension extendee
-	0,   // [0:104] is the sub-list for field type_name
+	98,  // 22: fairlead.v1.GetServiceResponse.serving_template:type_name -> fairlead.v1.Template
+	15,  // 23: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
+	100, // 24: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
+	0,   // 25: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
+	14,  // 26: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
+	91,  // 27: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
+	1,   // 28: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
+	16,  // 29: fairlead.v1.ServiceSummary.requests:type_name -> fairlead.v1.RequestRates
+	102, // 30: fairlead.v1.ServiceSummary.volumes:type_name -> fairlead.v1.VolumeMount
+	103, // 31: fairlead.v1.ServiceSummary.usage:type_name -> fairlead.v1.ResourceUsage
+	104, // 32: fairlead.v1.ServiceSummary.resources:type_name -> fairlead.v1.Resources
+	100, // 33: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
+	100, // 34: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
+	98,  // 35: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	33,  // 36: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
+	33,  // 37: fairlead.v1.Service.previous_autoscaling:type_name -> fairlead.v1.Autoscaling
+	18,  // 38: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
+	97,  // 39: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	92,  // 40: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	93,  // 41: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	99,  // 42: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 43: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
+	23,  // 44: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
+	24,  // 45: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
+	27,  // 46: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	28,  // 47: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
+	29,  // 48: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
+	29,  // 49: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
+	1,   // 50: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
+	18,  // 51: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
+	97,  // 52: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	22,  // 53: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
+	1,   // 54: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
+	21,  // 55: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	3,   // 56: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
+	14,  // 57: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 58: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
+	33,  // 59: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
+	1,   // 60: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
+	105, // 61: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	1,   // 62: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
+	101, // 63: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
+	1,   // 64: fairlead.v1.GetStatusResponse.named_by:type_name -> fairlead.v1.Condition
+	103, // 65: fairlead.v1.GetStatusResponse.usage:type_name -> fairlead.v1.ResourceUsage
+	100, // 66: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	26,  // 67: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	25,  // 68: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	97,  // 69: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	100, // 70: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	97,  // 71: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	103, // 72: fairlead.v1.InstanceStatus.usage:type_name -> fairlead.v1.ResourceUsage
+	97,  // 73: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	27,  // 74: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	33,  // 75: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	100, // 76: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	18,  // 77: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	94,  // 78: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	99,  // 79: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 80: fairlead.v1.RollbackServiceResponse.warnings:type_name -> fairlead.v1.Condition
+	1,   // 81: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	56,  // 82: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	14,  // 83: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	55,  // 84: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
+	55,  // 85: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
+	1,   // 86: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	59,  // 87: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	97,  // 88: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	95,  // 89: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	97,  // 90: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	64,  // 91: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	97,  // 92: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	66,  // 93: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	100, // 94: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	97,  // 95: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	74,  // 96: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	100, // 97: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 98: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	85,  // 99: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 100: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	100, // 101: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 102: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	96,  // 103: fairlead.v1.HostStatus.labels:type_name -> fairlead.v1.HostStatus.LabelsEntry
+	1,   // 104: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	4,   // 105: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	6,   // 106: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	10,  // 107: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	12,  // 108: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	19,  // 109: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	30,  // 110: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	32,  // 111: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	35,  // 112: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	37,  // 113: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	39,  // 114: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	41,  // 115: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	43,  // 116: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	106, // 117: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	107, // 118: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	45,  // 119: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	47,  // 120: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	49,  // 121: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	51,  // 122: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	53,  // 123: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	57,  // 124: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	62,  // 125: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	60,  // 126: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
+	65,  // 127: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	68,  // 128: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	70,  // 129: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	72,  // 130: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	75,  // 131: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	83,  // 132: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	77,  // 133: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	79,  // 134: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	81,  // 135: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	86,  // 136: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	5,   // 137: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	7,   // 138: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	11,  // 139: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	13,  // 140: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	20,  // 141: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	31,  // 142: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	34,  // 143: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	36,  // 144: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	38,  // 145: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	40,  // 146: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	42,  // 147: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	44,  // 148: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	108, // 149: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	109, // 150: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	46,  // 151: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	48,  // 152: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	50,  // 153: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	52,  // 154: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	54,  // 155: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	58,  // 156: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	63,  // 157: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	61,  // 158: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
+	67,  // 159: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	69,  // 160: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	71,  // 161: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	73,  // 162: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	76,  // 163: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	84,  // 164: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	78,  // 165: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	80,  // 166: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	82,  // 167: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	87,  // 168: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	137, // [137:169] is the sub-list for method output_type
+	105, // [105:137] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }

@@ -79,7 +79,7 @@ export async function rollback({ service, kind }) {
   return {
     title: `Roll back ${service}`, verb: "Roll back",
     text: `All traffic moves to ${plan.revision}. ${sentence(plan.reason)} ${plan.warm ? "It is still running." : "Its instances start first."}` +
-      (kind === "pool" ? "" : ` Traffic stays pinned to it, even after a deploy, until you run \`${unpinCommand(service)}\`.`) +
+      (kind === "pool" ? "" : " It keeps the traffic until the next deploy.") +
       (plan.warnings ?? []).map((w) => ` ${w.message}`).join(""),
     command: () => command("rollback", service, "--to", plan.revision),
     run: () => call(procedure, { service, expectedGeneration: plan.generation, expectedRevision: plan.revision })

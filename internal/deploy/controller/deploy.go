@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,7 +25,7 @@ func (ds *deploySaga) definition() saga.Definition {
 			{Name: "queue", Do: ds.createRevision, NoUndoReason: "the revision is retained for a retry and collected later"},
 			{Name: service.StepDepends, Needed: ds.hasDependencies, Do: ds.awaitDependencies, NoUndoReason: "read-only"},
 			{Name: "install", Do: ds.install, Verify: ds.verifyInstalled, Undo: ds.stopRevision},
-			(&releaser{ds.actions}).step(),
+			(&releaser{ds.actions}).deployStep(),
 			{Name: "instances", Do: ds.startInstances, Verify: ds.verifyInstances, NoUndoReason: "undoing install stops the instances"},
 			{Name: "ready", Do: ds.awaitReady, Verify: ds.verifyReady, NoUndoReason: "read-only"},
 			{Name: "routes", Do: ds.publishRoutes, Verify: ds.verifyRoutes, Undo: ds.restorePreviousRoutes},
@@ -272,7 +273,7 @@ func desiredRoutes(s *service.Snapshot, latestRevision string) ([]service.Traffi
 func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	shares, route, err := desiredRoutes(s, r.Record.Subject)
-	if err != nil {
+	if err := cmp.Or(err, checkReleased(s, r.Record.Subject)); err != nil {
 		return err
 	}
 	others := slices.DeleteFunc(slices.Clone(shares), func(p service.TrafficShare) bool { return p.Revision == r.Record.Subject })
@@ -287,11 +288,7 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	if err != nil || s.IsPool() {
 		return err
 	}
-	text := service.RouteText(route)
-	if pinned := s.Desired.Value.PinnedTrafficText(); pinned != "" {
-		text += fmt.Sprintf("; traffic is pinned (%s), so %s gets 0%% until you run `fairlead traffic`", pinned, r.Record.Subject)
-	}
-	r.SetText("%s; %s", text, acks.Text())
+	r.SetText("%s; %s", service.RouteText(route), acks.Text())
 	return nil
 }
 
@@ -307,7 +304,7 @@ func (ds *deploySaga) verifyRoutes(_ context.Context, r *saga.Run) (bool, error)
 func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	s := ds.op.snapshot()
 	shares, route, err := desiredRoutes(s, r.Record.Subject)
-	if err != nil {
+	if err := cmp.Or(err, checkReleased(s, r.Record.Subject)); err != nil {
 		return err
 	}
 	if !s.Routing().Publishes(route) {

@@ -244,9 +244,6 @@ func TestDeploy_PinnedTrafficDoesNotMove(t *testing.T) {
 			d.Traffic = []service.Target{{Revision: "hello-00001", Percent: 100}, {}}
 		})
 		r.within(10*time.Second, "the deploy finishes", func() bool { return r.catalog("hello").Latest == "hello-00002" })
-		if s := r.deploySaga("hello"); !strings.Contains(s.Steps[4].Text, "gets 0%") {
-			t.Errorf("routes step = %q, want a note about pinned traffic", s.Steps[4].Text)
-		}
 		if problem := r.inconsistency("hello"); problem != "" || r.catalog("hello").Traffic[0].Revision != "hello-00001" {
 			t.Errorf("%s: %+v", problem, r.catalog("hello"))
 		}

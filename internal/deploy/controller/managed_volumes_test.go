@@ -448,7 +448,7 @@ func TestManagedVolume_WorkloadStartsAsSoonAsItsHostReturns(t *testing.T) {
 			Desired:   service.Doc[service.Desired]{Value: *desired(), Version: 1},
 			Revisions: []service.Doc[service.Revision]{{Value: r.revision("db-00001")}},
 		}
-		if !strings.HasSuffix(s.UnconfirmedStopWarning(r.leader.ClusterState()), " a.") {
+		if !strings.HasSuffix(s.UnconfirmedStop(r.leader.ClusterState()), " a") {
 			t.Errorf("no warning that db still runs\n%s", r.dump())
 		}
 		h := service.DeployedHealth(r.catalog("db"), []service.Revision{r.revision("db-00001")}, r.leader.ClusterState(), nil, false)

@@ -19,21 +19,40 @@ import (
 // the slot is assigned.
 type releaser struct{ *actions }
 
-func (rl *releaser) step() saga.StepDefinition {
+// deployStep runs the release command of a new revision, or defers it.
+func (rl *releaser) deployStep() saga.StepDefinition {
 	needed := func() bool { return rl.op.snapshot().NeedsReleaseStep() }
 	return saga.StepDefinition{Name: service.StepRelease, Needed: needed, Do: rl.run, Undo: rl.undo}
 }
 
-// run completes once the revision's release command has succeeded, and no other is running. While one is, the
+// trafficStep runs the deferred release commands of the revisions that are about to get their first traffic.
+func (rl *releaser) trafficStep() saga.StepDefinition {
+	needed := func() bool {
+		s := rl.op.snapshot()
+		_, due := s.DueRelease(s.EffectiveLatestRevision())
+		return due
+	}
+	do := func(ctx context.Context, r *saga.Run) error {
+		r.SetEffect(service.EffectDesiredTraffic, rl.op.snapshot().Routing().DesiredTrafficKey())
+		return rl.run(ctx, r)
+	}
+	return saga.StepDefinition{Name: service.StepRelease, Needed: needed, Do: do, Undo: rl.undo}
+}
+
+// run completes once the release commands that the saga needs have succeeded, and no other is running. While one is, the
 // saga is suspended, so that the service's worker can look after the serving revisions.
 func (rl *releaser) run(ctx context.Context, r *saga.Run) error {
 	for {
 		s := rl.op.snapshot()
-		rev := s.Revision(r.Record.Subject)
+		rev := s.ReleaseToRun(r.Record)
+		if !rev.Exists() {
+			r.SetText("the release command has succeeded")
+			return nil
+		}
 		if text := s.ReleaseWait(rev.Value, rl.op.clusterState()); text != "" {
 			return r.Suspend(ctx, text)
 		}
-		switch run, earlier := rev.Value.Release, s.ReleasedAs(rev.Value); {
+		switch run, earlier := rev.Value.ReleaseRunFor(r.Record), s.ReleasedAs(rev.Value); {
 		case len(rev.Value.Template.ReleaseCommand) == 0:
 			r.SetText("the earlier release command has ended")
 			return nil
@@ -42,29 +61,44 @@ func (rl *releaser) run(ctx context.Context, r *saga.Run) error {
 			return nil
 		case run.State == service.ReleaseFailed:
 			return rev.Value.ReleaseFailure()
+		case rev.Value.Name != r.Record.Subject: // it was deferred, and is due
 		case earlier != "":
 			rev.Value.Release = service.ReleaseRun{State: service.ReleaseSucceeded}
 			r.Stage(putRevision(rev))
 			r.SetText("skipped, because it succeeded for %s, which has the same settings; deploy with --force to run it again", earlier)
 			return nil
+		case s.Desired.Value.DefersRelease():
+			rev.Value.ReleaseDeferred, rev.Value.Release = true, service.ReleaseRun{}
+			r.Stage(putRevision(rev))
+			r.SetText("deferred until %s first gets traffic; to run it now, deploy with --run-release", rev.Value.Name)
+			return nil
 		}
-		if err := rl.start(ctx, r); err != nil {
+		if err := rl.start(ctx, r, rev.Value.Name); err != nil {
 			return err
 		}
 	}
 }
 
+// checkReleased ends a saga that would give traffic to a revision whose deferred release command has not run, because the
+// split changed after its release step. The saga that replaces it runs the command.
+func checkReleased(s *service.Snapshot, latest string) error {
+	if rev, due := s.DueRelease(latest); due {
+		return fmt.Errorf("%w: the release command of %s must run first", saga.ErrSuperseded, rev.Value.Name)
+	}
+	return nil
+}
+
 // start assigns the release command to a host, and waits until that host has asked to start it.
-func (rl *releaser) start(ctx context.Context, r *saga.Run) error {
-	if err := errors.Join(rl.stopper.awaitAllReports(ctx, r), rl.op.checkVolumeMove(r.Record.Subject)); err != nil {
+func (rl *releaser) start(ctx context.Context, r *saga.Run, revision string) error {
+	if err := errors.Join(rl.stopper.awaitAllReports(ctx, r), rl.op.checkVolumeMove(revision)); err != nil {
 		return err
 	}
-	if err := rl.op.awaitRuntime(ctx, r, rl.op.targetRevision(r).Value); err != nil {
+	if err := rl.op.awaitRuntime(ctx, r, rl.op.snapshot().Revision(revision).Value); err != nil {
 		return err
 	}
 	s, cs := rl.op.snapshot(), rl.op.clusterState()
-	rev := s.Revision(r.Record.Subject)
-	if rev.Value.Release.Started() || s.ReleaseWait(rev.Value, cs) != "" {
+	rev := s.Revision(revision)
+	if rev.Value.ReleaseRunFor(r.Record).Started() || s.ReleaseWait(rev.Value, cs) != "" {
 		return nil
 	}
 	slot, err := rl.chooseHost(ctx, r, rev.Value)
@@ -72,6 +106,9 @@ func (rl *releaser) start(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	rev.Value.Release = s.NewReleaseRun(rev.Value, slot)
+	if rev.Value.ReleaseDeferred {
+		rev.Value.Release = rev.Value.Release.For(r.Record)
+	}
 	a := rev.Value.ReleaseAssignment()
 	if err := rl.starter.awaitVolumes(ctx, rev.Value.Template.WithReadOnly(rev.Value.Release.ReadOnly), slot.Host); err != nil {
 		return err
@@ -91,7 +128,7 @@ func (rl *releaser) start(ctx context.Context, r *saga.Run) error {
 		return fmt.Errorf("cannot assign the release command to host %s: %w", slot.Host, err)
 	}
 	err = rl.op.await(ctx, r, hostLeaseTTL, func() (bool, time.Duration, error) {
-		return rl.op.targetRevision(r).Value.Release.Started() || rl.op.clusterState().PauseReason(slot.Host) != "", 0, nil
+		return rl.op.snapshot().Revision(revision).Value.Release.Started() || rl.op.clusterState().PauseReason(slot.Host) != "", 0, nil
 	})
 	if errors.Is(err, errWaitTimeout) {
 		return newFailure(service.FailureHostUnreachable, "host %s did not start the release command", slot.Host)

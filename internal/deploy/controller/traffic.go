@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -19,6 +20,7 @@ func (t *trafficSaga) definition() saga.Definition {
 	return saga.Definition{
 		Kind: service.WorkTraffic, Version: 1,
 		Steps: []saga.StepDefinition{
+			(&releaser{t.actions}).trafficStep(),
 			{Name: "capacity", Do: t.ensureCapacity, Verify: t.verifyCapacity, DeferSave: true, NoUndoReason: "unused revisions are collected later"},
 			{Name: "publish", Do: t.publishTraffic, Verify: t.verifyRoutes, Undo: t.restorePreviousRoutes},
 			{Name: "record", Do: t.recordTraffic, NoUndoReason: "single atomic commit"},
@@ -69,7 +71,7 @@ func (t *trafficSaga) verifyCapacity(context.Context, *saga.Run) (bool, error) {
 func (t *trafficSaga) publishTraffic(ctx context.Context, r *saga.Run) error {
 	s := t.op.snapshot()
 	_, route, err := desiredRoutes(s, s.EffectiveLatestRevision())
-	if err != nil {
+	if err := cmp.Or(err, checkReleased(s, s.EffectiveLatestRevision())); err != nil {
 		return err
 	}
 	acks, err := t.publisher.publishAndWait(ctx, r, route)

@@ -338,9 +338,6 @@ func TestRollback_SupersedesDeployAndPinsTraffic(t *testing.T) {
 		}
 		r.deploy("hello", "four")
 		r.within(20*time.Second, "the deploy is done", func() bool { return r.catalog("hello").Latest == "hello-00004" })
-		if s := r.deploySaga("hello"); !strings.Contains(s.Steps[4].Text, "gets 0%") || !strings.Contains(s.Steps[4].Text, "fairlead traffic") {
-			t.Errorf("routes step = %q, want a note about pinned traffic", s.Steps[4].Text)
-		}
 		if problem := r.inconsistency("hello"); problem != "" || service.Primary(r.catalog("hello").Traffic) != "hello-00001" {
 			t.Errorf("%s: %+v", problem, r.catalog("hello"))
 		}

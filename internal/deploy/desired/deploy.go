@@ -23,6 +23,24 @@ type Deployment struct {
 	Traffic    []service.Target
 }
 
+// namesRelease reports whether t is for the revision of d's template.
+func (d Deployment) namesRelease(t service.Target) bool {
+	return slices.Contains([]string{"", service.LatestRevision, d.Template.Metadata.Name}, t.Revision)
+}
+
+// checkGetsTraffic rejects next, the result of d, if its release would get no traffic and d does not ask for that.
+func (d Deployment) checkGetsTraffic(next service.Desired, catalog service.Catalog, revisions []service.Revision) error {
+	if d.NoTraffic || d.SetTraffic && slices.ContainsFunc(d.Traffic, d.namesRelease) {
+		return nil
+	}
+	err := next.CheckGetsTraffic(catalog, revisions)
+	if err != nil && d.SetTraffic {
+		return errcode.New(errcode.Invalid, "add a target with `latestRevision: true` to spec.traffic; with `percent: 0`, it is deployed without traffic",
+			"the traffic split of %s leaves out the revision of its template, which would get no traffic; nothing was changed", next.Service)
+	}
+	return err
+}
+
 // Result describes an accepted deployment.
 type Result struct {
 	Generation int32
@@ -56,6 +74,7 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 		}()
 	}
 	d.Author = r.Author
+	d.OwnSplit = d.SetTraffic && slices.ContainsFunc(d.Traffic, func(t service.Target) bool { return t.Percent > 0 && !d.namesRelease(t) })
 	defer w.Artifacts.PauseGC()()
 	err = retryOnConflict(func() (err error) {
 		result, err = w.tryDeploy(ctx, r, d)
@@ -103,6 +122,9 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		return Result{}, err
 	}
 	if err := cmp.Or(c.newState.Template.CheckReadyTimeout(w.MinReady), c.newState.CheckExclusive(catalog, revisions)); err != nil {
+		return Result{}, err
+	}
+	if err := d.checkGetsTraffic(c.newState, catalog, revisions); err != nil {
 		return Result{}, err
 	}
 	if err := w.checkUploaded(ctx, r, c.newState.Template); err != nil {
@@ -212,9 +234,6 @@ func deployNotes(d service.Desired, catalog service.Catalog, revisions []service
 	var notes []string
 	if s := d.Strategy.With(d.StrategyOverride); catalog.Latest == "" && (len(s.Canary) > 0 || s.SlowStart) {
 		notes = append(notes, "the first revision has no baseline, so it gets all traffic at once")
-	}
-	if pinned := d.PinnedTrafficText(); pinned != "" && !d.IsPool() {
-		notes = append(notes, "traffic is pinned ("+pinned+"), so the new revision gets 0%")
 	}
 	for _, r := range revisions {
 		if kept := r.Template.AccessBeyond(d.Template); len(kept) > 0 && d.TargetsRevision(r.Name) {

@@ -158,7 +158,7 @@ type RollbackResult struct {
 	Warnings alert.List
 }
 
-// Rollback pins all traffic to an earlier revision and restores its configuration.
+// Rollback pins all traffic to an earlier revision until the next release, and restores its configuration.
 func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (generation int32, choice RollbackResult, err error) {
 	cs, err := w.State.ClusterState(ctx)
 	if err != nil {

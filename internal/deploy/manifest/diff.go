@@ -80,6 +80,9 @@ func compare(name string, before, after side, showEnv bool) []Difference {
 // applyRequest returns the settings that the service would have after applying req to base.
 func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fairleadv1.Service {
 	traffic := base.GetTraffic()
+	if !req.GetNoTraffic() {
+		traffic = trafficAfterRelease(traffic)
+	}
 	instances := cmp.Or(req.GetInstances(), base.GetInstances())
 	if base == nil {
 		instances = cmp.Or(instances, 1)
@@ -104,6 +107,16 @@ func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fair
 		Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
 		Instances: instances, Traffic: traffic, Autoscaling: scaling, Strategy: req.GetStrategy(),
 	}
+}
+
+// trafficAfterRelease is [service.AfterRelease] for the API's targets.
+func trafficAfterRelease(traffic []*fairleadv1.TrafficTarget) []*fairleadv1.TrafficTarget {
+	targets := wire.MapSlice(traffic, func(t *fairleadv1.TrafficTarget) service.Target {
+		return service.Target{Revision: t.GetRevision(), Percent: int(t.GetPercent()), Tag: t.GetTag(), UntilNextRelease: t.GetUntilNextRelease()}
+	})
+	return wire.MapSlice(service.AfterRelease(targets), func(t service.Target) *fairleadv1.TrafficTarget {
+		return &fairleadv1.TrafficTarget{Revision: t.Revision, Percent: wire.ClampInt32(t.Percent), Tag: t.Tag}
+	})
 }
 
 // fieldMap returns the settings as text by name, with one entry per environment variable.

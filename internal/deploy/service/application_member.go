@@ -25,7 +25,7 @@ type Release struct {
 	AfterCommand []string `json:"afterCommand,omitempty"`
 	Aborted      bool     `json:"aborted,omitempty"`
 	// Rollback is set if a rollback of the application returned to this release. After then lists the workloads
-	// that return first, and the traffic is pinned only until the template changes.
+	// that return first.
 	Rollback bool `json:"rollback,omitempty"`
 }
 
@@ -83,6 +83,8 @@ type Member struct {
 	LastRelease int32
 	// CommandDone is set once its release command, or its run on deploy, has succeeded with Template.
 	CommandDone bool
+	// WithoutTraffic is set if a new revision gets no traffic, and DefersCommand if its release command then does not run.
+	WithoutTraffic, DefersCommand bool
 	// AlwaysOn marks a service that has been deployed, and does not scale to zero by itself.
 	AlwaysOn bool
 	// Passive marks a job that does not run on deploy, so nothing waits for it.
@@ -150,6 +152,7 @@ func (s *Snapshot) Member() *Member {
 	m := &Member{
 		Name: s.Service, Generation: d.Generation, Version: s.Desired.Version, Template: &d.Template, DependsOn: d.DependsOn,
 		Release: d.Release, Kept: d.KeptRelease, LastRelease: max(d.Release.Number, d.KeptRelease),
+		WithoutTraffic: d.PinnedTrafficText() != "", DefersCommand: d.DefersRelease(),
 		AlwaysOn: !s.IsPool() && c.Latest != "" && !s.Scaling().MaySleep(),
 	}
 	for i := range s.Revisions {
@@ -259,14 +262,9 @@ func (s *Snapshot) ReleaseOfNewRevision() Release {
 }
 
 // leaveRelease prepares d, which follows current, for a deploy request. The request's release is recorded later.
-func (d *Desired) leaveRelease(current *Desired, c Catalog) {
+func (d *Desired) leaveRelease(current *Desired) {
 	if current == nil || !current.Release.Aborted && d.Force == current.Force && d.Template.Equal(current.Template) {
 		return
-	}
-	if d.Release.Rollback {
-		if d.Traffic = unpinned(d.Traffic, c.Latest); d.PreviousSettings != nil {
-			d.PreviousSettings.Traffic = unpinned(d.PreviousSettings.Traffic, c.Latest)
-		}
 	}
 	d.Release = Release{}
 }

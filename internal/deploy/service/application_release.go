@@ -101,7 +101,21 @@ func (a Application) StartRelease(before Application, scope []string) (members [
 		m.Release = Release{Number: number, Program: m.Template.Program(), Scope: scope}
 	}
 	a.order(members)
-	return members, nil
+	return members, checkDeferredCommands(members)
+}
+
+// checkDeferredCommands rejects a release in which a workload would run new code without the release command that another
+// one has for it.
+func checkDeferredCommands(members []*Member) error {
+	deferring := filter(members, func(m *Member) bool { return m.DefersCommand })
+	for _, m := range filter(members, func(m *Member) bool { return !m.WithoutTraffic }) {
+		needs := func(d *Member) bool { return d.sharesProgram(m) && slices.Contains(m.Release.Dependencies(), d.Name) }
+		if d, found := find(deferring, needs); found {
+			return naming.Invalidf("add --run-release, or leave "+m.Name+" out of this release",
+				"%s would run the new program without the release command of %s, which gets no traffic; nothing was changed", m.Name, d.Name)
+		}
+	}
+	return nil
 }
 
 // stillUndoing names a member that the request leaves unchanged, and that is about to fail with the release of

@@ -28,6 +28,7 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	if len(split)+len(tags) == 0 {
 		return Desired{}, naming.Invalidf("use REVISION=PERCENT, e.g. "+LatestRevision+"=100", "no traffic percentages or tags specified")
 	}
+	d = d.WithRollbackPinMarked()
 	list, err := newTrafficEditor(d, revs).editedTraffic(split, tags)
 	if err != nil {
 		return Desired{}, err
@@ -37,7 +38,7 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	if len(split) > 0 {
 		next.withdrawAbort(revs)
 		if next.Release.Rollback {
-			next.Release = Release{} // the operator's split outlasts the next deploy
+			next.Release = Release{} // the operator's split replaces the application's rollback
 		}
 	}
 	if err := next.checkRevisionConflicts(revs); err != nil {
@@ -272,7 +273,7 @@ type RollbackChoice struct {
 func (choice RollbackChoice) Warnings(c Catalog, revs []Revision) alert.List {
 	current := newestRevision(revs, func(r Revision) bool { return c.Serves(r.Name) })
 	target, _ := findRevision(revs, choice.Revision)
-	return current.Template.SecretsRolledBack(target.Template, target.Service, true)
+	return current.Template.SecretsRolledBack(target.Template, target.Service, false)
 }
 
 // ChooseRollback selects the revision to roll back to. If target names one, it validates that choice.
@@ -328,10 +329,10 @@ func chooseNamedRollback(d Desired, c Catalog, revs []Revision, target string) (
 	case r.State == RevisionPending:
 		return RollbackChoice{}, naming.Invalidf("wait for the deploy to finish, or run: fairlead abort "+d.Service,
 			"revision %s is still being deployed", target)
-	case r.lacksRelease():
+	case r.lacksRelease() && !r.ReleaseDeferred:
 		return RollbackChoice{}, naming.Invalidf("deploy it again, or choose another revision",
 			"cannot roll back to %s: its release command has not succeeded", target)
-	case c.sendsAllTrafficTo(target) && d.pinsAllTrafficTo(target):
+	case c.sendsAllTrafficTo(target) && d.requests(r) && d.rolledBackTo(target):
 		return RollbackChoice{}, naming.Invalidf("", "all traffic is already pinned to revision %s", target)
 	}
 	served := slices.ContainsFunc(c.PastPrimaries, func(e PastPrimary) bool { return e.Revision == target }) || c.Serves(target)
@@ -379,16 +380,20 @@ func (d Desired) pinsAllTrafficTo(revision string) bool {
 	return slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision == revision && t.Percent == 100 })
 }
 
-// Rollback pins all traffic to the chosen revision and restores its template. It preserves tags and
-// discards the changes of an unfinished deploy.
+func (d Desired) rolledBackTo(revision string) bool {
+	return d.pinsAllTrafficTo(revision) && !d.ExplicitlyPinned()
+}
+
+// Rollback pins all traffic to the chosen revision until the next release, and restores its template. It preserves
+// tags and discards the changes of an unfinished deploy.
 func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desired {
 	target, found := findRevision(revs, choice.Revision)
-	if d = d.withPinnedTag(target.Template, revs); d.rolloutPending(c, revs) {
+	if d = d.WithRollbackPinMarked().withPinnedTag(target.Template, revs); d.rolloutPending(c, revs) {
 		d = d.withSettings(d.PreviousSettings)
 	}
 	next := d.nextGeneration(Author{})
 	next.Paused, next.AbortedGeneration, next.PreviousSettings = false, 0, d.settings()
-	next.Traffic = []Target{{Revision: choice.Revision, Percent: 100}}
+	next.Traffic = []Target{{Revision: choice.Revision, Percent: 100, UntilNextRelease: true}}
 	next.TrafficGeneration, next.AbortedRollout, next.Release = next.Generation, "", Release{}
 	for _, t := range pinAliases(d.Traffic, revs) {
 		if t.Tag != "" {
@@ -457,7 +462,7 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 		}
 	}
 	// A release command outlasts a deploy that a rollback has replaced.
-	releasing := slices.ContainsFunc(revs, func(r Revision) bool { return r.Release.State == ReleaseRunning && r.Generation > d.AbortedGeneration })
+	releasing := slices.ContainsFunc(revs, func(r Revision) bool { return r.Release.State == ReleaseRunning && !d.abortedRelease(r) })
 	if len(kinds) == 0 && !releasing {
 		if aborting {
 			return Desired{}, naming.Invalidf("", "the operation on service %s is already being aborted", d.Service)
@@ -490,10 +495,14 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 	return next, next.Validate()
 }
 
-// trafficTargets expresses the last applied traffic split as a value for Desired.Traffic.
+// trafficTargets expresses the last applied traffic split as a value for Desired.Traffic. Unless that divides the
+// traffic, the next release gets all of it.
 func (c Catalog) trafficTargets() []Target {
 	if len(c.Traffic) == 1 && c.sendsAllTrafficTo(c.Latest) && c.Traffic[0].Tag == "" {
 		return nil
+	}
+	if c.sendsAllTrafficTo(Primary(c.Traffic)) {
+		return temporarily(pinnedTargets(c), nil)
 	}
 	return pinnedTargets(c)
 }

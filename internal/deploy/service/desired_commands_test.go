@@ -85,7 +85,7 @@ func TestSetTraffic_ValidatesAndAppliesTargets(t *testing.T) {
 				}
 				return
 			}
-			if err != nil || fmt.Sprint(next.Traffic) != c.want || next.Generation != 8 {
+			if err != nil || targetsText(next.Traffic) != c.want || next.Generation != 8 {
 				t.Errorf("generation %d, %v, %v; want %s", next.Generation, next.Traffic, err, c.want)
 			}
 		})
@@ -160,7 +160,7 @@ func TestRollback_PinsTrafficAndRestoresTemplate(t *testing.T) {
 		t.Fatal(err)
 	}
 	next := Rollback(d, c, choice, revs)
-	if next.Generation != 8 || next.Template.Command[0] != "r2" || fmt.Sprint(next.Traffic) != "[{s-00002 100  } {s-00003 0 green }]" || next.Paused || next.AbortedGeneration != 0 {
+	if next.Generation != 8 || next.Template.Command[0] != "r2" || targetsText(next.Traffic) != "[{s-00002 100  until the next release} {s-00003 0 green }]" || next.Paused || next.AbortedGeneration != 0 {
 		t.Errorf("%+v", next)
 	}
 	if next.PinnedTrafficText() == "" {
@@ -307,4 +307,13 @@ func TestFailedReleaseHint_SuggestsLogsOnlyIfProgramRan(t *testing.T) {
 			t.Errorf("%s: %s", code, hint)
 		}
 	}
+}
+
+func targetsText(targets []Target) string {
+	texts := make([]string, len(targets))
+	for i, t := range targets {
+		lasts := map[bool]string{true: "until the next release"}[t.UntilNextRelease]
+		texts[i] = fmt.Sprintf("{%s %d %s %s}", t.Revision, t.Percent, t.Tag, lasts)
+	}
+	return fmt.Sprint(texts)
 }

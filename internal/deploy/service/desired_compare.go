@@ -50,7 +50,7 @@ func InProgress(current *Desired, requested Desired, catalog Catalog, sagas []sa
 // sameIntent reports whether a and b request the same state, ignoring author and generation.
 func sameIntent(a, b Desired) bool {
 	return a.Service == b.Service && a.Deleted == b.Deleted && a.Instances == b.Instances &&
-		a.RestartGeneration == b.RestartGeneration && a.Force == b.Force && a.Autoscaling == b.Autoscaling &&
+		a.RestartGeneration == b.RestartGeneration && a.Force == b.Force && a.RunRelease == b.RunRelease && a.Autoscaling == b.Autoscaling &&
 		slices.Equal(a.HostNames, b.HostNames) && slices.Equal(a.Traffic, b.Traffic) && slices.Equal(a.DependsOn, b.DependsOn) &&
 		maps.Equal(a.Labels, b.Labels) && maps.Equal(a.Annotations, b.Annotations) &&
 		a.ClusterLocal == b.ClusterLocal && a.Strategy.Equal(b.Strategy) && a.Template.Equal(b.Template)

@@ -29,8 +29,12 @@ type DeployEdit struct {
 	Labels, Annotations map[string]string
 	Visibility          Visibility
 	DependsOn           []string
-	// NoTraffic pins traffic to the serving revisions, so the new revision gets 0%.
+	// NoTraffic keeps the traffic on the serving revisions, so the new revision gets 0%.
 	NoTraffic bool
+	// RunRelease runs the release command even if the new revision gets no traffic.
+	RunRelease bool
+	// OwnSplit says that the caller then gives revisions their shares by name, with [Desired.WithTraffic].
+	OwnSplit bool
 	// Tag is an optional tag for the new revision.
 	Tag string
 	// Strategy replaces the service's strategy. StrategyOverride applies to this deploy only.
@@ -50,6 +54,7 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 			return Desired{}, err
 		}
 		if next.Generation = current.Generation + 1; !current.Deleted {
+			current = new(current.WithRollbackPinMarked())
 			if request.Force != "" || !request.Template.Equal(current.Template) || request.Tag != "" && request.Tag != current.DeployTag {
 				current = new(current.withPinnedTag(request.Template, revs))
 			}
@@ -67,7 +72,7 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 		next.Traffic = pinAliases(next.Traffic, revs)
 	}
 	if next.IsPool() && (request.Force != "" || !request.Template.Equal(next.Template)) {
-		next.Traffic = nil // unlike a service, a pool does not stay pinned after a rollback
+		next.Traffic = nil // a pool has no explicit pins
 	}
 	next.Template = request.Template.clone()
 	next.Labels, next.Annotations = request.Labels, request.Annotations
@@ -79,12 +84,17 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if request.Force != "" {
 		next.Force = request.Force
 	}
-	next.leaveRelease(current, catalog)
+	next.RunRelease = request.RunRelease
+	next.endTemporaryPins(request, catalog, revs)
+	next.leaveRelease(current)
 	if next.HostNames, err = NormalizeHostNames(name, request.HostNames); err != nil {
 		return Desired{}, err
 	}
 	if next.DependsOn, err = NormalizeDependencies(name, next.Template.Application, request.DependsOn); err != nil {
 		return Desired{}, err
+	}
+	if next.PinnedTrafficText() != "" && !next.rolloutPending(catalog, revs) {
+		request.NoTraffic = false // there is no new revision, and the latest one's share is already fixed
 	}
 	if err := next.applyTrafficFlags(request, catalog); err != nil {
 		return Desired{}, err
@@ -177,7 +187,7 @@ func (d *Desired) applyTrafficFlags(e DeployEdit, catalog Catalog) error {
 			HandoverExclusive, e.Template.exclusiveCause())
 	}
 	if e.NoTraffic {
-		if d.Traffic = pinnedTargets(catalog); len(d.Traffic) == 0 {
+		if d.Traffic = temporarily(pinnedTargets(catalog), d.Traffic); len(d.Traffic) == 0 {
 			return naming.Invalidf("deploy it without --no-traffic first", "cannot use --no-traffic: service %s has no serving revision yet", d.Service)
 		}
 	}
@@ -211,7 +221,7 @@ func pinnedTargets(c Catalog) []Target {
 // that. The tag keeps following if that revision is not serving, or cannot run beside next.
 func (d Desired) withPinnedTag(next Template, revs []Revision) Desired {
 	r := newestDeployed(revs)
-	if d.DeployTag == "" || r.Force != d.Force || !r.Template.Equal(d.Template) || !r.CanShareTraffic(Revision{Service: d.Service, Template: next}) {
+	if d.DeployTag == "" || !d.requests(r) || !r.CanShareTraffic(Revision{Service: d.Service, Template: next}) {
 		return d
 	}
 	if slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Tag == d.DeployTag && t.Revision == "" }) {
@@ -285,21 +295,6 @@ func (d Desired) nextGenerationSameRollout(author Author) Desired {
 
 // RolloutGeneration returns the generation of the last deploy, rollback, retry or abort.
 func (d Desired) RolloutGeneration() int32 { return cmp.Or(d.RequestedGeneration, d.Generation) }
-
-// PinnedTrafficText describes a traffic split that is fixed to named revisions, such as "100% web-00001". It
-// returns "" if any traffic follows the latest revision.
-func (d Desired) PinnedTrafficText() string {
-	var shares []string
-	for _, t := range d.Traffic {
-		if t.Revision == "" && t.Percent > 0 {
-			return ""
-		}
-		if t.Percent > 0 {
-			shares = append(shares, percentText(t.Percent)+" "+t.Revision)
-		}
-	}
-	return strings.Join(shares, ", ")
-}
 
 // Settings is the part of the desired state that can change without creating a new revision.
 type Settings struct {

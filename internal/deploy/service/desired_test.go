@@ -150,20 +150,20 @@ func TestDeploy_ChangesTrafficOnlyOnRequest(t *testing.T) {
 		},
 		"no traffic": {
 			catalog: catalogWith(one), edit: DeployEdit{NoTraffic: true},
-			want: []Target{{Revision: "hello-00001", Percent: 100}, {}},
+			want: []Target{{Revision: "hello-00001", Percent: 100, UntilNextRelease: true}, {}},
 		},
 		"no traffic with a tag": {
 			catalog: catalogWith(one), edit: DeployEdit{NoTraffic: true, Tag: "blue"},
-			want: []Target{{Revision: "hello-00001", Percent: 100}, {Tag: "blue"}},
+			want: []Target{{Revision: "hello-00001", Percent: 100, UntilNextRelease: true}, {Tag: "blue"}},
 		},
 		"no traffic without a serving revision": {edit: DeployEdit{NoTraffic: true}, wantErr: "has no serving revision"},
 		"an earlier tag stays on its revision": {
 			catalog: catalogWith(one, TrafficShare{Revision: "hello-00002", Tag: "blue"}), edit: DeployEdit{NoTraffic: true, Tag: "green"},
-			want: []Target{{Revision: "hello-00001", Percent: 100}, {Revision: "hello-00002", Tag: "blue"}, {Tag: "green"}},
+			want: []Target{{Revision: "hello-00001", Percent: 100, UntilNextRelease: true}, {Revision: "hello-00002", Tag: "blue"}, {Tag: "green"}},
 		},
 		"a tag moves": {
 			catalog: catalogWith(one, TrafficShare{Revision: "hello-00002", Tag: "blue"}), edit: DeployEdit{NoTraffic: true, Tag: "blue"},
-			want: []Target{{Revision: "hello-00001", Percent: 100}, {Tag: "blue"}},
+			want: []Target{{Revision: "hello-00001", Percent: 100, UntilNextRelease: true}, {Tag: "blue"}},
 		},
 		"a tag alone": {edit: DeployEdit{Tag: "blue"}, want: []Target{{Percent: 100, Tag: "blue"}}},
 		"tag with pinned traffic": {
@@ -369,7 +369,7 @@ func TestDeploy_TagStaysWithItsRevision(t *testing.T) {
 		want []Target
 	}{
 		"deploy":         {deploy(tagged, release("three")), []Target{{Percent: 100}, pinned}},
-		"rollback":       {Rollback(tagged, c, RollbackChoice{Revision: "hello-00001"}, revs), []Target{{Revision: "hello-00001", Percent: 100}, pinned}},
+		"rollback":       {Rollback(tagged, c, RollbackChoice{Revision: "hello-00001"}, revs), []Target{{Revision: "hello-00001", Percent: 100, UntilNextRelease: true}, pinned}},
 		"no change":      {deploy(tagged, release("two")), latest},
 		"exclusive":      {deploy(tagged, exclusive), latest},
 		"told to follow": {deploy(following, release("three")), latest},

@@ -153,9 +153,9 @@ func (s *Snapshot) WithoutFailedCommand() *Snapshot {
 // WithoutFailedSplit returns d without a split that an operator requested and that has failed. A new deploy must
 // not inherit it, or the traffic would move once the failed revision recovers.
 func (d Desired) WithoutFailedSplit(c Catalog, revs []Revision, sagas []saga.Record) Desired {
-	gains := func(t Target) bool { return t.Revision != "" && t.Percent > PercentOf(c.Traffic, t.Revision) }
+	gains := func(t Target) bool { return t.Percent > PercentOf(c.Traffic, cmp.Or(t.Revision, c.Latest)) }
 	failed := func(r saga.Record) bool { return r.Kind == WorkTraffic && d.BlockedBy(r) }
-	if c.Rollout.SetsTraffic() || !slices.ContainsFunc(sagas, failed) || !slices.ContainsFunc(d.LastSuccessful(c, revs).Traffic, gains) {
+	if c.Rollout.SetsTraffic() || !slices.ContainsFunc(sagas, failed) || !slices.ContainsFunc(targetsOrLatest(d.LastSuccessful(c, revs).Traffic), gains) {
 		return d
 	}
 	return d.withAppliedTraffic(c)

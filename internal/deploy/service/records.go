@@ -66,6 +66,8 @@ type Desired struct {
 	// DeployTag is a tag that a deploy gave to its revision, which had no name yet. The tag follows the latest
 	// revision until a later change would move it. See [Desired.withPinnedTag].
 	DeployTag string `json:"deployTag,omitempty"`
+	// RunRelease makes the requested deploy run its release command although the revision gets no traffic.
+	RunRelease bool `json:"runRelease,omitempty"`
 	// Strategy is how new revisions take over the traffic. The fields that are set in StrategyOverride
 	// replace its fields for the last deploy only.
 	Strategy         Strategy `json:"strategy,omitzero"`
@@ -110,6 +112,8 @@ type Target struct {
 	// Alias is set, in place of Revision, if a deploy named its own revision as the target. The target
 	// follows the latest revision until the next change, which pins it.
 	Alias string `json:"alias,omitempty"`
+	// UntilNextRelease marks a temporary pin, whose share the next release takes.
+	UntilNextRelease bool `json:"untilNextRelease,omitempty"`
 }
 
 // DefaultConcurrency is the default limit on concurrent requests per instance.
@@ -170,6 +174,8 @@ type Revision struct {
 	RestartGeneration int32 `json:"restartGeneration,omitempty"`
 	// Release is the run of Template.ReleaseCommand.
 	Release ReleaseRun `json:"release,omitzero"`
+	// ReleaseDeferred is set if the revision was deployed without traffic, so that the command runs before it first gets any.
+	ReleaseDeferred bool `json:"releaseDeferred,omitempty"`
 	// Reason is a human-readable explanation of State.
 	Reason string `json:"reason,omitempty"`
 	// Code is the reason code of its failed deploy, if any.

@@ -55,7 +55,7 @@ func (p planner) stillWaits(r saga.Record) bool {
 		return !p.cluster.RetryDue(r)
 	}
 	if r.CurrentStep() == StepRelease { // it also runs to update its text
-		return p.snapshot.ReleaseWait(p.snapshot.Revision(r.Subject).Value, p.cluster) == r.Step(StepRelease).Text
+		return p.snapshot.ReleaseWait(p.snapshot.ReleaseToRun(r).Value, p.cluster) == r.Step(StepRelease).Text
 	}
 	return false
 }

@@ -37,11 +37,15 @@ const (
 	ReleaseFailed    ReleaseState = "failed"
 )
 
-// ReleaseRun is the one run of a revision's release command. It can outlast the revision's deploy.
+// ReleaseRun is the run of a revision's release command. It can outlast the revision's deploy. Only a deferred
+// command that has failed runs again, for a later operation.
 type ReleaseRun struct {
 	State ReleaseState `json:"state"`
 	// Slot is not one of the revision's Slots. It is unset if an earlier revision's success counts for this one.
 	Slot Slot `json:"slot,omitzero"`
+	// Saga and Generation identify the operation that ran a deferred command.
+	Saga       string `json:"saga,omitempty"`
+	Generation int32  `json:"generation,omitempty"`
 	// ReadOnly is the result of [Template.ReadOnlyMounts].
 	ReadOnly  []string  `json:"readOnly,omitempty"`
 	StartedAt time.Time `json:"startedAt,omitzero"`
@@ -130,7 +134,7 @@ func (r Revision) ReleaseFailure() error {
 	}
 }
 
-// lacksRelease reports whether r must not get instances, because its release command has not succeeded.
+// lacksRelease reports whether r has a release command that has not succeeded. Unless that is deferred, r must not get instances.
 func (r Revision) lacksRelease() bool {
 	return len(r.Template.ReleaseCommand) > 0 && r.Release.State != ReleaseSucceeded
 }
@@ -148,7 +152,8 @@ func (s *Snapshot) runningRelease() (Revision, bool) {
 // NeedsReleaseStep reports whether a deploy that starts now has a release command to run or to wait for.
 func (s *Snapshot) NeedsReleaseStep() bool {
 	_, running := s.runningRelease()
-	return running || len(s.Desired.Value.Template.ReleaseCommand) > 0
+	_, due := s.DueRelease("")
+	return running || due || len(s.Desired.Value.Template.ReleaseCommand) > 0
 }
 
 // ReleasedAs returns the previous revision if r only retries its deploy, which failed after the release command.
@@ -205,13 +210,17 @@ func (r Revision) lostReleaseAdvice() string {
 // ReleaseCancelled reports whether an operator has aborted r's deploy, or a later one, or deleted the service.
 // A newer deploy or a rollback does not cancel a release command, because a half-done migration is worse than a wait.
 func (s *Snapshot) ReleaseCancelled(r Revision) bool {
-	return s.Desired.Value.Deleted || r.Generation <= s.Desired.Value.AbortedGeneration
+	return s.Desired.Value.Deleted || s.Desired.Value.abortedRelease(r)
+}
+
+func (d Desired) abortedRelease(r Revision) bool {
+	return max(r.Generation, r.Release.Generation) <= d.AbortedGeneration
 }
 
 // MayStartRelease reports whether the host of r's release command may start it, given that it has not yet.
 func (s *Snapshot) MayStartRelease(r Revision) bool {
 	if _, running := s.runningRelease(); r.Release.State == ReleaseAssigned {
-		return !running && !s.ReleaseCancelled(r) && s.matchesDesired(r)
+		return !running && !s.ReleaseCancelled(r) && s.wantsRelease(r)
 	}
 	return r.Release.State == ReleaseRunning
 }

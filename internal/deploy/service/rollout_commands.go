@@ -51,7 +51,7 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	case e.NoTraffic:
 		return naming.Invalidf("use only one of them", "%s with --no-traffic", cannotShift)
 	}
-	// Asking for a rollout releases the pin that a manual rollback left.
+	// Asking for a rollout also ends an explicit pin of all traffic to the baseline.
 	d.Traffic = unpinned(d.Traffic, baseline.Name)
 	if !slices.ContainsFunc(targetsOrLatest(d.Traffic), func(t Target) bool { return t.Revision == "" && t.Percent == 100 }) {
 		return naming.Invalidf("first run: fairlead traffic "+d.Service+" "+baseline.Name+"=100", "%s while traffic is split between revisions", cannotShift)
@@ -67,7 +67,7 @@ func unpinned(targets []Target, revision string) []Target {
 	}
 	out := slices.Clone(targets)
 	for i := range out {
-		out[i].Percent = 0
+		out[i].Percent, out[i].UntilNextRelease = 0, false
 	}
 	if i := slices.IndexFunc(out, func(t Target) bool { return t.Revision == "" }); i >= 0 {
 		out[i].Percent = 100
@@ -219,7 +219,7 @@ func (r Rollout) withoutRevision(targets []Target, wasLatest bool) []Target {
 	var out []Target
 	for _, t := range targets {
 		if t.Revision == r.Revision {
-			t = Target{Revision: r.Baseline, Percent: t.Percent}
+			t = Target{Revision: r.Baseline, Percent: t.Percent, UntilNextRelease: t.UntilNextRelease}
 		}
 		if wasLatest && t.Revision == "" && t.Percent > 0 && t.Percent < 100 { // the latest revision is now the baseline
 			out, t.Percent = mergeTarget(out, Target{Revision: r.Baseline, Percent: t.Percent}), 0

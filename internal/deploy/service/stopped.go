@@ -36,8 +36,8 @@ func (h *Health) ApplyStartOrStop(d *Desired) {
 	}
 }
 
-// UnconfirmedStopWarning names the unreachable hosts on which a stopped workload may still run. It is "" if there are none.
-func (s *Snapshot) UnconfirmedStopWarning(cs *ClusterState) string {
+// UnconfirmedStop names the unreachable hosts on which a stopped workload may still run. It is "" if there are none.
+func (s *Snapshot) UnconfirmedStop(cs *ClusterState) string {
 	var hosts []string
 	for _, doc := range s.Revisions {
 		hosts = append(hosts, doc.Value.hostsWithUnconfirmedStops(cs)...)
@@ -46,7 +46,7 @@ func (s *Snapshot) UnconfirmedStopWarning(cs *ClusterState) string {
 	if len(hosts) == 0 || !s.Stopped() {
 		return ""
 	}
-	return "Warning: it may still run, and write, on these unreachable hosts until they reconnect: " + strings.Join(hosts, ", ") + "."
+	return "it may still run, and write, on these unreachable hosts: " + strings.Join(hosts, ", ")
 }
 
 // hostsWithUnconfirmedStops returns the unreachable host of each instance that is marked to stop.

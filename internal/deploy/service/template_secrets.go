@@ -143,7 +143,7 @@ func (s Releases) SecretsRolledBack() alert.List {
 	if newest.Name == serving.Name || c.Rollout.Phase == PhaseRolledBack && c.Rollout.Revision == newest.Name && c.Rollout.Baseline == serving.Name {
 		return nil
 	}
-	return newest.Template.SecretsRolledBack(serving.Template, s.Service, d.PinnedTrafficText() != "" && !d.Release.Rollback)
+	return newest.Template.SecretsRolledBack(serving.Template, s.Service, d.ExplicitlyPinned())
 }
 
 // SecretSelectors returns every secret that a host needs to run t, including the pull secret.

@@ -215,6 +215,6 @@ func (wt *watcher) pinnedTrafficHint(r saga.Record) string {
 		}
 		return ""
 	}
-	return fmt.Sprintf("%s receives 0%% because traffic is pinned (%s); to send all traffic to the latest revision: fairlead traffic %s %s=100",
-		wt.catalog.Value.Latest, pinned, wt.service, service.LatestRevision)
+	return fmt.Sprintf("%s was deployed without traffic; to send all traffic to it: fairlead traffic %s %s=100",
+		wt.catalog.Value.Latest, wt.service, service.LatestRevision)
 }

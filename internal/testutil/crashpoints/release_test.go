@@ -103,7 +103,7 @@ func releaseOperations() []operation {
 	return []operation{{
 		name: "release command", prepare: deployOne,
 		request: func(w *cluster) { w.migrate("two", "3s") }, want: allTrafficTo("two", 1, 2).after("ok"),
-	}}
+	}, deferredReleaseOperation()}
 }
 
 // releaseFailureOperations get their faults only in the slow tier.

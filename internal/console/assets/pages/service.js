@@ -87,7 +87,7 @@ function Summary({ service, status, instances, release }) {
   const troubled = instances.data?.instances?.filter((i) => (i.verdict !== "eligible" || i.hostUnreachable) && !i.terminating && !isStandby(i) && i.rule !== "exited") ?? [];
   return html`
     ${alerts.length > 0 && html`<${Card} title="Alerts"><${AlertList} alerts=${alerts} /><//>`}
-    ${status?.pinned && html`<${Notice} tone="info">Traffic is pinned, so new revisions get none. To end that, run <code>${unpinCommand(service)}</code>.<//>`}
+    ${status?.pinned && html`<${Notice} tone="info">Traffic is pinned, so a deploy that needs traffic is refused. To end that, run <code>${unpinCommand(service)}</code>.<//>`}
     ${["running", "waiting", "failed"].includes(deployment?.state) && html`
       <${Notice} tone=${toneOf(deployment.state)}>
         <b>${fmt.sentence(`${operations[deployment.kind] ?? deployment.kind} of ${deployment.revision ?? service} ${failed ? "failed" : deployment.attempt ? steps[deployment.step] ?? `is in progress (step: ${deployment.step})` : "is pending"}`)}</b>
