@@ -116,7 +116,7 @@ func (r *twoRegions) measureShiftBack(ctx context.Context, t *table) error {
 	}
 	for _, percent := range []int32{0, 10, 25, 50} {
 		if percent == 10 {
-			if _, err := r.eu.runCLI(ctx, "region", "failover", "restore", "--region", "eu", "--step-interval", interval.String()); err != nil {
+			if _, err := r.eu.runCLI(ctx, "region", "failover", "restore", "--region", "eu", "--step-interval", interval.String(), "--no-wait"); err != nil {
 				return err
 			}
 		}

@@ -302,7 +302,7 @@ func TestBackup_RestoreRepeatsNothingAndKeepsNewerWorkloads(t *testing.T) {
 	}
 	deployJob("migrate", "migrated")
 	deployJob("tick", "tick", "--schedule", "@every 2s")
-	p.must("job", "run", "migrate")
+	p.must("job", "run", "migrate", "--no-wait")
 	p.must("set", "queue/mail")
 	p.must("queue", "publish", "mail", "--payload", "1")
 	eventually(t, "the migration runs", func() bool { return len(started("migrate")) == 1 })
@@ -313,7 +313,7 @@ func TestBackup_RestoreRepeatsNothingAndKeepsNewerWorkloads(t *testing.T) {
 	p.must("delete", "tick")
 	deployJob("idle", "finish")
 	deployJob("newer", "finish")
-	p.must("job", "run", "newer")
+	p.must("job", "run", "newer", "--no-wait")
 	p.must("deploy", "workers", "--pool", "--", "sleep", "3600")
 	worker := p.status("workers").Instances[0].Pid
 	eventually(t, "the newer job runs", func() bool { return len(started("newer")) == 1 })

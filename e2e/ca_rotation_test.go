@@ -143,7 +143,7 @@ func TestCARotation_UnderLoadFailsNoRequest(t *testing.T) {
 	progress()
 	pids := f.pidsOf("hello", 2)
 
-	f.must("cluster", "ca", "rotate")
+	f.must("cluster", "ca", "rotate", "--no-wait")
 	f.control.kill()
 	f.control = f.startControl()
 	awaitCA(f.fixture, "reissuing", "caller/nightly", "prober/p1")

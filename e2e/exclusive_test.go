@@ -186,8 +186,8 @@ func TestExclusiveHandover_IsUndoneByAPartitionedHost(t *testing.T) {
 	t.Parallel()
 	p := newCluster(t, clusterOptions{})
 	link := startProxy(t, p.api)
-	p.must("cluster", "hosts", "drain", "h1")
-	p.must("cluster", "hosts", "drain", "h2")
+	p.must("cluster", "hosts", "drain", "h1", "--no-wait")
+	p.must("cluster", "hosts", "drain", "h2", "--no-wait")
 	token, far := p.token("host"), p.withT(t)
 	far.api = link.address
 	far.addHost("far", "a", token)

@@ -126,7 +126,7 @@ func TestIsolate_EveryPairOfWorkloadKinds(t *testing.T) {
 		s.deploy(w, slices.Concat([]string{"--secret", secretFile + "=" + s.Name, "--env", "SECRET_FILE=" + secretFile},
 			args, []string{s.Name, reach(url), mount, secret, reach("http://" + internal)})...)
 		if s.kind == "job" {
-			w.must("job", "run", s.Name)
+			w.must("job", "run", s.Name, "--no-wait")
 		}
 		s.inspect(t, secret, w.data, instances)
 	}

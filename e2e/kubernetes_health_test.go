@@ -184,7 +184,7 @@ func TestKubernetes_GuardIsGraduated(t *testing.T) {
 	load.finish()
 
 	t.Log("an evacuated zone is powered off, and the other trips the guard")
-	c.must("region", "failover", "start", "--zone", "zone-a", "--reason", "test")
+	c.must("region", "failover", "start", "--zone", "zone-a", "--reason", "test", "--no-wait")
 	blackHole(pay[:3])
 	pay[3].SetReady(false)
 	pay[4].SetReady(false)

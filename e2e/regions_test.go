@@ -48,7 +48,7 @@ func TestRegions_PartitionFailsNoRequest(t *testing.T) {
 	w.waitConnected()
 
 	t.Log("an evacuated region uses the next peer, and then its own instances")
-	eu.must("region", "failover", "start", "--region", "eu", "--reason", "test")
+	eu.must("region", "failover", "start", "--region", "eu", "--reason", "test", "--no-wait")
 	clients.waitServedBy(w.us)
 	for name, c := range map[string]struct {
 		partition func()
@@ -151,7 +151,7 @@ func TestRegions_SpillAndReconcile(t *testing.T) {
 	t.Log("both sides change during a partition")
 	w.isolate(us)
 	us.must("delete", "export/web")
-	us.must("region", "failover", "start", "--region", "ap", "--reason", "unreachable")
+	us.must("region", "failover", "start", "--region", "ap", "--reason", "unreachable", "--no-wait")
 	w.heal()
 	ids := map[string]string{} // by item
 	eventually(t, "eu lists both differences", func() bool {

@@ -67,7 +67,7 @@ func TestRuntime_DisruptionsUseNoAttempts(t *testing.T) {
 	c, gate := newPodCluster(t), newPodGate(t)
 	c.must("job", "deploy", "batch", "--image", c.image, "--runtime", runtimeName, "--tasks", "2", "--parallelism", "2", "--max-retries", "0",
 		"--", "sh", "-c", `trap "exit 0" TERM; wget -qO- `+gate.url+`/$FAIRLEAD_TASK_INDEX/$FAIRLEAD_TASK_ATTEMPT & wait $!`)
-	run := c.jobRun(0, "run", "batch").GetName()
+	run := c.jobRun(0, "run", "batch", "--no-wait").GetName()
 	gate.await(2)
 
 	t.Log("One pod is evicted, and exits with status 0. The other is deleted by force.")

@@ -93,9 +93,9 @@ func checkNameOrApp(name, application, others string, set bool) error {
 	return nil
 }
 
-// running returns m's template without the changes of a deploy that has not succeeded, as far as the API shows it.
+// running returns m's template without the changes of a deploy that has not succeeded or has no traffic, as far as the API shows it.
 func (m member) running() *pb.Template {
-	return cmp.Or(m.service.GetLastSuccessful().GetTemplate(), m.job.GetLastSuccessfulTemplate(), m.template)
+	return cmp.Or(m.service.GetServingTemplate(), m.service.GetLastSuccessful().GetTemplate(), m.job.GetLastSuccessfulTemplate(), m.template)
 }
 
 // programs identifies the image, source directory or executable that m runs, and the one that is requested.
@@ -224,15 +224,6 @@ func (inv *invocation) mentionSiblings(cl *client, before *pb.Service, target st
 		fmt.Fprintf(inv.env.Stderr, "note: this leaves %s on the current program. To undo a whole release: fairlead rollback --app %s\n",
 			strings.Join(behind, ", "), application)
 	}
-}
-
-// nextDeployUnpins reports whether the pinned traffic of s is only that of its application's rollback.
-func (inv *invocation) nextDeployUnpins(cl *client, s *pb.Service) bool {
-	if s.GetTemplate().GetApplication() == "" {
-		return false
-	}
-	status, err := cl.GetStatus(inv.ctx, &pb.GetStatusRequest{Service: s.GetService(), OmitInstances: true})
-	return err == nil && !status.GetPinned()
 }
 
 // rollBackApplication undoes the application's latest release, and waits for each workload.

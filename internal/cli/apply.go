@@ -120,11 +120,14 @@ const maxInputBytes = 8 << 20
 
 type applyCmd struct {
 	fileFlags
-	DryRun bool `help:"Validate the manifests, and show the changes if a control plane is reachable. Nothing is uploaded, pulled or changed."`
+	DryRun bool `help:"Show the changes, and exit as apply would if it refused them. Without a cluster, only validate the manifests. Nothing is uploaded or changed."`
 	Force  bool `help:"Create new revisions, and resolve image tags again, even if nothing has changed. Implies --yes, except for --prune."`
 	Yes    bool `short:"y" help:"Accept settings that are refused as unsafe, and let --prune delete data or everything."`
 	Watch  bool `help:"Keep running: retry after failures, and apply the file again whenever it changes."`
 	followFlags
+
+	NoTraffic  bool `help:"Deploy the services without sending traffic to their new revisions. The files must have no pools or jobs."`
+	RunRelease bool `help:"Run the release commands of revisions that get no traffic now, instead of before they first get any."`
 
 	// watching is set for each apply of --watch. That does not follow rollouts, because it would miss
 	// changes to the file meanwhile, and would deploy a rolled-back release again and again.
@@ -142,11 +145,15 @@ func (cmd *applyCmd) Run(c *invocation) error {
 		return err
 	}
 	defer set.close()
+	if err := cmd.checkNoTraffic(set); err != nil {
+		return err
+	}
+	set.noTraffic, set.runRelease = cmd.NoTraffic, cmd.RunRelease
 	if cmd.DryRun && set.compose != nil {
 		if _, err := c.env.Stdout.Write(set.compose.Printable); err != nil {
 			return err
 		}
-		fmt.Fprintln(c.env.Stderr, "note: a dry run reads no images, so the manifests lack what apply takes from their VOLUME, HEALTHCHECK and EXPOSE")
+		fmt.Fprintln(c.env.Stderr, "note: these manifests lack what apply takes from the images' VOLUME, HEALTHCHECK and EXPOSE")
 	}
 	cl, err := c.dial()
 	if err == nil {
@@ -154,7 +161,7 @@ func (cmd *applyCmd) Run(c *invocation) error {
 		err = set.buildRequests(c, cl, cmd.Force)
 	}
 	switch {
-	case cmd.DryRun && (isUnreachable(err) || errors.Is(err, errcode.Unavailable)):
+	case cmd.DryRun && isUnreachable(err) && !c.hasCluster():
 		fmt.Fprintln(c.env.Stderr, "Dry run: the manifests are valid. No control plane is available to compare them with.")
 		return nil
 	case err != nil:
@@ -168,28 +175,81 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	case err != nil:
 		return err
 	case cmd.DryRun:
-		return set.printDryRun(c, cl, complete, cmd.Yes || cmd.Force && !cmd.Prune)
+		return cmd.printDryRun(c, cl, set, complete)
 	case !complete:
-		return errcode.New(errcode.Invalid, "", "the manifests need secrets or revisions that do not exist; nothing was changed")
+		return errIncomplete
 	}
 	return cmd.apply(c, cl, set)
 }
 
-func (set manifestSet) printDryRun(c *invocation, cl *client, complete, force bool) error {
+var errIncomplete = errcode.New(errcode.Invalid, "", "the manifests need secrets or revisions that do not exist; nothing was changed")
+
+// checkNoTraffic refuses --no-traffic for workloads whose new code would run at once.
+func (cmd *applyCmd) checkNoTraffic(set manifestSet) error {
+	isPool := func(s *manifestService) bool { return s.Template("").Kind == service.PoolWorkload }
+	switch {
+	case !cmd.NoTraffic:
+	case cmd.Verify || cmd.Prune:
+		return errcode.New(errcode.Invalid, "choose one", "cannot combine --no-traffic with --verify or --prune")
+	case len(set.jobs) > 0 || slices.ContainsFunc(set.services, isPool):
+		return errcode.New(errcode.Invalid, "apply only the services", "--no-traffic does not apply to pools and jobs, which would run their new code at once")
+	case slices.ContainsFunc(set.services, (*manifestService).hasOwnSplit):
+		return errcode.New(errcode.Invalid, "give the latest revision `percent: 0` in spec.traffic instead", "cannot combine --no-traffic with spec.traffic")
+	}
+	return nil
+}
+
+// printDryRun shows the changes, and returns the error with which apply would refuse them.
+func (cmd *applyCmd) printDryRun(c *invocation, cl *client, set manifestSet, complete bool) error {
+	force := cmd.Yes || cmd.Force && !cmd.Prune
 	others, denied, err := set.dryRun(c, cl, complete, force)
 	if err == nil && set.compose == nil { // otherwise the output is the manifests
 		_, err = set.printDifferences(c, cl, false, others)
 	}
-	if err != nil {
+	switch {
+	case err != nil:
+		return applyError(err)
+	case !complete:
+		return errIncomplete
+	case denied:
+		return errcode.New(errcode.Forbidden, "to compare them without that permission, use `fairlead diff`",
+			"the manifests are well formed, but you do not have the permission to apply them")
+	}
+	if err := set.withoutUploadedImages().useImages(c, cl); err != nil {
 		return err
 	}
-	verdict := "valid"
-	if denied {
-		verdict = "well formed, but you do not have the permission to apply them"
-	} else if !complete {
-		verdict += ", but cannot be applied until the secrets and revisions above exist"
+	if set.compose != nil { // its images have completed the requests
+		if err := cmd.preview(c, cl, set, set.request(force)); err != nil {
+			return err
+		}
 	}
-	fmt.Fprintf(c.env.Stderr, "Dry run: the manifests are %s. Nothing was changed.\n", verdict)
+	fmt.Fprintln(c.env.Stderr, "Dry run: the manifests are valid. Nothing was changed.")
+	return nil
+}
+
+// withoutUploadedImages returns the set without the workloads whose images only apply builds or reads.
+func (set manifestSet) withoutUploadedImages() manifestSet {
+	set.services = slices.DeleteFunc(slices.Clone(set.services), func(s *manifestService) bool { return s.image != nil })
+	set.jobs = slices.DeleteFunc(slices.Clone(set.jobs), func(j *manifestJob) bool { return j.program.image != nil })
+	return set
+}
+
+func (cmd *applyCmd) mayEmptySecrets(set manifestSet) bool {
+	return set.compose != nil && len(set.compose.UnsetVariables) > 0 && !cmd.Yes
+}
+
+// preview has the control plane check req without storing it.
+func (cmd *applyCmd) preview(c *invocation, cl *client, set manifestSet, req *fairleadv1.ApplyResourcesRequest) error {
+	req.DryRun = true
+	preview, err := cl.ApplyResources(c.ctx, req)
+	if err != nil || !cmd.mayEmptySecrets(set) {
+		return applyError(err)
+	}
+	if name := set.changedSecret(preview); name != "" {
+		return errcode.New(errcode.Invalid, "set the variables, write ${NAME:-} for one that may be empty, or add --yes",
+			"%s is not set, so the change to secret %s may empty a credential; nothing was changed",
+			strings.Join(set.compose.UnsetVariables, " or "), name)
+	}
 	return nil
 }
 
@@ -198,19 +258,10 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	req := set.request(cmd.Yes || cmd.Force && !cmd.Prune)
 	// What is pruned may be serving in place of a new service, so it stays until the rollouts have succeeded.
 	pruneLater := req.Prune && len(set.services) > 0
-	mayEmptySecrets := set.compose != nil && len(set.compose.UnsetVariables) > 0 && !cmd.Yes
 	uploadsAny := slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" || s.image != nil })
-	if req.DryRun = true; pruneLater || uploadsAny || mayEmptySecrets {
-		preview, err := cl.ApplyResources(c.ctx, req) // an invalid set must not even upload
-		if err != nil {
-			return applyError(err)
-		}
-		if mayEmptySecrets {
-			if name := set.changedSecret(preview); name != "" {
-				return errcode.New(errcode.Invalid, "set the variables, write ${NAME:-} for one that may be empty, or add --yes",
-					"%s is not set, so the change to secret %s may empty a credential; nothing was changed",
-					strings.Join(set.compose.UnsetVariables, " or "), name)
-			}
+	if pruneLater || uploadsAny || cmd.mayEmptySecrets(set) {
+		if err := cmd.preview(c, cl, set, req); err != nil { // an invalid set must not even upload
+			return err
 		}
 	}
 	uploads := c.newUploader(cl)
@@ -252,6 +303,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	}
 	failed = cmp.Or(failed, c.followRelease(cl, op, members))
 	failed = cmp.Or(failed, cmd.followAppliedMoves(c, cl, req, resp))
+	failed = cmp.Or(failed, cmd.settleResults(c, cl, resp.GetResults()))
 	if pruneLater = resp.GetPruneToken() != ""; pruneLater && failed != nil {
 		fmt.Fprintln(c.env.Stderr, "Nothing was pruned, because a rollout did not succeed.")
 	} else if pruneLater {
@@ -286,7 +338,7 @@ func (cmd *applyCmd) pruneRest(c *invocation, cl *client, applied *fairleadv1.Ap
 			return exitError{ExitFailed}
 		case deploying, isActive(r) && phase != service.PhaseWatching, s.GetPinned() && len(d.GetTraffic()) == 0:
 			fmt.Fprintf(c.env.Stderr, "Nothing was pruned, because the release of %s is unfinished. Apply again once it has all traffic.\n", d.GetService())
-			return nil
+			return exitIf(!cmd.NoWait && !cmd.watching, ExitInconclusive)
 		}
 	}
 	resp, err := cl.ApplyResources(c.ctx, &fairleadv1.ApplyResourcesRequest{
@@ -295,12 +347,12 @@ func (cmd *applyCmd) pruneRest(c *invocation, cl *client, applied *fairleadv1.Ap
 	})
 	if err = applyError(err); errcode.HasReason(err, apikind.ReasonSetReapplied) {
 		fmt.Fprintln(c.env.Stderr, "Nothing was pruned, because the set has been applied again.")
-		return nil
+		return exitIf(!cmd.watching, ExitFailed)
 	}
 	for _, r := range resp.GetResults() {
 		err = cmp.Or(err, changeFlags{}.print(c, r))
 	}
-	return err
+	return cmp.Or(err, cmd.settleResults(c, cl, resp.GetResults()))
 }
 
 // applyExitError returns the error that sets the exit code of `fairlead apply`. It replaces ExitInvalid
@@ -311,6 +363,11 @@ func (inv *invocation) applyExitError(written bool, err error) error {
 	}
 	reportError(inv.env, err) // ExitInvalid would wrongly imply that nothing changed
 	return exitError{ExitFailed}
+}
+
+// hasOwnSplit reports whether the manifest asks for more than the default of all traffic to the latest revision.
+func (s *manifestService) hasOwnSplit() bool {
+	return len(s.Traffic) > 0 && !slices.Equal(s.Traffic, []service.Target{{Percent: 100}})
 }
 
 // isWatched reports whether --verify has a verdict to wait for.

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
@@ -22,16 +23,35 @@ func (*caStatusCmd) Run(c *invocation, cl *client) error {
 	})
 }
 
-type caRotateCmd struct{}
+type caRotateCmd struct{ settleFlags }
 
-func (*caRotateCmd) Run(c *invocation, cl *client) error {
+// defaultRotationWait is well above the minute for which a new root waits for slow roles.
+const defaultRotationWait = 5 * time.Minute
+
+func (cmd *caRotateCmd) Run(c *invocation, cl *client) error {
 	current, err := cl.ca.GetCAStatus(c.ctx, &pb.GetCAStatusRequest{})
 	if err != nil {
 		return apiError(err)
 	}
 	req := &pb.RotateCARequest{Root: current.GetStatus().GetRoots()[0].GetFingerprint()}
-	return callAndPrint(c, cl.ca.RotateCA, req, func(*pb.RotateCAResponse) {
-		c.out.line("Added a new root. It starts to sign within a minute, and connected roles renew automatically.")
+	resp, err := cl.ca.RotateCA(c.ctx, req)
+	if err != nil {
+		return apiError(err)
+	}
+	text := "Added a new root. It starts to sign within a minute, and connected roles renew automatically."
+	if !cmd.NoWait {
+		text = "Added a new root, which now signs. Connected roles renew automatically."
+		err = c.settle(cmd.Wait, pendingChange{"the switch to the new root", "fairlead cluster ca status", defaultRotationWait, func() (bool, error) {
+			now, err := cl.ca.GetCAStatus(c.ctx, &pb.GetCAStatusRequest{})
+			roots := now.GetStatus().GetRoots()
+			return len(roots) > 0 && roots[0].GetFingerprint() != req.GetRoot(), err
+		}})
+	}
+	if err != nil {
+		return err
+	}
+	return printMessage(c.out, resp, func(*pb.RotateCAResponse) {
+		c.out.line("%s", text)
 		c.out.line("Follow the progress with `fairlead cluster ca status`, and finish with `fairlead cluster ca retire`.")
 	})
 }

@@ -149,18 +149,18 @@ func (cmd *contextUseCmd) Run(c *invocation) error {
 		return err
 	}
 	c.out.line("The current context is %s.", cmd.Name)
-	if cmd.Name != localContext {
-		warnIfContextIsOverridden(c.env)
-	}
-	return nil
+	return exitIf(cmd.Name != localContext && warnIfContextIsOverridden(c.env), ExitFailed)
 }
 
-func warnIfContextIsOverridden(env Env) {
+// warnIfContextIsOverridden reports whether the environment sends commands elsewhere.
+func warnIfContextIsOverridden(env Env) (overridden bool) {
 	for _, name := range []string{"FAIRLEAD_API", "FAIRLEAD_DATA", "FAIRLEAD_TOKEN"} {
 		if env.Getenv(name) != "" {
 			fmt.Fprintf(env.Stderr, "warning: %s is set and takes precedence over the current context; unset it\n", name)
+			overridden = true
 		}
 	}
+	return overridden
 }
 
 type contextDeleteCmd struct {

@@ -1,9 +1,7 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
-	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -87,39 +85,19 @@ func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
 
 var errNoRevisions = errcode.New(errcode.Invalid, "omit --revision", "only a deployed service or pool has revisions")
 
-// deleteResource waits for a deletion that continues in the background only with --wait, because that
-// depends on another system.
 func (cmd *deleteCmd) deleteResource(c *invocation, cl *client, r ref) error {
 	if cmd.Revision != "" {
 		return errNoRevisions
 	}
 	req := &pb.DeleteResourceRequest{Kind: r.kind.GetName(), Name: r.name, DryRun: cmd.DryRun, Force: cmd.Force, Orphan: cmd.Orphan}
 	resp, err := cl.DeleteResource(c.ctx, req)
-	if err = apiError(err); resp.GetResult().GetAction() == pb.ResourceResult_ACTION_DELETING && cmd.Wait.set && !cmd.DryRun {
+	waits := !cmd.NoWait && !cmd.DryRun
+	if err = apiError(err); waits && resp.GetResult().GetAction() == pb.ResourceResult_ACTION_DELETING {
 		resp.Result.Action = pb.ResourceResult_ACTION_DELETED
-		err = cmd.awaitDeletion(c, func() (bool, error) {
-			current, err := c.getResource(cl, r)
-			if errors.Is(err, errcode.NotFound) {
-				return true, nil
-			}
-			return current.GetState() != pb.Resource_STATE_DELETING, err
-		})
+		err = c.awaitDeletion(cmd.Wait, r.String(), c.resourceGone(cl, r))
 	}
 	if err != nil {
 		return err
 	}
 	return printMessage(c.out, resp, func(m *pb.DeleteResourceResponse) { printResult(c.out, m.GetResult(), cmd.DryRun) })
-}
-
-// awaitDeletion polls until deleted returns true, or the limit of --wait is reached.
-func (cmd *deleteCmd) awaitDeletion(c *invocation, deleted func() (bool, error)) error {
-	start := time.Now()
-	return c.pollJobAPI("the deletion", cmd.Name, func() (bool, error) {
-		done, err := deleted()
-		if (!done || err != nil) && cmd.Wait.expired(start) {
-			return false, errcode.New(errcode.Timeout, "it continues in the background; run `fairlead status "+cmd.Name+"`",
-				"the deletion of %s did not finish within %s", cmd.Name, shortDuration(cmd.Wait.limit))
-		}
-		return done, err
-	})
 }

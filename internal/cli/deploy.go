@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -50,7 +51,8 @@ type deployCmd struct {
 	Replacement replacementFlags `embed:"" group:"Rollout"`
 	Release     releaseFlags     `embed:"" group:"Rollout"`
 
-	NoTraffic   bool   `group:"Rollout" help:"Deploy the revision without sending traffic to it."`
+	NoTraffic   bool   `group:"Rollout" help:"Deploy the revision without sending traffic to it. Its release command runs before it first gets any."`
+	RunRelease  bool   `group:"Rollout" help:"With --no-traffic, run the release command now."`
 	Tag         string `group:"Rollout" placeholder:"TAG" help:"Route the host name TAG---NAME to this revision, which runs until the tag is moved or removed."`
 	Force       bool   `group:"Rollout" help:"Create a new revision even if nothing has changed. Also overrides the checks of mTLS clients, removed attachments and lost secret variables."`
 	followFlags `group:"Rollout"`
@@ -85,7 +87,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 		cmd.Replacement.Handover = new(service.HandoverExclusive) // the old primary must make way
 	}
 	var notice strings.Builder // printed only if the deploy is accepted
-	base, err := baseSettings(c, cl, cmd.Name, &notice)
+	base, err := cmd.baseSettings(c, cl, &notice)
 	if err != nil {
 		return err
 	}
@@ -221,15 +223,39 @@ func absoluteHostDir(dir string) (string, error) {
 	return filepath.Abs(dir)
 }
 
-// baseSettings returns the settings that omitted deploy flags inherit, or nil for a new service.
-func baseSettings(inv *invocation, cl *client, name string, notice io.Writer) (*fairleadv1.Service, error) {
-	resp, err := inv.findService(cl, name)
-	if base := resp.GetLastSuccessful(); base != nil {
+// baseSettings returns the settings that omitted deploy flags inherit, or nil for a new service. It sets --no-traffic if
+// the command asks for no release, and the latest one has no traffic.
+func (cmd *deployCmd) baseSettings(inv *invocation, cl *client, notice io.Writer) (*fairleadv1.Service, error) {
+	resp, err := inv.findService(cl, cmd.Name)
+	if resp.GetLastSuccessful() != nil {
 		fmt.Fprintf(notice, "The previous rollout of %s has not succeeded. "+
-			"Starting from the settings of the last successful deploy.\n", name)
-		return base, nil
+			"Starting from the settings of the last successful deploy.\n", cmd.Name)
 	}
-	return resp.GetService(), err
+	base := cmp.Or(resp.GetLastSuccessful(), resp.GetService())
+	switch {
+	case cmd.NoTraffic || base.GetDeleted():
+	case cmd.changesOnlySettings():
+		cmd.NoTraffic = isPinned(base.GetTraffic())
+	case resp.GetServingTemplate() != nil:
+		fmt.Fprintf(notice, "The latest revision of %s was deployed without traffic. Starting from the one that serves.\n", cmd.Name)
+		base.Template = resp.GetServingTemplate()
+	}
+	return base, err
+}
+
+// changesOnlySettings reports whether the command has flags, and all of them are settings that belong to no revision.
+func (cmd *deployCmd) changesOnlySettings() bool {
+	bare := deployCmd{Name: cmd.Name, followFlags: cmd.followFlags}
+	settings := bare
+	settings.Instances, settings.Autoscaling = cmd.Instances, cmd.Autoscaling
+	settings.HostName, settings.Visibility, settings.Label = cmd.HostName, cmd.Visibility, cmd.Label
+	return reflect.DeepEqual(*cmd, settings) && !reflect.DeepEqual(*cmd, bare)
+}
+
+// isPinned reports whether none of the traffic follows the latest revision.
+func isPinned(traffic []*fairleadv1.TrafficTarget) bool {
+	follows := func(t *fairleadv1.TrafficTarget) bool { return t.GetRevision() == "" && t.GetPercent() > 0 }
+	return len(traffic) > 0 && !slices.ContainsFunc(traffic, follows)
 }
 
 // buildRequest applies the flags to base, which is nil for a new service. source is the digest of
@@ -253,7 +279,7 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		Service: cmd.Name, ExpectedGeneration: generation, Template: workloadpb.TemplateProto(t),
 		HostNames: base.GetHostNames(), ClusterLocal: base.GetClusterLocal(),
 		Labels: map[string]string{}, Annotations: base.GetAnnotations(),
-		NoTraffic: cmd.NoTraffic, Tag: cmd.Tag, Force: cmd.Force,
+		NoTraffic: cmd.NoTraffic, RunRelease: cmd.RunRelease, Tag: cmd.Tag, Force: cmd.Force,
 		Strategy: base.GetStrategy(), StrategyOverride: workloadpb.StrategyProto(override),
 	}
 	req.DependsOn = cmd.Application.dependencies(base.GetDependsOn())

@@ -16,7 +16,7 @@ import (
 )
 
 type failoverCmd struct {
-	Start   failoverStartCmd   `cmd:"" help:"Move traffic away from a zone or region."`
+	Start   failoverStartCmd   `cmd:"" help:"Move traffic away from a zone or region; exit 4 if some services have nowhere to go."`
 	Restore failoverRestoreCmd `cmd:"" help:"Return traffic to a zone or region in steps."`
 	Confirm failoverConfirmCmd `cmd:"" help:"Take the last step of a shift-back, to 100%."`
 	Status  failoverStatusCmd  `cmd:"" help:"Show evacuations, and what each is waiting for."`
@@ -37,7 +37,8 @@ type failoverStartCmd struct {
 	Reason string   `required:"" placeholder:"TEXT" help:"Why the evacuation is needed. It is recorded in the audit log."`
 	DryRun bool     `help:"Check the request and list the services that would not move, without changing anything."`
 	Force  bool     `help:"Evacuate a region even if the peers that last admitted traffic are disconnected."`
-	Wait   waitFlag `help:"Wait until clients acknowledge the change or time out. A duration after the flag limits the wait. Default: 30m."`
+	Wait   waitFlag `xor:"wait" help:"Wait until clients acknowledge the change or time out, as by default. A duration after the flag limits the wait. Default: 30m."`
+	NoWait bool     `xor:"wait" help:"Return without waiting for clients."`
 	signalKeyFlag
 	Automatic bool `help:"With --signal-key: a program made this decision, so the shift-back needs no confirmation."`
 }
@@ -63,7 +64,7 @@ func (cmd *failoverStartCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if cmd.Wait.set && !cmd.DryRun {
+	if !cmd.NoWait && !cmd.DryRun {
 		resp.Evacuation, err = waitForEvacuation(c, cl, resp.GetEvacuation(), cmd.Wait.limit, func(e *fairleadv1.EvacuationStatus) (bool, error) {
 			if e.GetPhase() != string(shiftback.Evacuated) {
 				return false, errcode.New(errcode.Superseded, "run `fairlead region failover status`", "a shift-back to %s has begun", cmd.target())
@@ -74,11 +75,14 @@ func (cmd *failoverStartCmd) Run(c *invocation) error {
 			return err
 		}
 	}
-	return printMessage(c.out, resp, func(m *fairleadv1.StartFailoverResponse) {
+	// A service without a failover policy was never meant to leave its region.
+	stuck := slices.ContainsFunc(resp.GetStaying(), func(s *fairleadv1.Condition) bool { return s.GetReason() != string(shiftback.StaysWithoutPolicy) })
+	incomplete := exitIf(stuck && !cmd.NoWait, ExitInconclusive)
+	return printOutcome(c.out, resp, incomplete, func(m *fairleadv1.StartFailoverResponse) {
 		switch {
 		case cmd.DryRun:
 			c.out.line("Would evacuate %s. Nothing was changed.", cmd.target())
-		case cmd.Wait.set:
+		case !cmd.NoWait:
 			c.out.line("Evacuated %s.", cmd.target())
 		default:
 			c.out.line("Evacuating %s.", cmd.target())
@@ -99,7 +103,8 @@ type failoverRestoreCmd struct {
 
 	StepInterval *time.Duration `placeholder:"60s" help:"How long each step must be healthy. Default: the control plane's --shift-back-interval."`
 	Force        bool           `help:"Do not pause for errors, unhealthy instances or a disconnected peer."`
-	Wait         waitFlag       `help:"Wait until the shift-back is complete or needs confirmation. A duration after the flag limits the wait. Default: 30m."`
+	Wait         waitFlag       `xor:"wait" help:"Wait until the shift-back is complete or needs confirmation, as by default. A duration after the flag limits the wait. Default: 30m."`
+	NoWait       bool           `xor:"wait" help:"Return without waiting for the steps."`
 	signalKeyFlag
 }
 
@@ -127,7 +132,7 @@ func (cmd *failoverRestoreCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	if cmd.Wait.set {
+	if !cmd.NoWait {
 		if resp.Evacuation, err = waitForShiftBack(c, cl, resp.GetEvacuation(), cmd.Wait.limit); err != nil {
 			return err
 		}
@@ -139,7 +144,7 @@ func (cmd *failoverRestoreCmd) Run(c *invocation) error {
 			return
 		}
 		c.out.line("%s", evacuationProgress(e))
-		if !cmd.Wait.set {
+		if cmd.NoWait {
 			c.out.line("Steps: %s, at least %s each. To follow them: fairlead region failover status",
 				stepsText(e), shortDuration(e.GetStepInterval().AsDuration()))
 		}

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -39,21 +40,59 @@ func (cmd *hostsRetireCmd) Run(c *invocation, cl *client) error {
 	return printRetired(c.out, "host", cmd.Name)
 }
 
-type hostsDrainCmd struct{ hostArg }
+type hostsDrainCmd struct {
+	hostArg
+	settleFlags
+}
+
+// defaultDrainWait allows for instances that are slow to start and to stop.
+const defaultDrainWait = 30 * time.Minute
 
 func (cmd *hostsDrainCmd) Run(c *invocation, cl *client) error {
 	resp, err := cl.admin.DrainHost(c.ctx, &fairleadv1.DrainHostRequest{Name: cmd.Name})
 	if err != nil {
 		return apiError(err)
 	}
-	sanitizeFields(resp)
 	d := resp.GetDetail()
+	if !cmd.NoWait && !drainEnded(d) {
+		fmt.Fprintf(c.env.Stderr, "host %s: %s\n", cmd.Name, sanitize(d.GetMessage()))
+		err := c.settle(cmd.Wait, pendingChange{"the drain of host " + cmd.Name, "fairlead get hosts", defaultDrainWait, func() (_ bool, err error) {
+			d, err = cmd.progress(c, cl)
+			return drainEnded(d), err
+		}})
+		if err != nil {
+			return err
+		}
+	}
+	sanitizeFields(d)
 	value := map[string]string{"host": cmd.Name, "state": "draining", "reason": d.GetReason(), "detail": d.GetMessage()}
 	if err := c.out.printValueOrLine(value, "host %s: %s", cmd.Name, d.GetMessage()); err != nil || d.GetReason() != "DrainBlocked" {
 		return err
 	}
 	return errcode.New(errcode.NeedsOperator, "the drain continues once the cause is removed; to cancel it, run: fairlead cluster hosts undrain "+cmd.Name,
 		"host %s accepts no new instances, but cannot be emptied", cmd.Name)
+}
+
+func drainEnded(d *fairleadv1.Condition) bool {
+	return d.GetReason() == "HostDrained" || d.GetReason() == "DrainBlocked"
+}
+
+// progress returns the state of the drain.
+func (cmd *hostsDrainCmd) progress(c *invocation, cl *client) (*fairleadv1.Condition, error) {
+	resp, err := cl.admin.ListHosts(c.ctx, &fairleadv1.ListHostsRequest{})
+	if err != nil {
+		return nil, err
+	}
+	for _, h := range resp.GetHosts() {
+		switch state := h.GetState(); {
+		case h.GetName() != cmd.Name:
+		case state == "draining" || state == "leaving":
+			return h.GetDetail(), nil
+		case state == "left":
+			return &fairleadv1.Condition{Reason: "HostDrained", Message: "Drain complete: the host has shut down."}, nil
+		}
+	}
+	return nil, errcode.New(errcode.Superseded, "run `fairlead get hosts`", "host %s was undrained, retired or revoked before the drain finished", cmd.Name)
 }
 
 type hostsUndrainCmd struct{ hostArg }

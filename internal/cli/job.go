@@ -10,7 +10,7 @@ import (
 
 type jobCmd struct {
 	Deploy  jobDeployCmd  `cmd:"" help:"Create or update a job. Existing runs are not affected."`
-	Run     jobRunCmd     `cmd:"" help:"Start a run of a job."`
+	Run     jobRunCmd     `cmd:"" help:"Run a job; exit 1 unless the run succeeds."`
 	Runs    jobRunsCmd    `cmd:"" help:"List a job's runs, newest first."`
 	Cancel  jobCancelCmd  `cmd:"" help:"Cancel a run, or all unfinished runs of a job."`
 	Suspend jobSuspendCmd `cmd:"" help:"Stop a job's schedule from creating runs."`
@@ -81,10 +81,7 @@ func (cmd *deleteCmd) deleteJob(c *invocation, cl *client) error {
 	outcome := "is being deleted"
 	if !cmd.NoWait {
 		outcome = "deleted"
-		err = cmd.awaitDeletion(c, func() (bool, error) {
-			job, err := c.findJob(cl, cmd.Name)
-			return !job.GetDeleting(), err
-		})
+		err = c.awaitDeletion(cmd.Wait, cmd.Name, c.workloadGone(cl, cmd.Name))
 	}
 	if err != nil {
 		return err

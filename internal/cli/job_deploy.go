@@ -39,8 +39,9 @@ type jobDeployCmd struct {
 	Queue        *string  `group:"Job" enum:"shared,per-run" placeholder:"MODE" help:"shared (default): runs take turns. per-run: they may overlap."`
 	HistoryLimit *int32   `group:"Job" placeholder:"N" help:"Number of finished runs to keep. Default: 20."`
 	Label        []string `group:"Job" sep:"none" placeholder:"K=V" help:"Set a label of the job; K- removes it. May be repeated."`
-	Start        bool     `name:"run" group:"Job" help:"Also start a run."`
-	Wait         waitFlag `group:"Job" help:"Also start a run and wait for it; exit 1 unless it succeeds. A duration after the flag limits the wait."`
+	Start        bool     `name:"run" group:"Job" help:"Also run the job; exit 1 unless the run succeeds."`
+	Wait         waitFlag `group:"Job" xor:"wait" help:"The same as --run. A duration after the flag limits the wait."`
+	NoWait       bool     `group:"Job" xor:"wait" help:"Return without waiting for a run."`
 }
 
 // jobDeletionWait limits how long a deploy waits for the deletion of a job with the same name.
@@ -88,21 +89,23 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
+	m := jobMember(resp.GetJob())
 	if !cmd.Start && !cmd.Wait.set {
-		return printDeployedJob(c, resp)
+		m.unchanged = resp.GetUnchanged()
+		err := printDeployedJob(c, resp)
+		return cmp.Or(err, c.applyExitError(true, c.awaitJobDeployment(cl, m, waitFlags{NoWait: cmd.NoWait})))
 	}
 	if c.out.isTable() { // otherwise the run is the only document on standard output
 		sanitizeFields(resp)
 		c.out.line("%s", deployedJobText(resp))
 	}
-	m := jobMember(resp.GetJob())
 	// A run that started now would use the previous template, or repeat the run on deploy.
 	if changed := !proto.Equal(m.template, base.GetSpec().GetTemplate()); changed || deploymentCondition(m.job) != nil {
-		if err := c.awaitJobDeployment(cl, m, waitFlags{Wait: cmd.Wait}); err != nil || !m.isPassive() {
+		if err := c.awaitJobDeployment(cl, m, waitFlags{Wait: cmd.Wait, NoWait: cmd.NoWait && !m.isPassive()}); err != nil || !m.isPassive() {
 			return c.applyExitError(true, err)
 		}
 	}
-	return c.applyExitError(true, (&jobRunCmd{jobName: jobName{cmd.Name}, Wait: cmd.Wait}).Run(c, cl))
+	return c.applyExitError(true, (&jobRunCmd{jobName: jobName{cmd.Name}, Wait: cmd.Wait, NoWait: cmd.NoWait}).Run(c, cl))
 }
 
 func (cmd *jobDeployCmd) checkFlags(c *invocation) error {
@@ -190,7 +193,7 @@ func printDeployedJob(inv *invocation, resp *fairleadv1.DeployJobResponse) error
 			inv.out.line("%s", deploymentCondition(job).GetMessage())
 		case job.GetSpec().GetRunOnDeploy() && job.GetSpec().GetSchedule() == nil:
 		case job.GetSpec().GetSchedule() == nil:
-			inv.out.line("To run it: fairlead job run %s --wait", job.GetName())
+			inv.out.line("To run it: fairlead job run %s", job.GetName())
 		case job.GetSpec().GetSchedule().GetSuspended():
 			inv.out.line("Its schedule is suspended. To resume: fairlead job resume %s", job.GetName())
 		default:

@@ -24,7 +24,8 @@ const (
 
 type jobRunCmd struct {
 	jobName
-	Wait        waitFlag       `help:"Show the run's progress until it finishes; exit 1 unless it succeeds. A duration after the flag limits the wait."`
+	Wait        waitFlag       `xor:"wait" help:"Show the run's progress until it finishes, as by default. A duration after the flag limits the wait."`
+	NoWait      bool           `xor:"wait" help:"Return without waiting for the run."`
 	Tasks       *int32         `placeholder:"N" help:"Number of tasks, for this run only."`
 	Parallelism int32          `placeholder:"N" help:"Maximum number of tasks that run at once, for this run only."`
 	TaskTimeout *time.Duration `placeholder:"DURATION" help:"Time limit of each attempt, for this run only."`
@@ -68,7 +69,7 @@ func (cmd *jobRunCmd) Run(c *invocation, cl *client) error {
 		return err
 	}
 	name := run.GetName()
-	if !cmd.Wait.set {
+	if cmd.NoWait {
 		redactEnv(run.GetSpec().GetTemplate())
 		return printMessage(c.out, run, func(*fairleadv1.Run) {
 			c.out.line("run %s created; to see its progress: fairlead status %s", name, name)
@@ -129,9 +130,14 @@ func isFinished(run *fairleadv1.Run) bool {
 	return run.GetState() >= fairleadv1.RunState_RUN_STATE_SUCCEEDED
 }
 
-// pollJobAPI repeats call until it is done or fails, and outlasts an unavailable API. activity
-// describes the work on the server, whose state `fairlead status NAME` shows.
+// pollJobAPI is like poll, for work whose state `fairlead status NAME` shows.
 func (inv *invocation) pollJobAPI(activity, name string, call func() (done bool, _ error)) error {
+	return inv.poll(activity, "fairlead status "+name, call)
+}
+
+// poll repeats call until it is done or fails, and outlasts an unavailable API. activity describes the work on the
+// server, and status is the command that shows its state.
+func (inv *invocation) poll(activity, status string, call func() (done bool, _ error)) error {
 	var lostAt time.Time
 	for {
 		done, err := call()
@@ -139,7 +145,7 @@ func (inv *invocation) pollJobAPI(activity, name string, call func() (done bool,
 		case err == nil && done:
 			return nil
 		case inv.ctx.Err() != nil:
-			return fmt.Errorf("interrupted; %s continues in the background (see `fairlead status %s`)", activity, name)
+			return fmt.Errorf("interrupted; %s continues in the background (see `%s`)", activity, status)
 		case err == nil:
 			lostAt = time.Time{}
 		case !isRetryable(err):

@@ -117,7 +117,7 @@ func TestLogin_SelectsClusterAndCredential(t *testing.T) {
 		{"auth context use nope", ExitInvalid, "not found"},
 		{"auth context use local", ExitOK, ""},
 		{"auth context list", ExitOK, "prod   no"},
-		{"FAIRLEAD_DATA=$DATA auth context use prod", ExitOK, "FAIRLEAD_DATA is set"},
+		{"FAIRLEAD_DATA=$DATA auth context use prod", ExitFailed, "FAIRLEAD_DATA is set"},
 		{"auth logout", ExitOK, "not revoked"},
 		{"auth whoami", ExitInvalid, "logged out"},
 		{"auth login --token-stdin", ExitOK, "context is prod"},

@@ -23,6 +23,8 @@ type manifestSet struct {
 	name        string
 	prune       bool
 	runtime     string // overrides that of the workloads
+	noTraffic   bool
+	runRelease  bool
 	services    []*manifestService
 	jobs        []*manifestJob
 	secrets     map[string]manifest.Secret
@@ -270,10 +272,9 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 		if err := s.loadRevisionNames(c, cl); err != nil {
 			return err
 		}
-		pinned := func(t *fairleadv1.TrafficTarget) bool { return t.GetRevision() != "" && t.GetPercent() > 0 }
-		if len(s.Traffic) == 0 && slices.ContainsFunc(s.base.GetTraffic(), pinned) && !c.nextDeployUnpins(cl, s.base) {
-			fmt.Fprintf(c.env.Stderr, "warning: the traffic of %s is pinned, so this manifest's template may not be what serves; "+
-				"to end that, run: fairlead traffic %[1]s LATEST=100\n", s.Name)
+		s.request.RunRelease = set.runRelease
+		if set.noTraffic {
+			s.request.NoTraffic, s.request.SetTraffic, s.request.Traffic = true, false, nil
 		}
 	}
 	for _, j := range set.jobs {

@@ -57,7 +57,7 @@ func (f *rolloutFollower) warnOfEqualShares(r *pb.Rollout) {
 
 // awaitShares waits until the clients use the sources' current shares, so that a source that has lost its
 // traffic can be stopped. It describes the shares, and the clients that have not applied them.
-func (f *rolloutFollower) awaitShares() (text string) {
+func (f *rolloutFollower) awaitShares() (text string, clientsBehind bool) {
 	ctx, cancel := context.WithTimeout(f.inv.ctx, maxSharesWait)
 	defer cancel()
 	var behind []string
@@ -69,7 +69,7 @@ func (f *rolloutFollower) awaitShares() (text string) {
 		text = sourceSharesText(traffic)
 		resolved, err := f.cl.resolve.Resolve(ctx, &pb.ResolveRequest{Service: f.op.service})
 		if err != nil && !slices.ContainsFunc(traffic.GetSources(), func(s *pb.SourceShare) bool { return s.GetHealthy()+s.GetUnknown() > 0 }) {
-			return text // it has no view yet
+			return text, false // it has no view yet
 		}
 		routers, routersErr := f.cl.ListRouters(ctx, &pb.ListRoutersRequest{Service: f.op.service})
 		if err != nil || routersErr != nil || !reflectsShares(resolved, traffic) {
@@ -82,11 +82,11 @@ func (f *rolloutFollower) awaitShares() (text string) {
 			}
 		}
 		if len(behind) == 0 {
-			return text
+			return text, false
 		}
 	}
 	return fmt.Sprintf("%s\nSome clients may still use the earlier shares%s. Run `fairlead discovery clients %s`.",
-		text, formatIfSet(" (%s)", strings.Join(behind[:min(len(behind), 5)], ", ")), f.op.service)
+		text, formatIfSet(" (%s)", strings.Join(behind[:min(len(behind), 5)], ", ")), f.op.service), true
 }
 
 // reflectsShares reports whether a view gives traffic to the sources that should have some, and to no others.

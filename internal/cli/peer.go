@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,7 +39,10 @@ type peerAddCmd struct {
 	TokenFile string   `placeholder:"FILE" help:"File containing the token, or - for standard input. Not needed to change the --address of a peer."`
 	Address   []string `placeholder:"HOST:PORT" help:"Addresses at which this region reaches the peer's API, if they differ from the advertised ones."`
 	Advertise []string `placeholder:"HOST:PORT" help:"Addresses at which the new peer reaches this API, if they differ from the advertised ones."`
+	settleFlags
 }
+
+const defaultPeerWait = time.Minute
 
 func (cmd *peerAddCmd) Run(c *invocation, cl *client) error {
 	if cmd.TokenFile == "" && (len(cmd.Address) == 0 || len(cmd.Advertise) > 0) {
@@ -52,12 +56,15 @@ func (cmd *peerAddCmd) Run(c *invocation, cl *client) error {
 		}
 	}
 	req := &fairleadv1.AddPeerRequest{Name: cmd.Region, Token: strings.TrimSpace(token), Addresses: cmd.Address, Advertise: cmd.Advertise}
-	return callAndPrint(c, cl.peering.AddPeer, req, func(m *fairleadv1.AddPeerResponse) {
-		c.out.line("Peer %s %s.", cmd.Region, m.GetResult())
-		if m.GetPeer().GetState() != "connected" {
-			c.out.line("warning: its updates are not arriving yet. Run `fairlead get peers`.")
-		}
-	})
+	err := callAndPrint(c, cl.peering.AddPeer, req, func(m *fairleadv1.AddPeerResponse) { c.out.line("Peer %s %s.", cmd.Region, m.GetResult()) })
+	if err != nil || cmd.NoWait {
+		return err
+	}
+	connected := func(p *fairleadv1.PeerInfo) bool { return p.GetName() == cmd.Region && p.GetState() == "connected" }
+	return c.settle(cmd.Wait, pendingChange{"connecting to peer " + cmd.Region, "fairlead get peers", defaultPeerWait, func() (bool, error) {
+		resp, err := cl.peering.ListPeers(c.ctx, &fairleadv1.ListPeersRequest{})
+		return slices.ContainsFunc(resp.GetPeers(), connected), err
+	}})
 }
 
 func listPeers(c *invocation, cl *client) error {

@@ -62,7 +62,8 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 	}
 	follower := newRolloutFollower(inv, cl, op) // the default timeout does not apply to it
 	p, template := inv.newProgressPrinter(), requestedTemplate(inv, cl, op.service)
-	op.hasOutput = len(template.GetReleaseCommand()) > 0 && op.sagaKind() == "" && op.verb != "delete"
+	mayRelease := op.sagaKind() == "" && op.verb != "delete" || op.verb == "traffic"
+	op.hasOutput = mayRelease && len(template.GetReleaseCommand()) > 0
 	isDefault := op.wait.Wait.limit == 0
 	if isDefault {
 		op.wait.Wait.limit = defaultWait(template)

@@ -82,11 +82,14 @@ func TestDeploy_ExclusiveIsRejectedWhilePinned(t *testing.T) {
 		{"deploy hello --handover exclusive -- one", ExitOK},
 		{"deploy hello -- two", ExitOK},
 		{"rollback hello", ExitOK},
+		{"traffic hello hello-00001=100", ExitOK},
 		{"deploy hello -- three", ExitInvalid},
 		{"deploy hello --handover= -- three", ExitInvalid},
 		{"deploy hello --instances 2", ExitOK}, // creates no revision
 		{"traffic hello LATEST=100", ExitOK},
 		{"deploy hello -- three", ExitOK},
+		{"rollback hello", ExitOK},
+		{"deploy hello -- four", ExitOK},
 	} {
 		if code, out, errs := p.run(strings.Fields(step.line)...); code != step.code {
 			t.Fatalf("%s: exit code %d, want %d\n%s%s", step.line, code, step.code, out, errs)

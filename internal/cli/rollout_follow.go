@@ -53,6 +53,8 @@ type rolloutFollower struct {
 	// not reflect yet.
 	promotedTo int32
 	resumed    bool
+	// clientsBehind is set if clients have not applied the shares of a move.
+	clientsBehind bool
 }
 
 func newRolloutFollower(inv *invocation, cl *client, op operation) *rolloutFollower {
@@ -155,18 +157,15 @@ func (f *rolloutFollower) end(r *fairleadv1.Rollout) (_ rolloutEnd, ended bool) 
 	case service.PhaseProgressing:
 		switch {
 		case f.resumed || stepPercent(r) < f.promotedTo:
-		case awaitsOperator(r):
+		case reason == service.ReasonAwaitingPromotion: // as the deploy asked
 			return rolloutEnd{"paused", ExitOK}, !f.op.verify
+		case reason == service.ReasonRolloutPaused:
+			return rolloutEnd{"paused", ExitFailed}, !f.op.verify
 		case r.GetWaiting():
 			return rolloutEnd{"paused", ExitFailed}, true
 		}
 	}
 	return rolloutEnd{}, false
-}
-
-// awaitsOperator reports whether r waits because an operator asked it to.
-func awaitsOperator(r *fairleadv1.Rollout) bool {
-	return reasonOf(r) == service.ReasonAwaitingPromotion || reasonOf(r) == service.ReasonRolloutPaused
 }
 
 // poll waits, and returns the rollout's next state. It retries while the API is unavailable.
@@ -220,7 +219,7 @@ func getRollout(ctx context.Context, cl *client, op operation) (*fairleadv1.Roll
 // only leaves the split out.
 func (f *rolloutFollower) readTraffic(result *fairleadv1.DeploymentResult) {
 	if result.Serving, result.Traffic = "", nil; f.op.move {
-		result.Serving = f.awaitShares()
+		result.Serving, f.clientsBehind = f.awaitShares()
 		return
 	}
 	ctx, cancel := context.WithTimeout(f.inv.ctx, rolloutPollTimeout)
@@ -255,6 +254,9 @@ func (f *rolloutFollower) readTraffic(result *fairleadv1.DeploymentResult) {
 // report prints the result of following a rollout, and returns the command's exit code as an error.
 func (f *rolloutFollower) report(result *fairleadv1.DeploymentResult, code int) error {
 	out := f.inv.out
+	if f.clientsBehind && code == ExitOK {
+		result.Outcome, code = "inconclusive", ExitInconclusive
+	}
 	if !out.isTable() {
 		if err := out.printProto(result); err != nil || code == ExitOK {
 			return err

@@ -69,6 +69,7 @@ func TestRolloutFollower_ExitCodes(t *testing.T) {
 		{analyzing + ",Complete NotVerified 2", "", ExitOK, "done"},
 		{analyzing + ",outage,outage," + analyzing + "," + watching, "", ExitOK, "done"},
 		{analyzing + "," + gate, "", ExitOK, "paused"},
+		{analyzing + ",Progressing Paused 0", "", ExitFailed, "paused"},
 		{analyzing + ",Progressing Inconclusive 0", "", ExitFailed, "paused"},
 		{analyzing + ",Progressing BothRevisionsFailing 0", "", ExitFailed, "paused"},
 		{analyzing + ",RollingBack CrashLoop 0,RolledBack CrashLoop 0", "", ExitFailed, "failed"},

@@ -180,7 +180,7 @@ type fakeServer struct {
 	ca       *identity.CA
 	views    *viewstream.Server
 	config   api.Config
-	api      atomic.Value // http.Handler
+	api      atomic.Pointer[http.Handler]
 	server   *http.Server
 	serveErr chan error
 
@@ -231,11 +231,11 @@ func newFakeServer(work string) (*fakeServer, error) {
 	a := api.New(p.config)
 	resource.Register(a.Kinds, orchestrator.Kind, inertHandler[*pb.SourceSpec]{})
 	resource.Register(a.Kinds, peering.KindExport, inertHandler[*pb.ExportSpec]{})
-	resource.Register(a.Kinds, sinks.Kind, inertHandler[*pb.SinkSpec]{})
+	resource.Register(a.Kinds, sinks.Kind, stuckSinks{})
 	resource.Register(a.Kinds, alerting.KindReceiver, inertHandler[*pb.AlertReceiverSpec]{})
 	resource.Register(a.Kinds, evacuation.KindSignal, inertHandler[*pb.SignalSourcesSpec]{})
 	resource.Register(a.Kinds, drill.KindSchedule, inertHandler[*pb.DrillScheduleSpec]{})
-	p.api.Store(a.Handler())
+	p.setHandler(a.Handler())
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() { _ = p.store.Run(ctx) }()
 	go elector.Run(ctx, p.config.Queues, p.config.Jobs, p.config.Alerts)
@@ -243,6 +243,9 @@ func newFakeServer(work string) (*fakeServer, error) {
 	go func() { p.watchErr <- p.watchDesired(ctx) }()
 	return p, p.start()
 }
+
+func (p *fakeServer) handler() http.Handler     { return *p.api.Load() }
+func (p *fakeServer) setHandler(h http.Handler) { p.api.Store(&h) }
 
 // inertHandler accepts every spec, and does nothing with it.
 type inertHandler[S proto.Message] struct{}
@@ -256,7 +259,7 @@ func (p *fakeServer) start() error {
 		return err
 	}
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p.api.Load().(http.Handler).ServeHTTP(w, r)
+		p.handler().ServeHTTP(w, r)
 	})
 	p.server, p.serveErr = &http.Server{Handler: p.trackStreams(rpcauth.LocalMiddleware(identity.DefaultTrustDomain, "ann", handler))}, make(chan error, 1)
 	go func(s *http.Server, served chan error) { served <- s.Serve(l) }(p.server, p.serveErr)

@@ -51,10 +51,10 @@ func (cmd *setCmd) Run(c *invocation, cl *client) error {
 	if bare && !create && errors.Is(err, errcode.NotFound) {
 		return errcode.New(errcode.NotFound, "to declare it before it has instances, use service/"+r.name, "service %q not found", r.name)
 	}
-	if name := r.kind.GetName(); err != nil || cmd.DryRun || cmd.NoWait || name != "Source" && name != "Sink" {
+	if waits := !cmd.DryRun && !cmd.NoWait; err != nil || !waits || !connectsElsewhere(r.kind.GetName()) {
 		return err
 	}
-	return awaitReady(c, cl, r, cmp.Or(cmd.Wait.limit, 15*time.Second))
+	return awaitReady(c, cl, r, cmp.Or(cmd.Wait.limit, defaultReadyWait))
 }
 
 // parse parses the assignments, and reads the files that they name.

@@ -183,11 +183,12 @@ func printSignalWrite(c *invocation, r regionsignal.Result, err error) error {
 		err = cmp.Or(err, c.out.printValue(map[string]any{"signal": signal, "changed": r.Changed, "locations": locations}))
 	}
 	if err == nil && written < len(rows) {
-		fmt.Fprintln(c.env.Stderr, "fairlead: warning: only regions that can read a written location follow this signal; "+
+		fmt.Fprintln(c.env.Stderr, "fairlead: only regions that can read a written location follow this signal; "+
 			"repeat the command to update the others")
 		if 2*written <= len(rows) {
 			fmt.Fprintln(c.env.Stderr, "  A failed location may hold a newer signal, which regions would keep. Check that traffic moves.")
 		}
+		return exitError{ExitInconclusive}
 	}
 	return err
 }

@@ -109,7 +109,7 @@ func printTraffic(p *printer, s *fairleadv1.GetStatusResponse) {
 	p.line("traffic        %s", traffic)
 	printMessages(p, "regions        ", s.GetRegions())
 	if s.GetPinned() {
-		p.line("pinned         New revisions get no traffic. To follow the last deploy or rollback, and later ones: fairlead traffic %s LATEST=100",
+		p.line("pinned         A deploy needs --no-traffic. To follow the last deploy or rollback, and later ones: fairlead traffic %s LATEST=100",
 			s.GetService())
 	}
 	if s.GetWarm() != "" {

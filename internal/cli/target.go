@@ -7,10 +7,12 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/http"
 	"net/url"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -19,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -44,6 +47,19 @@ func selectContext(inv *invocation) (string, *savedContext, error) {
 	}
 	saved, err := config.find(name)
 	return name, saved, err
+}
+
+// hasCluster reports whether a cluster is selected or has run on this machine, whether or not it can be reached now.
+func (inv *invocation) hasCluster() bool {
+	if t, _ := selectTarget(inv); t != nil || inv.opts.API != "" { // dial reports the error
+		return true
+	}
+	for _, name := range []string{options.AddressFile, options.SocketName} {
+		if _, err := os.Stat(filepath.Join(inv.opts.Data, name)); !errors.Is(err, fs.ErrNotExist) {
+			return true
+		}
+	}
+	return false
 }
 
 // selectTarget returns nil if the command is to use the local socket or the operator credential.

@@ -68,7 +68,7 @@ func TestDrill_RequiresConfirmation(t *testing.T) {
 	defer func() { os.Stdin = oldStdin }()
 	p, drills := startFakeServer(t), &fakeDrills{}
 	p.config.Drills = drills
-	p.api.Store(api.New(p.config).Handler())
+	p.setHandler(api.New(p.config).Handler())
 	code, text := p.runInTerminal(t, "cluster", "drill", "control-plane")
 	if code != ExitInvalid || !strings.Contains(text, "Start the drill? Type yes: ") || !strings.Contains(text, "drill not started") {
 		t.Errorf("exit code %d: %s", code, text)

@@ -85,7 +85,7 @@ func parseTrafficTarget(s string) (*fairleadv1.TrafficTarget, error) {
 
 type rollbackCmd struct {
 	Name string `arg:"" optional:"" noun:"service" help:"Name of the service or pool."`
-	App  string `placeholder:"APP" help:"Undo this application's latest release instead, except databases and new workloads. The next deploy gets all traffic."`
+	App  string `placeholder:"APP" help:"Undo this application's latest release instead, except databases and new workloads."`
 	To   string `placeholder:"REV" help:"Revision to roll back to. Default: the previously serving revision."`
 
 	DryRun bool `help:"Show which revision would be chosen, without rolling back."`
@@ -141,6 +141,5 @@ func printRollbackPlan(inv *invocation, name string, kind service.WorkloadKind, 
 		plan = "the revision is still running, so only the routes change"
 	}
 	out.line("Rollback target for %s is %s: %s; %s", name, choice.GetRevision(), choice.GetReason(), plan)
-	out.line("A rollback restores the revision's configuration and pins traffic to it.\n"+
-		"To let later deploys receive 100%% of traffic again: fairlead traffic %s LATEST=100", name)
+	out.line("A rollback restores the revision's configuration, and keeps the traffic on it until the next deploy.")
 }

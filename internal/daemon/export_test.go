@@ -122,11 +122,11 @@ func (c *authzCluster) wantEveryKind(export string) {
 func testRoundTrip(t *testing.T, from, to *authzCluster, haveHosts bool) {
 	apply := func(c *authzCluster, file string) {
 		t.Helper()
-		args := []string{"apply", "-f", file, "--set", "every-kind", "--prune"}
-		if !haveHosts {
-			args = append(args, "--no-wait")
+		c.cliWithCredentials("apply", "-f", file, "--set", "every-kind", "--prune", "--no-wait") // its source and sink are unreachable
+		if haveHosts {
+			c.cli("rollout", "status", "web")
+			c.cli("rollout", "status", "mailer")
 		}
-		c.cliWithCredentials(args...)
 	}
 	original := from.everyKindFile()
 	apply(from, original)

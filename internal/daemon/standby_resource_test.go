@@ -59,7 +59,7 @@ func TestStandby_EveryKindRoundTrips(t *testing.T) {
 	empty, remaining := t.TempDir(), ""
 	defer func() { t.Log(remaining) }()
 	to.await("the cluster is empty", func() bool {
-		to.cli("apply", "-f", empty, "--set", "every-kind", "--prune", "--yes")
+		to.cli("apply", "-f", empty, "--set", "every-kind", "--prune", "--yes", "--no-wait")
 		remaining = to.cli("get", "--all", "-o", "yaml")
 		return remaining == ""
 	})

@@ -191,8 +191,8 @@ async function otherActions(page) {
   assert.equal(await act(page, "Discard release", "Discard"), "fairlead abort shop");
   await page.getByText("deploy a fix").waitFor({ state: "detached" });
 
-  await fairlead("region", "failover", "start", "--zone", "a", "--reason", markup);
-  await fairlead("region", "failover", "restore", "--zone", "a", "--steps", "50", "--step-interval", "1s", "--force");
+  await fairlead("region", "failover", "start", "--zone", "a", "--reason", markup, "--no-wait");
+  await fairlead("region", "failover", "restore", "--zone", "a", "--steps", "50", "--step-interval", "1s", "--force", "--no-wait");
   await visit(page, "regions", "regions", "Confirm shift-back", markup);
   await act(page, "Confirm shift-back to zone a", "Confirm");
   await page.getByText("Nothing is evacuated").waitFor();

@@ -366,7 +366,7 @@ func (c call) override() {
 	p, start := running[len(running)-1], c.now()
 	instance, _, _ := strings.Cut(p.instance, "@")
 	// The disruption budget may refuse it.
-	if c.try("discovery", "override", "add", c.name+"/"+instance, "--for", length.String(), "--reason", "scenario").accepted {
+	if c.try("discovery", "override", "add", c.name+"/"+instance, "--for", length.String(), "--reason", "scenario", "--no-wait").accepted {
 		c.conditions = append(c.conditions, &condition{span{c.now(), start + length}, withdrawn, p.id})
 	}
 }
@@ -467,7 +467,7 @@ func (c call) replaceKubernetesService() {
 }
 
 func (c call) drain() {
-	c.try("cluster", "hosts", "drain", c.Variant) // it fails, but takes effect, while the other hosts have no room
+	c.try("cluster", "hosts", "drain", c.Variant, "--no-wait") // it fails, but takes effect, while the other hosts have no room
 	c.afterRound(func() string {
 		for p := range c.modes {
 			if p.host == c.Variant {
@@ -481,13 +481,13 @@ func (c call) drain() {
 
 func (c call) evacuate() {
 	// It is refused if no other zone is healthy.
-	if r := c.try("region", "failover", "start", "--zone", c.Variant, "--reason", "scenario"); !r.accepted && !r.uncertain {
+	if r := c.try("region", "failover", "start", "--zone", c.Variant, "--reason", "scenario", "--no-wait"); !r.accepted && !r.uncertain {
 		return
 	}
 	end := c.begin(withdrawn, c.Variant)
 	c.sleep(25 * time.Second)
 	end()
-	if c.try("region", "failover", "restore", "--zone", c.Variant, "--steps", "50", "--step-interval", "5s").accepted && !c.busy[c.Variant] {
+	if c.try("region", "failover", "restore", "--zone", c.Variant, "--steps", "50", "--step-interval", "5s", "--no-wait").accepted && !c.busy[c.Variant] {
 		c.busy[c.Variant] = true // one confirmation is enough
 		c.afterRound(func() string {
 			if r := c.try("region", "failover", "confirm", "--zone", c.Variant); !r.accepted && !r.uncertain {
@@ -505,7 +505,7 @@ func (c call) runJob() {
 	const tasks = 4
 	args := []string{"job", "deploy", "batch", "--tasks", strconv.Itoa(tasks), "--env", "BEHAVIOR=task", "--env", "TESTER=" + testerAddress}
 	c.must(append(args, "--", c.App)...)
-	output := c.must("job", "run", "batch", "--request-id", fmt.Sprint("at-", c.now().Milliseconds())).output
+	output := c.must("job", "run", "batch", "--no-wait", "--request-id", fmt.Sprint("at-", c.now().Milliseconds())).output
 	run := runName.FindString(output)
 	c.afterRound(func() (problem string) {
 		var resp *pb.GetRunResponse
