@@ -31,7 +31,7 @@ var allowed = map[string]string{
 	"stream":   "base schema bucket",
 	"resolver": "base schema stream",
 	"gateway":  "base schema stream",
-	"agent":    "base schema stream prober/netprobe gateway host/shim",
+	"agent":    "base schema stream prober/netprobe gateway host/instancenet host/sockdiag",
 	"relay":    "base schema stream agent/downstream",
 	"prober":   "base schema discovery/eligibility",
 	"host":     "base schema prober/netprobe deploy/image deploy/sourcedir " + workloadTypes,

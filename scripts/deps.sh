@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-containers=(runc slirp4netns newuidmap unshare nsenter)
+containers=(runc newuidmap unshare nsenter)
 integration=(
   gcc python3 node nginx strace curl postgres haproxy pebble knotd docker-registry busybox dig "${containers[@]}"
 )

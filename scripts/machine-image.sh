@@ -11,7 +11,7 @@ trap 'rm -rf --one-file-system "$root"' EXIT
 umask 022
 
 packages=linux-image-cloud-amd64,systemd-sysv,udev,dbus-user-session,libpam-systemd
-packages+=,runc,slirp4netns,uidmap,busybox-static,curl,procps,zsh,fish,libnss-resolve
+packages+=,runc,uidmap,busybox-static,curl,procps,zsh,fish,libnss-resolve
 
 # Download from the same Debian archive as this machine, with the same settings.
 mapfile -t archive < <(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sort -u | sed 1q)

@@ -12,7 +12,7 @@ description: |-
 umask: 0o022
 recommends: [ca-certificates]
 # Every container needs both.
-suggests: [runc, slirp4netns]
+suggests: [runc]
 # An older systemd ignores RestartKillSignal, so a restart would stop the instances.
 overrides:
   rpm:

@@ -184,15 +184,15 @@ func (w *fixture) checkDrain(before *fairleadv1.HostStatus) {
 	}
 	w.mu.Lock()
 	w.hosts = append(w.hosts, fleet.HostState{Host: fleet.Host{Name: "h2", Zone: "b"}, Connected: true, FreeBytes: 5 << 30})
-	w.hosts[1].NoPortLimitsReason = "cgroup v2 is not mounted"
+	w.hosts[1].DeniedNamespaces = []string{"shop"}
 	w.mu.Unlock()
 	w.put(service.KindHost.Name, "h2", fleet.Host{Name: "h2", Zone: "b"})
 	h, err := w.admin.ListHosts(w.ctx, &fairleadv1.ListHostsRequest{})
 	if err != nil || h.Hosts[0].State != "draining" || h.Hosts[0].Detail.GetReason() != "HostDraining" || h.Hosts[1].FreeBytes != 5<<30 {
 		t.Errorf("during drain: %v, %v", h, err)
 	}
-	if n := h.GetNotes(); len(n) != 1 || n[0].GetReason() != "PortLimitsUnavailable" || n[0].GetDetails()["host"] != "h2" {
-		t.Errorf("notes = %v, want one about the ports of h2", n)
+	if n := h.GetNotes(); len(n) != 1 || n[0].GetReason() != "NamespaceDenied" || n[0].GetDetails()["host"] != "h2" {
+		t.Errorf("notes = %v, want one about the namespaces of h2", n)
 	}
 	if _, err := w.admin.DrainHost(w.ctx, &fairleadv1.DrainHostRequest{Name: "unknown"}); !errors.Is(errcode.FromConnect(err), errcode.NotFound) {
 		t.Errorf("draining an unknown host = %v, want NotFound", err)

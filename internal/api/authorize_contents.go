@@ -232,7 +232,30 @@ func (p *permissions) checkAccess(ctx context.Context, t service.Template, loadC
 			return err
 		}
 	}
+	if err := p.checkHostAccess(t, loadCurrent); err != nil {
+		return err
+	}
 	return p.checkAttachments(ctx, t, loadCurrent)
+}
+
+// checkHostAccess requires OperateCluster for host access that the workload lacks now, because what that reaches
+// belongs to the machine and to no scope.
+func (p *permissions) checkHostAccess(t service.Template, loadCurrent func() (service.Desired, error)) error {
+	if len(t.HostAccess) == 0 || p.grants.Allow(rbac.OperateCluster, rbac.Object{}) {
+		return nil
+	}
+	current, err := loadCurrent()
+	if err != nil {
+		return err
+	}
+	for _, kind := range t.HostAccess {
+		if !current.Template.HasHostAccess(kind) {
+			denial := p.denied(rbac.OperateCluster, "to give a workload the host access "+kind)
+			denial.Hint = "ask an operator or an administrator to deploy it once with --host-access"
+			return denial
+		}
+	}
+	return nil
 }
 
 // checkAttachments requires a permission for each of t's attachments that the workload's last deploy lacks.

@@ -268,6 +268,7 @@ type limitFlags struct {
 
 	CPURequest   *string  `name:"cpu-request" placeholder:"CORES" help:"CPU that each instance reserves on its host; 0 removes it."`
 	HostSelector []string `sep:"none" placeholder:"K=V" help:"Run only on hosts or Kubernetes nodes with this label; K- removes it. May be repeated."`
+	HostAccess   *string  `placeholder:"KIND,..." help:"Let instances reach the servers on their host's loopback addresses (loopback), or the cloud's metadata service (metadata). Empty removes both."`
 	ShmSize      *string  `placeholder:"SIZE" help:"Size of a container's /dev/shm, whose contents count toward --memory. Default (0): 64Mi."`
 }
 
@@ -275,6 +276,9 @@ func (f limitFlags) apply(t *service.Template) error {
 	r := &t.Resources
 	setIfGiven(&r.MaxProcesses, f.MaxProcesses)
 	t.Runtime = cmp.Or(f.Runtime, t.Runtime)
+	if f.HostAccess != nil {
+		t.HostAccess = service.NormalizeHostAccess(strings.Fields(strings.ReplaceAll(*f.HostAccess, ",", " ")))
+	}
 	selector := map[string]string{}
 	maps.Copy(selector, t.HostSelector)
 	t.HostSelector = selector

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/netip"
 	"os"
@@ -32,6 +33,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/attest"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
+	"github.com/fairlead-platform/fairlead/internal/base/localport"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
@@ -50,6 +52,8 @@ type process struct {
 	listenAddrs sync.Map    // set of HOST:PORT strings
 	restarting  atomic.Bool // restartSignal was received
 	sharesOps   bool        // the pod that this one replaces has the same address
+
+	opsAnnouncement io.Closer // nil until the ops server listens
 }
 
 // listensOn reports whether target is known to reach one of this process's listeners.
@@ -97,16 +101,28 @@ func newProcess(p options.Process) (*process, error) {
 
 // serveOps starts the health and metrics server and returns its address.
 func (p *process) serveOps(address string) (string, error) {
+	bound, err := p.listenOps(address)
+	if err != nil {
+		return "", listenError("--ops", address, err)
+	}
+	// The announcement keeps instances out. It fails only if another process, which shares the port, has made it.
+	if p.opsAnnouncement, err = localport.Announce(netip.MustParseAddrPort(bound), localport.Server{}); err != nil {
+		p.log.Debug("cannot announce the ops port", "error", err)
+	}
+	return bound, nil
+}
+
+func (p *process) listenOps(address string) (string, error) {
 	if p.sharesOps {
 		l, err := proxy.ListenShared(address)
 		if err != nil {
-			return "", listenError("--ops", address, err)
+			return "", err
 		}
 		return p.ops.Serve(l).String(), nil
 	}
 	addr, err := p.ops.Listen(address)
 	if err != nil {
-		return "", listenError("--ops", address, err)
+		return "", err
 	}
 	p.listenAddrs.Store(addr.String(), nil)
 	return addr.String(), nil
@@ -118,6 +134,9 @@ const closeTimeout = 2 * time.Second
 func (p *process) closeOpsServer() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
+	if p.opsAnnouncement != nil {
+		defer p.opsAnnouncement.Close()
+	}
 	return p.ops.Shutdown(ctx)
 }
 

@@ -19,7 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
-	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -73,7 +73,10 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 		MilliCPU: int64(o.CPU), Labels: o.Labels,
 		UIDFirst: o.UIDs().First, UIDLast: o.UIDs().Last, MemoryBytes: int64(o.Memory), InstanceDir: o.InstanceDir,
 		PortFirst: int(o.PortRange.First), PortLast: int(o.PortRange.Last), Volumes: o.Volumes,
-		SharedPorts: wire.MapSlice(o.SharedPorts, func(r options.Range) shim.PortRange { return shim.PortRange{int(r.First), int(r.Last)} }),
+		SharedPorts: wire.MapSlice(o.SharedPorts, func(r options.Range) instancenet.PortRange {
+			return instancenet.PortRange{First: uint16(r.First), Last: uint16(r.Last)}
+		}),
+		SharedNetwork: o.SharedNetwork,
 		DialGateway: func(name string) []grpc.DialOption {
 			named := identity.NamedClientCredentials(h.keys, identity.Gateway, name)
 			return append(dialOptions(h.keys, identity.Gateway), grpc.WithTransportCredentials(named))

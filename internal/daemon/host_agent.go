@@ -24,7 +24,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	instanceprocess "github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
@@ -80,12 +79,6 @@ func (s *agentSupervisor) run(ctx context.Context) error {
 	case <-s.needed:
 	case <-ctx.Done():
 		return nil
-	}
-	if !s.cfg.Machine.Network.IsValid() { // only a host has instances
-		if support := instanceprocess.NameSupport(); support != (shim.Support{}) {
-			s.p.log.Warn("some or all instances cannot call services by name; run `fairlead cluster doctor`",
-				"cause", cmp.Or(support.Interception, support.ResolvConf))
-		}
 	}
 	for pause := time.Duration(0); retry.Sleep(ctx, pause); {
 		began := time.Now()

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/pprof"
-	"net/netip"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -34,7 +33,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/gateway"
-	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 )
@@ -129,7 +128,7 @@ func (a *hostAgent) run() (err error) {
 	if a.log, err = telemetry.NewLogger(a, a.cfg.LogFormat, a.cfg.LogLevel); err != nil {
 		return err
 	}
-	self, network, nameServers := authz.Caller{Role: authz.RoleHost, Name: a.cfg.Name}, netip.MustParsePrefix(shim.ServiceNetwork), proxy.MachineNameServers
+	self, network, nameServers := authz.Caller{Role: authz.RoleHost, Name: a.cfg.Name}, instancenet.ServiceNetwork, proxy.MachineNameServers
 	var siblingViews string
 	if a.cfg.Machine.Network.IsValid() {
 		siblingViews = agentViewsDir(a.cfg.HostDir)

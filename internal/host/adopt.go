@@ -145,7 +145,7 @@ func (l *launcher) exposeAtNewAddress(f foundInstance) error {
 		return fmt.Errorf("cannot use its former address: %w", err)
 	}
 	former.Close()
-	if p, ok := f.proc.(*process.Instance); ok && r.BackendPort == 0 && p.CheckSocket(addr, false).Listening {
+	if p, ok := f.proc.(*process.Instance); ok && r.BackendPort == 0 && p.ListensOnMachine(addr) {
 		return nil // it listens on all addresses
 	}
 	return f.proc.(exposer).Expose(addr, r.IP)

@@ -20,8 +20,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
+	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
-	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -83,8 +83,11 @@ type Config struct {
 	Advertise netip.Addr
 	// PortFirst and PortLast are the range of instance ports. The default is 20000 to 31999.
 	PortFirst, PortLast int
-	// SharedPorts are those that an isolated process may bind besides its own, except for other instances' ports.
-	SharedPorts []shim.PortRange
+	// SharedPorts are those at which a process's listeners appear on the machine, besides its own port. Other
+	// instances' ports never count.
+	SharedPorts []instancenet.PortRange
+	// SharedNetwork leaves processes in the machine's network, instead of giving each its own.
+	SharedNetwork bool
 	// PortDir is the port registry shared by the hosts on the machine. The default is
 	// [DefaultPortDir].
 	PortDir string
@@ -139,6 +142,10 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.UIDFirst != 0 && os.Geteuid() != 0 {
 		return c, errcode.New(errcode.Invalid, "run as root, or omit --isolate", "cannot run services as separate users without root")
+	}
+	if c.UIDFirst != 0 && c.SharedNetwork {
+		return c, errcode.New(errcode.Invalid, "omit --shared-network, or add --no-isolate",
+			"cannot isolate services that share the machine's network, where each could reach or take the others' ports")
 	}
 	if c.UIDFirst != 0 && c.UIDLast-c.UIDFirst < service.UserNumbers-1 {
 		return c, errcode.New(errcode.Invalid, "choose a larger --uid-range",

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -94,6 +95,9 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 func (inst *instance) hasConnection() bool {
 	if inst.pod != nil {
 		return false
+	}
+	if inst.hasLocalClient(sockdiag.Established) {
+		return true
 	}
 	if inst.rec.hasOwnTunnelPort() && process.HasConnection(inst.tunnelAddr()) {
 		return true

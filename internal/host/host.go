@@ -161,7 +161,7 @@ func (h *Host) assemble(cfg Config) error {
 	sv.control = h.control
 	l.artifacts = newArtifactCache(h.dir.Path(dirArtifacts), h.control.fetchArtifact, h.log)
 	l.secrets = &secretCache{Dir: h.dir.Path(dirSecrets), Fetch: h.control.fetchSecret}
-	l.processes = &process.Driver{Path: cfg.Path, Isolated: cfg.UIDFirst != 0, Artifact: l.artifacts.get}
+	l.processes = &process.Driver{Path: cfg.Path, Isolated: cfg.UIDFirst != 0, SharedNetwork: cfg.SharedNetwork, Artifact: l.artifacts.get}
 	l.certs = &certs.Manager{Issuer: cfg.Identities, Dir: h.dir.Path(dirIdentities), Connected: h.control.connected, Renewed: l.certRenewed, Log: h.log}
 	l.containers = h.newContainerDriver(metrics)
 	if cfg.Kubernetes != nil {

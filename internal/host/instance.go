@@ -102,7 +102,8 @@ func (sv *supervisor) startServingLocked(ctx context.Context, inst *instance) {
 	if inst.hasPort() {
 		sv.credits.Add(credits.Instance{
 			ID: inst.rec.ID, Assignment: inst.rec.Assignment, Addr: inst.addr, Drain: drainTimeout(inst),
-			Token: inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
+			Abandoned: inst.hasAbandonedRequest,
+			Token:     inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
 		}, inst.wasLive)
 	}
 	if t := inst.rec.Assignment.Template; t.Kind == service.JobWorkload && len(t.Sidecars) > 0 && inst.pod == nil {

@@ -3,7 +3,6 @@ package host
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -30,11 +29,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
-	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/host/users"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Environment variables set for instances.
@@ -120,7 +117,7 @@ func (l *launcher) ref(r instanceRecord) driver.Ref {
 	if r.BackendPort != 0 {
 		ip := [4]byte{127, 0, 0, 1}
 		if r.Assignment.Template.IsContainer() {
-			ip[3] = 2 // other containers can reach 127.0.0.1
+			ip[3] = 2 // where one that was started without a relay has its port
 		}
 		addr = netip.AddrPortFrom(netip.AddrFrom4(ip), uint16(r.BackendPort))
 	}
@@ -131,34 +128,6 @@ func (l *launcher) ref(r instanceRecord) driver.Ref {
 		ID: r.ID, Template: r.Assignment.Template, Addr: addr, Dir: r.Dir, StateDir: l.dir.Path(dirShims, r.ID),
 		LogPath: l.dir.Path(dirLogs, r.ID+".log"), MaxLogSize: l.cfg.MaxLogSize,
 	}
-}
-
-// network describes an instance to its shim and to the agent.
-func (l *launcher) network(r instanceRecord) (n shim.Network, err error) {
-	a := fleet.Attachment{
-		Instance: r.ID, Workload: r.Assignment.Service, Revision: r.Assignment.Revision, Identity: l.certs.CacheDir(certHolder(r.Assignment)),
-		Application: r.Assignment.Template.Application, Aliases: r.Assignment.Template.ServiceAliases,
-	}
-	if a.Container = r.Assignment.Template.IsContainer(); !a.Container && r.User != nil && r.User.Credential != nil {
-		a.User = r.User.Credential.Uid
-	}
-	if r.BackendPort != 0 {
-		a.Backend, n.InboundIP, n.InboundPort = l.ref(r).Addr.String(), l.cfg.Advertise.AsSlice(), r.Port
-		a.InboundPort, a.HTTP1 = r.Port, r.Assignment.Template.EffectiveProtocol() == view.HTTP
-	}
-	if r.TunnelPort != 0 {
-		a.Tunnel, a.InboundPort = tunnelOf(r.Assignment.Template), r.TunnelPort
-		n.InboundIP, n.InboundPort = l.cfg.Advertise.AsSlice(), r.TunnelPort
-	}
-	if l.cfg.UIDFirst != 0 && !a.Container {
-		n.Ports = &shim.Ports{
-			Own: cmp.Or(r.BackendPort, r.Port), Shared: l.cfg.SharedPorts,
-			Reserved: []shim.PortRange{{l.cfg.PortFirst, l.cfg.PortLast}, instanceapi.ProtectedPorts},
-		}
-	}
-	n.Agent = l.cfg.AgentSocket
-	n.Hello, err = json.Marshal(a)
-	return n, err
 }
 
 func (l *launcher) newInstance(r instanceRecord) *instance {
@@ -195,9 +164,9 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	inst.redactor = l.secrets.Redactor(inst.rec.Assignment.Template) // Load may have fetched more values
 	spec := driver.Spec{
 		Ref: l.ref(inst.rec), Env: l.environment(inst.rec, secretValues.Env), User: inst.rec.User, Cgroups: inst.rec.Cgroup,
-		UserNumber: inst.rec.Assignment.UserNumber,
-		Intercept:  l.cfg.AgentSocket != "" && !l.cfg.NoIntercept,
-		Workload:   inst.rec.Assignment.Service, Revision: inst.rec.Assignment.Revision, RevisionUID: inst.rec.Assignment.RevisionUID,
+		UserNumber:  inst.rec.Assignment.UserNumber,
+		Unpublished: inst.rec.BackendPort != 0,
+		Workload:    inst.rec.Assignment.Service, Revision: inst.rec.Assignment.Revision, RevisionUID: inst.rec.Assignment.RevisionUID,
 	}
 	if cmd := inst.attached; cmd != nil {
 		maps.Copy(spec.Env, cmd.Env)
@@ -227,7 +196,7 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	if spec.Record, err = l.backupRecord(inst.rec); err != nil {
 		return err
 	}
-	if err := l.sandbox.createCgroups(inst.rec, &spec); err != nil {
+	if err := l.sandbox.createCgroups(inst.rec); err != nil {
 		return err
 	}
 	l.queues.Add(inst.queueCaller())

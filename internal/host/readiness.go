@@ -10,7 +10,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
-	"github.com/fairlead-platform/fairlead/internal/prober/netprobe"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -33,7 +32,7 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 	probes.Run(ctx, probes.Config{
 		Instance: inst.proc, Addr: addr, Template: template, WasReady: inst.rec.Announced,
 		SocketInterval: sv.cfg.Timing.CheckInterval, NotListeningTimeout: sv.cfg.Timing.NotListeningTimeout,
-		Urgent: sv.table.isWaking(inst), Recheck: inst.recheck, Dial: netprobe.DefaultDial, Metrics: sv.probeMetrics,
+		Urgent: sv.table.isWaking(inst), Recheck: inst.recheck, Dial: inst.probeDialer(), Metrics: sv.probeMetrics,
 		HostNames: func() []string {
 			_, latest := sv.table.lookup(inst.slotID())
 			return latest.Assignment.ProbeHostNames
@@ -76,8 +75,8 @@ type listenerCheck struct {
 	interval time.Duration
 }
 
-// checkListeners records whether a process listens on all of the host's addresses. A container cannot,
-// nor can a process with mutual TLS.
+// checkListeners records whether a process listens on all of the host's addresses. Only one that shares
+// the machine's network can.
 func (t *slotTable) checkListeners(inst *instance, check *listenerCheck) {
 	proc, ok := inst.proc.(*process.Instance)
 	if !ok || inst.rec.BackendPort != 0 || time.Now().Before(check.due) {

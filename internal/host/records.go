@@ -153,7 +153,7 @@ type instanceRecord struct {
 	User       *driver.User       `json:"user,omitempty"` // nil means the host's user
 	Cgroup     cgroup.Group       `json:"cgroup,omitempty"`
 	Task       taskRecord         `json:"task,omitzero"`
-	// PortGroup is the cgroup that limits the ports which the process can bind, if any. It may equal Cgroup.
+	// PortGroup is a further cgroup to remove, if the process was started without a network of its own. It may equal Cgroup.
 	PortGroup cgroup.Group `json:"portGroup,omitempty"`
 	// OneOff is set if the instance runs a user's command. It has no slot, and is not reported.
 	OneOff bool `json:"oneOff,omitempty"`

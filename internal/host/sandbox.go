@@ -3,7 +3,6 @@ package host
 import (
 	"cmp"
 	"fmt"
-	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
@@ -15,20 +14,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
-	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/users"
 )
 
 // sandbox chooses the user and the cgroup that confine each instance.
 type sandbox struct {
-	users              *users.Allocator  // nil if processes run as the host's user
-	cgroups            *cgroup.Hierarchy // nil if limits cannot be enforced
-	noLimitsReason     string
-	noPortLimitsReason string
-	limitsPorts        bool // with cgroups, because shims cannot limit every protocol
-	memoryBytes        int64
-	runsContainers     bool
-	oomKills           prometheus.Counter
+	users          *users.Allocator  // nil if processes run as the host's user
+	cgroups        *cgroup.Hierarchy // nil if limits cannot be enforced
+	noLimitsReason string
+	memoryBytes    int64
+	runsContainers bool
+	oomKills       prometheus.Counter
 }
 
 func newSandbox(cfg Config, usersDir string, metrics promauto.Factory) *sandbox {
@@ -52,14 +48,6 @@ func newSandbox(cfg Config, usersDir string, metrics promauto.Factory) *sandbox 
 		return s
 	}
 	s.users = &users.Allocator{Dir: usersDir, MachineDir: cfg.PortDir, First: cfg.UIDFirst, Last: cfg.UIDLast}
-	if tcp, udp := shim.CanLimitPorts(); !udp {
-		err := s.cgroups.CheckPortLimits()
-		if s.limitsPorts = err == nil; !s.limitsPorts && !tcp {
-			s.noPortLimitsReason = err.Error()
-			cfg.Logger.Warn("isolated processes can take the ports of Fairlead and of other instances while those restart", "cause", err,
-				"hint", "use cgroup v2, or Linux 6.7 or later with Landlock enabled, or let only trusted users deploy to this host")
-		}
-	}
 	return s
 }
 
@@ -83,23 +71,14 @@ func (s *sandbox) confine(r *instanceRecord) (err error) {
 	default:
 		r.User, err = process.LookupUser(t.User)
 	}
-	if s.limitsPorts && r.User != nil {
-		r.PortGroup = s.cgroups.PortGroup(r.ID)
-	}
 	return err
 }
 
 // assignsUser reports whether the processes of t run as their service's own user.
 func (s *sandbox) assignsUser(t service.Template) bool { return t.User == "" && s.users != nil }
 
-// createCgroups creates the cgroups that confine chose, if any, and adds the one that limits ports to spec.
-func (s *sandbox) createCgroups(r instanceRecord, spec *driver.Spec) error {
-	if r.PortGroup != nil {
-		spec.Cgroups = slices.Compact(slices.Concat(r.Cgroup, r.PortGroup))
-		if err := r.PortGroup.LimitPorts(spec.Network.Ports.Allowed()); err != nil {
-			return err
-		}
-	}
+// createCgroups creates the cgroups that confine chose, if any.
+func (s *sandbox) createCgroups(r instanceRecord) error {
 	for name, limits := range r.limits() {
 		if err := s.cgroups.Create(r.Cgroup.OfContainer(name), limits); err != nil {
 			return err

@@ -389,7 +389,7 @@ type HostCapacity struct {
 	ManagedVolumes []string `protobuf:"bytes,11,rep,name=managed_volumes,json=managedVolumes,proto3" json:"managed_volumes,omitempty"`
 	// Why a Kubernetes runtime cannot use its API server. It still accepts commands, and acts on them later.
 	PausedReason string `protobuf:"bytes,12,opt,name=paused_reason,json=pausedReason,proto3" json:"paused_reason,omitempty"`
-	// Why a host that isolates services cannot keep their processes off others' ports.
+	// Ignored, because each isolated process has ports of its own.
 	NoPortLimitsReason string `protobuf:"bytes,13,opt,name=no_port_limits_reason,json=noPortLimitsReason,proto3" json:"no_port_limits_reason,omitempty"`
 	// The namespaces that a Kubernetes runtime was not allowed to read when it started.
 	DeniedNamespaces []string `protobuf:"bytes,14,rep,name=denied_namespaces,json=deniedNamespaces,proto3" json:"denied_namespaces,omitempty"`

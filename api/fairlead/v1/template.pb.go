@@ -75,8 +75,10 @@ type Template struct {
 	AllPorts bool `protobuf:"varint,39,opt,name=all_ports,json=allPorts,proto3" json:"all_ports,omitempty"`
 	// If set, only these of the application's workloads can use all_ports. Sorted.
 	AllPortsCallers []string `protobuf:"bytes,40,rep,name=all_ports_callers,json=allPortsCallers,proto3" json:"all_ports_callers,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// What the instances may reach on their host's behalf: "loopback", "metadata" or both.
+	HostAccess    []string `protobuf:"bytes,45,rep,name=host_access,json=hostAccess,proto3" json:"host_access,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Template) Reset() {
@@ -385,6 +387,13 @@ func (x *Template) GetAllPorts() bool {
 func (x *Template) GetAllPortsCallers() []string {
 	if x != nil {
 		return x.AllPortsCallers
+	}
+	return nil
+}
+
+func (x *Template) GetHostAccess() []string {
+	if x != nil {
+		return x.HostAccess
 	}
 	return nil
 }
@@ -1368,7 +1377,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x8d\x0f\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xae\x0f\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
@@ -1414,7 +1423,9 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"kubernetes\x12#\n" +
 	"\rfurther_ports\x18& \x03(\rR\ffurtherPorts\x12\x1b\n" +
 	"\tall_ports\x18' \x01(\bR\ballPorts\x12*\n" +
-	"\x11all_ports_callers\x18( \x03(\tR\x0fallPortsCallers\x1a6\n" +
+	"\x11all_ports_callers\x18( \x03(\tR\x0fallPortsCallers\x12\x1f\n" +
+	"\vhost_access\x18- \x03(\tR\n" +
+	"hostAccess\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"net"
 	"net/netip"
 	"os"
@@ -15,7 +14,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/base/unixsock"
+	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -78,14 +78,17 @@ func (h *Host) Serve(ctx, accepting context.Context, l *net.UnixListener) {
 	}
 }
 
+// maxMessageBytes holds any message after the first, such as one with the name of a workload.
+const maxMessageBytes = 512
+
 // serveLink handles the messages of one shim.
 func (h *Host) serveLink(ctx, accepting context.Context, link *net.UnixConn) {
 	defer link.Close()
 	defer context.AfterFunc(accepting, func() { _ = link.CloseRead() })() // queued messages remain readable
 	buf := make([]byte, fleet.MaxAttachmentBytes)
-	message, file, err := receive(link, buf)
+	message, file, err := unixsock.Receive(link, buf)
 	var a fleet.Attachment
-	if err != nil || message[0] != shim.MessageHello || json.Unmarshal(message[1:], &a) != nil {
+	if err != nil || message[0] != instancenet.MessageHello || json.Unmarshal(message[1:], &a) != nil {
 		_ = file.Close()
 		return
 	}
@@ -103,9 +106,15 @@ func (h *Host) serveLink(ctx, accepting context.Context, link *net.UnixConn) {
 		open: inboundConns{}, further: furtherPorts{Tunnel: a.Tunnel, application: a.Application, attached: time.Now()},
 	}
 	in.dial = in.dialLoopback
-	if a.Container { // its port belongs to a forwarder
+	switch {
+	case a.NetworkSocket != "":
+		in.hasNetwork = true
+		in.dial = func(ctx context.Context, port int) (net.Conn, error) {
+			return instancenet.Dial(ctx, a.NetworkSocket, uint16(port))
+		}
+	case a.Container: // its port belongs to a forwarder
 		in.owner = new(uint32(os.Geteuid()))
-	} else if a.User != 0 {
+	case a.User != 0:
 		in.owner = &a.User
 	}
 	running, exited := context.WithCancel(ctx)
@@ -116,21 +125,25 @@ func (h *Host) serveLink(ctx, accepting context.Context, link *net.UnixConn) {
 			}
 		}()
 	}
-	for buf = make([]byte, 8); ; {
-		if message, file, err = receive(link, buf); err != nil {
+	for buf = make([]byte, maxMessageBytes); ; {
+		if message, file, err = unixsock.Receive(link, buf); err != nil {
 			break
 		} else if file == nil { // no file descriptor was free, so the kernel has closed the connection
+			continue
+		}
+		if message[0] == instancenet.MessageMayCall {
+			go w.caller.answerMayCall(ctx, string(message[1:]), file)
 			continue
 		}
 		generic, _ := net.FileConn(file)
 		file.Close()
 		switch conn, ok := generic.(*net.TCPConn); {
 		case !ok:
-		case message[0] == shim.MessageCall && len(message) == 7:
+		case message[0] == instancenet.MessageCall && len(message) == 7:
 			w.caller.Connect(conn, netip.AddrPortFrom(netip.AddrFrom4([4]byte(message[1:])), binary.BigEndian.Uint16(message[5:])))
-		case message[0] == shim.MessageLookup:
+		case message[0] == instancenet.MessageLookup:
 			w.caller.ServeLookupStream(conn)
-		case message[0] == shim.MessageInbound:
+		case message[0] == instancenet.MessageInbound:
 			in.serve(conn)
 		default:
 			conn.Close()
@@ -142,21 +155,6 @@ func (h *Host) serveLink(ctx, accepting context.Context, link *net.UnixConn) {
 	} else {
 		context.AfterFunc(ctx, exited)
 	}
-}
-
-// receive returns the next message, which is not empty, and its descriptor if it has one.
-func receive(link *net.UnixConn, buf []byte) (message []byte, file *os.File, err error) {
-	control := make([]byte, syscall.CmsgSpace(4))
-	n, controlSize, _, _, err := link.ReadMsgUnix(buf, control)
-	if err != nil || n == 0 {
-		return nil, nil, errors.Join(err, net.ErrClosed)
-	}
-	if messages, _ := syscall.ParseSocketControlMessage(control[:controlSize]); len(messages) > 0 {
-		if fds, _ := syscall.ParseUnixRights(&messages[0]); len(fds) > 0 {
-			file = os.NewFile(uintptr(fds[0]), "socket")
-		}
-	}
-	return buf[:n], file, nil
 }
 
 func (h *Host) attach(ctx context.Context, a fleet.Attachment) *workload {

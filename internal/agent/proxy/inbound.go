@@ -29,6 +29,8 @@ type inbound struct {
 	backend string // the address of the main port; empty if clients can only ask for further ports
 	http1   bool
 	isPod   bool // the backend has an address of its own
+	// hasNetwork means that the backend is in a network of its own, where no other workload can take its port.
+	hasNetwork bool
 	// dial connects to a port of the instance. Zero stands for the main port.
 	dial    func(ctx context.Context, port int) (net.Conn, error)
 	further furtherPorts
@@ -81,7 +83,7 @@ func (in *inbound) serve(socket *net.TCPConn) {
 
 // backendListens reports whether the instance has its port. While it does not, another workload could.
 func (in *inbound) backendListens() bool {
-	if in.isPod { // see admitToPod
+	if in.isPod || in.hasNetwork { // see admitToPod; a network checks before it passes a connection on
 		return true
 	}
 	address, _ := netip.ParseAddrPort(in.backend) // the host wrote it
@@ -148,7 +150,7 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 			}
 			c.client = peer
 			if !in.allows(c) {
-				in.awaitPolicy(ctx)
+				in.p.awaitService(ctx, in.service)
 			}
 			stopWatching = in.revoked.OnRevoke(peer, func() { splice.Reset(socket) })
 			if slices.ContainsFunc(peer.RevocableIDs(), in.revoked.Contains) || !in.allows(c) {
@@ -239,20 +241,6 @@ func lingerAndClose(socket *net.TCPConn) {
 		_, _ = io.CopyN(io.Discard, socket, 1<<20)
 	}
 	socket.Close()
-}
-
-// awaitPolicy waits until the service is known, because a new one's callers may learn of it before this agent.
-func (in *inbound) awaitPolicy(ctx context.Context) {
-	for ctx.Err() == nil {
-		changed := in.p.changed.Wait()
-		if _, known := in.p.describe(in.service); known {
-			return
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
-	}
 }
 
 // allows reports whether a connection's client may use its port.

@@ -20,7 +20,7 @@ import (
 
 const (
 	zone = naming.InternalDomain + "."
-	// shortZone is the first search domain of an instance (see shim.SearchList). It differs from zone so that a
+	// shortZone is the first search domain of an instance (see instancenet.ResolvConf). It differs from zone so that a
 	// short name, which its resolver completes, can be told from a full one.
 	shortZone = "short." + zone
 	// ttlSeconds is short although addresses never change, because services come and go.

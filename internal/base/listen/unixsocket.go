@@ -12,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/unixsock"
 )
 
 // This file listens on and dials Unix sockets, including those whose path is longer than the
@@ -19,12 +20,11 @@ import (
 
 // DialUnix connects to the Unix socket at path, which may exceed the kernel's length limit.
 func DialUnix(ctx context.Context, path string) (net.Conn, error) {
-	short, release, err := ShortSocketPath(path)
+	conn, err := unixsock.Dial(ctx, "unix", path)
 	if err != nil {
 		return nil, err
 	}
-	defer release()
-	return (&net.Dialer{}).DialContext(ctx, "unix", short)
+	return conn, nil
 }
 
 // CheckSocketUnused returns an error unless path is missing or is a socket on which nothing listens.
@@ -78,17 +78,10 @@ func listenUnix(network, path string) (*net.UnixListener, error) {
 	if err := os.Remove(path); fsutil.IgnoreNotExist(err) != nil {
 		return nil, fmt.Errorf("cannot replace socket %s: %w", path, err)
 	}
-	short, release, err := ShortSocketPath(path)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	l, err := net.ListenUnix(network, &net.UnixAddr{Name: short, Net: network})
+	l, err := unixsock.Listen(network, path)
 	if err != nil {
 		return nil, fmt.Errorf("cannot listen on socket %s: %w", path, err)
 	}
-	// The short path is invalid by the time Close is called, so Close removes the real path.
-	l.SetUnlinkOnClose(false)
 	// The directory's 0700 mode protects the socket until Chmod.
 	if err := os.Chmod(path, 0o600); err != nil {
 		return nil, errors.Join(fmt.Errorf("cannot set the permissions of socket %s: %w", path, err), l.Close())

@@ -21,8 +21,11 @@ var ErrDenied = errors.New("address not allowed")
 var metadataServices = []netip.Addr{
 	netip.MustParseAddr("169.254.169.254"), netip.MustParseAddr("169.254.170.2"), netip.MustParseAddr("169.254.170.23"),
 	netip.MustParseAddr("fd00:ec2::254"), netip.MustParseAddr("fd00:ec2::23"), netip.MustParseAddr("fd20:ce::254"),
-	netip.MustParseAddr("100.100.100.200"),
+	netip.MustParseAddr("100.100.100.200"), netip.MustParseAddr("168.63.129.16"),
 }
+
+// IsMetadataService reports whether a cloud hands out credentials at ip.
+func IsMetadataService(ip netip.Addr) bool { return slices.Contains(metadataServices, ip) }
 
 // Dialer connects over TCP. The zero value accepts any address except that of a cloud metadata service,
 // which suits addresses that an operator chose or whose owner has been verified.
@@ -40,7 +43,7 @@ type Dialer struct {
 func (d Dialer) Check(address netip.AddrPort) error {
 	ip := address.Addr().Unmap().WithZone("")
 	switch {
-	case slices.Contains(metadataServices, ip):
+	case IsMetadataService(ip):
 		return fmt.Errorf("%w: %s is a cloud metadata service", ErrDenied, ip)
 	case d.RoutableOnly && !ip.IsGlobalUnicast():
 		return fmt.Errorf("%w: %s is a loopback, link-local or other non-routable address", ErrDenied, ip)

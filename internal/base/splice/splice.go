@@ -28,6 +28,7 @@ type pair struct {
 	ends  [2]net.Conn
 	ended atomic.Int32 // directions that will deliver no more data
 	done  func()
+	sent  func() // may be nil
 }
 
 // Start copies data between a and b in the background, with no time limit. When both directions have
@@ -36,6 +37,13 @@ type pair struct {
 // Each connection must be a *net.TCPConn, or a *tls.Conn over one.
 func Start(a, b net.Conn, done func()) {
 	p := &pair{ends: [2]net.Conn{a, b}, done: done}
+	go p.run(a, b)
+	go p.run(b, a)
+}
+
+// StartNotifying is like [Start], but calls sent once b's kernel has all that will ever be copied from a.
+func StartNotifying(a, b net.Conn, sent func()) {
+	p := &pair{ends: [2]net.Conn{a, b}, done: func() {}, sent: sent}
 	go p.run(a, b)
 	go p.run(b, a)
 }
@@ -66,17 +74,21 @@ func (p *pair) run(dst, src net.Conn) {
 			}
 		}
 	})
-	if !writable {
-		return
-	}
-	if err != nil {
+	switch {
+	case !writable:
+	case err != nil:
 		flush(dst)
 		Reset(dst)
-	} else {
+	default:
 		_ = dst.(interface{ CloseWrite() error }).CloseWrite() // it fails only if the peer is gone
 		_ = socketOf(dst).CloseWrite()
 	}
-	p.end()
+	if p.sent != nil && src == p.ends[0] {
+		p.sent()
+	}
+	if writable {
+		p.end()
+	}
 }
 
 func (p *pair) end() {

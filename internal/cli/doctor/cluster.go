@@ -170,10 +170,9 @@ func checkGateways(r *report, gateways []*pb.GatewayStatus) {
 }
 
 func checkHosts(r *report, hosts []*pb.HostStatus, notes []*pb.Condition) {
-	for _, reason := range []string{"PortLimitsUnavailable", "NamespaceDenied"} {
-		if i := slices.IndexFunc(notes, func(n *pb.Condition) bool { return n.GetReason() == reason }); i >= 0 {
-			r.warn("hosts", reason, notes[i].GetMessage(), "Run `fairlead get hosts` for all affected hosts.")
-		}
+	const denied = "NamespaceDenied"
+	if i := slices.IndexFunc(notes, func(n *pb.Condition) bool { return n.GetReason() == denied }); i >= 0 {
+		r.warn("hosts", denied, notes[i].GetMessage(), "Run `fairlead get hosts` for all affected hosts.")
 	}
 	hosts = slices.DeleteFunc(hosts, func(h *pb.HostStatus) bool { return h.GetState() == "left" || h.GetState() == "revoked" })
 	var unreachable, unschedulable []string

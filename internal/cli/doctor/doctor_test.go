@@ -104,8 +104,8 @@ func TestCheckCluster(t *testing.T) {
 		"gateways":     {fakeAPI{gateways: []*pb.GatewayStatus{{}, {Connected: true, PersistError: "x"}}}, "failed GatewayPersistFailed, failed GatewayUnreachable"},
 		"hosts":        {fakeAPI{hosts: []*pb.HostStatus{{}, {Connected: true, UnschedulableReason: "x"}}}, "warning HostUnschedulable, failed HostUnreachable"},
 		"host warnings": {
-			fakeAPI{hostNotes: []*pb.Condition{{Reason: "UnevenPlacement"}, {Reason: "PortLimitsUnavailable", Message: "text"}, {Reason: "NamespaceDenied", Message: "text"}}},
-			"warning PortLimitsUnavailable, warning NamespaceDenied",
+			fakeAPI{hostNotes: []*pb.Condition{{Reason: "UnevenPlacement"}, {Reason: "NamespaceDenied", Message: "text"}}},
+			"warning NamespaceDenied",
 		},
 		"probers":      {fakeAPI{alerts: []*pb.Alert{{Reason: "AllProbersUnreachable", Message: "text"}}}, "warning AllProbersUnreachable"},
 		"stopped host": {fakeAPI{hosts: []*pb.HostStatus{{State: "left"}}}, ""},

@@ -20,7 +20,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
-	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
 const (
@@ -118,11 +117,7 @@ func checkSystem(ctx context.Context, r *report, m machine) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	cgroups, cgroupErr := cgroup.Detect()
-	var portsErr error
-	if tcp, _ := shim.CanLimitPorts(); !tcp && os.Geteuid() == 0 { // only root can isolate services
-		portsErr = cgroups.CheckPortLimits()
-	}
+	_, cgroupErr := cgroup.Detect()
 	ids := userns.Detect()
 	var idsErr error
 	if ids.SingleID() {
@@ -133,41 +128,25 @@ func checkSystem(ctx context.Context, r *report, m machine) {
 	if namespacesErr == nil && unix.Access(m.hostDir, unix.W_OK) == nil {
 		mountErr = container.CheckMounts(ctx, ids, m.hostDir)
 	}
-	before, names := len(*r), process.NameSupport()
+	before := len(*r)
 	for _, p := range []struct {
 		err          error
 		reason, hint string
 	}{
 		{cgroupErr, "CgroupsUnavailable", "Resource limits are not enforced. Run the host as root, or in a systemd unit with Delegate=yes."},
-		{portsErr, "PortLimitsUnavailable", "Isolated processes can take others' ports. Use cgroup v2, or Linux 6.7 or later with Landlock."},
 		{container.CheckRuntime(), "ContainerRuntimeMissing", "To run images, install the packages runc and util-linux."},
 		{namespacesErr, "NamespacesUnavailable", "To run images, allow user namespaces (sysctl user.max_user_namespaces). Root also needs CAP_SYS_ADMIN."},
 		{mountErr, "ImageMountsUnavailable", "To run images, upgrade the kernel or move the data directory."},
 		{idsErr, "SubordinateIDsMissing", "Install newuidmap (package uidmap), and add this user to /etc/subuid and /etc/subgid."},
-		{container.CheckNetwork(), "ContainerNetworkUnavailable", "To run images, install slirp4netns and allow access to /dev/net/tun."},
-		{
-			errorFrom(names.Interception), "InterceptionUnavailable",
-			"Instances cannot call services by name. Use Linux 5.9 or later, and allow seccomp and ptrace.",
-		},
-		{
-			errorFrom(names.ResolvConf), "PrivateResolverUnavailable",
-			"Only containers, and processes that use glibc or Go, can resolve services. Allow mount namespaces.",
-		},
+		{process.CheckNetworks(), "InstanceNetworksUnavailable", "To run instances, " + process.NetworksAdvice + "."},
 	} {
 		if p.err != nil {
 			r.warn("runtime", p.reason, p.err.Error(), p.hint)
 		}
 	}
 	if len(*r) == before {
-		r.ok("runtime", "Available", "This user can enforce resource limits, run containers and give instances the names of services.")
+		r.ok("runtime", "Available", "This user can enforce resource limits, run containers and give instances networks of their own.")
 	}
-}
-
-func errorFrom(text string) error {
-	if text == "" {
-		return nil
-	}
-	return errors.New(text)
 }
 
 func checkOpenFiles(r *report, limit uint64) {

@@ -110,7 +110,6 @@ var classes = map[alert.Reason]class{
 	"HostUnschedulable":     {Warning, 30 * time.Second, "host", "host-problem"},
 	"RuntimePaused":         {Warning, time.Minute, "host", "kubernetes-runtime-problem"},
 	"NamespaceDenied":       {Warning, time.Minute, "host", "kubernetes-runtime-problem"},
-	"PortLimitsUnavailable": {Warning, time.Minute, "host", "host-problem"},
 	"PodsPending":           {Warning, 2 * time.Minute, "revision", "kubernetes-runtime-problem"},
 	"InvalidAssignment":     {Warning, time.Minute, "host", "host-problem"},
 	"GatewayUnreachable":    {Warning, time.Minute, "gateway", "gateway-problem"},

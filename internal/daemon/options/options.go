@@ -123,14 +123,15 @@ type Instances struct {
 	Isolate  *bool `negatable:"" help:"Run each service as its own unprivileged user. Needs root. Default: on for 'fairlead host' run as root, otherwise off."`
 	UIDRange Range `name:"uid-range" placeholder:"FIRST-LAST" default:"1900000000-1999999999" help:"User IDs for --isolate."`
 
-	SharedPorts []Range `placeholder:"FIRST-LAST" default:"32768-60999" help:"Ports or ranges that isolated processes may bind besides their own."`
+	SharedPorts   []Range `placeholder:"FIRST-LAST" help:"Ports or ranges that are open on the machine when a process listens on them, besides its own port. Default: none."`
+	SharedNetwork bool    `help:"Leave processes in the machine's network, on a machine that forbids namespaces. All their ports are then open, and they cannot call services by name or use mutual TLS."`
 
 	InstanceDir string   `placeholder:"DIR" help:"Directory for the source copies and secret files of services that run as other users. Only root may be able to write to it and its parents. Default: /var/lib/fairlead-instances."`
 	PortRange   Range    `placeholder:"FIRST-LAST" default:"20000-31999" help:"Ports to give to instances. A released port is not reused for 10 minutes, because callers may have cached it, so allow for every instance started in that time."`
 	Memory      Bytes    `name:"allocatable-memory" placeholder:"SIZE" help:"Total memory that instances may reserve, such as 14Gi. Default: the machine's."`
 	CPU         MilliCPU `name:"allocatable-cpu" placeholder:"CORES" help:"Total CPU that instances may reserve, such as 6 or 3500m. Default: all cores."`
 	ImageCache  Bytes    `name:"image-cache-size" placeholder:"SIZE" default:"10Gi" help:"Disk space for container images on each host. Above it, the least recently used images that no instance needs are deleted. 0 selects the default."`
-	NoIntercept bool     `help:"Do not intercept lookups and connections. Instances then cannot call services by name, and only containers can use mutual TLS."`
+	NoIntercept bool     `help:"Leave instances with the machine's name servers. They then cannot call services by name."`
 
 	Labels  map[string]string `name:"host-label" mapsep:"none" placeholder:"K=V" help:"Label that a workload's --host-selector can require. May be repeated."`
 	Volumes map[string]string `name:"volume" mapsep:"none" placeholder:"NAME=DIR" help:"Let instances mount an existing directory as the volume NAME. Other volumes are created in the data directory. May be repeated."`

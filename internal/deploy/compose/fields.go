@@ -45,7 +45,7 @@ var advice = map[string]string{
 	"dockerfile_inline": "put it in a file",
 	"driver_opts":       externalVolumeAdvice,
 	"external_links":    "call the other service by its name, or use x-fairlead.serviceAliases",
-	"extra_hosts":       "containers reach their host as host.containers.internal",
+	"extra_hosts":       "with x-fairlead.hostAccess: [loopback], a container reaches its host as host.containers.internal",
 	"init":              "stop signals reach the program anyway, but it must reap its own orphans",
 	"ipv4_address":      "call the service by its name",
 	"placement":         "use x-fairlead.nodeSelector",

@@ -41,6 +41,7 @@ func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 		if _, given := ext.Settings["kubernetesNamespace"]; given {
 			t.Kubernetes.Namespace = namespace
 		}
+		keep("hostAccess", func() { t.HostAccess = old.HostAccess })
 		keep("release", func() { t.ReleaseCommand, t.ReleaseTimeout = old.ReleaseCommand, old.ReleaseTimeout })
 		keep("mtls", func() { t.MTLS = t.MTLS || old.MTLS })
 		keep("drain", func() { t.Drain = old.Drain })

@@ -353,7 +353,7 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		Leaving: e.leaving, Left: e.left, FreeBytes: capacity.GetFreeBytes(), UnschedulableReason: capacity.GetUnschedulableReason(),
 		MilliCPU: capacity.GetMilliCpu(), Labels: capacity.GetLabels(), PausedReason: capacity.GetPausedReason(),
 		MemoryBytes: capacity.GetMemoryBytes(), NoLimitsReason: capacity.GetNoLimitsReason(),
-		NoPortLimitsReason: capacity.GetNoPortLimitsReason(), DeniedNamespaces: capacity.GetDeniedNamespaces(),
+		DeniedNamespaces:   capacity.GetDeniedNamespaces(),
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
 		WrittenVolumes: capacity.GetWrittenVolumes(), ManagedVolumes: capacity.GetManagedVolumes(), VolumeWriters: volumeWriters(capacity),
 		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),

@@ -207,6 +207,7 @@ func programFields(t service.Template) [][2]string {
 		{"tolerations", strings.Join(wire.MapSlice(k.Tolerations, tolerationText), ", ")},
 		{"extended limits", selectorText(exportExtended(t))},
 		{"host selector", selectorText(t.HostSelector)},
+		{"host access", strings.Join(t.HostAccess, " ")},
 		{"max processes", textIfSet(r.MaxProcesses)},
 		{"env", envText(t.Env)},
 		{"service aliases", envText(t.ServiceAliases)},

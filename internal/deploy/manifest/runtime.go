@@ -12,6 +12,8 @@ import (
 type runtimeSpec struct {
 	Runtime   string `yaml:"runtime" doc:"Either hosts, or the name of a Kubernetes runtime. Default: the current one, or else the region's."`
 	Namespace string `yaml:"kubernetesNamespace" doc:"The namespace of the pods on a Kubernetes runtime. Default: the runtime's first."`
+
+	HostAccess []string `yaml:"hostAccess" doc:"What the instances may reach on a host: loopback, for the servers on its loopback addresses, and metadata, for a cloud's metadata service."`
 }
 
 type toleration struct {
@@ -36,6 +38,8 @@ func (c converter) runtime() {
 	}
 	k.Tolerations = wire.MapSlice(c.pod.Tolerations, func(t toleration) service.Toleration { return service.Toleration(t) })
 	c.check(podPath+".tolerations", service.KubernetesSettings{Tolerations: k.Tolerations}.Validate())
+	c.t.HostAccess = service.NormalizeHostAccess(c.doc.Fairlead.HostAccess)
+	c.checkPart("fairlead.hostAccess", service.Template{HostAccess: c.t.HostAccess})
 	k.Namespace = c.doc.Fairlead.Namespace
 	c.check("fairlead.kubernetesNamespace", service.KubernetesSettings{Namespace: k.Namespace}.Validate())
 }
@@ -68,7 +72,7 @@ func exportExtended(t service.Template) map[string]string {
 }
 
 func exportRuntime(t service.Template) runtimeSpec {
-	return runtimeSpec{t.KubernetesRuntime(), t.Kubernetes.Namespace}
+	return runtimeSpec{t.KubernetesRuntime(), t.Kubernetes.Namespace, t.HostAccess}
 }
 
 // CheckRuntime returns an error if the runtime that s has been given cannot run it.

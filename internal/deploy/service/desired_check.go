@@ -90,7 +90,7 @@ func (t Template) Validate() error {
 		t.checkKind(), t.CheckRuntime(), t.checkCommand(), t.checkEnv(), t.checkSource(), t.checkSecrets(), t.checkProtocol(),
 		t.Resources.validate(), t.checkHostSelector(), t.checkPathsAndUser(), t.checkConcurrencyAndTimeouts(),
 		t.checkHandoverAndGroup(), t.checkSidecars(), t.checkServiceAliases(), t.checkRelease(), t.checkReleaseProgram(),
-		t.checkPorts(),
+		t.checkPorts(), t.checkHostAccess(),
 	)
 }
 

@@ -338,10 +338,6 @@ func LimitWarnings(r Revision, cs *ClusterState) (out alert.List) {
 
 // HostWarnings returns the problems that a connected host found when it started.
 func HostWarnings(h fleet.HostState) (out alert.List) {
-	if h.Connected && h.NoPortLimitsReason != "" {
-		out.Add("PortLimitsUnavailable", "Isolated processes on host {host} can take the ports of Fairlead and of other instances: {cause}. "+
-			"Use cgroup v2, or Linux 6.7 or later with Landlock, or let only trusted users deploy there.", h.Name, h.NoPortLimitsReason)
-	}
 	if h.Connected && len(h.DeniedNamespaces) > 0 {
 		out.Add("NamespaceDenied", "Runtime {host} is not allowed to read these namespaces: {namespaces}. It cannot start, stop or replace "+
 			"pods there, and those that it knows of keep their traffic. Restore its Role and RoleBinding there.", h.Name, h.DeniedNamespaces)

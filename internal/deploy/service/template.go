@@ -86,6 +86,8 @@ type Template struct {
 	ReleaseTimeout time.Duration `json:"releaseTimeout,omitempty"`
 	Volumes        []VolumeMount `json:"volumes,omitempty"`
 	Sidecars       []Sidecar     `json:"sidecars,omitempty"` // in the order in which they start
+	// HostAccess lists what the instances may reach besides the network: [AccessLoopback] and [AccessMetadata].
+	HostAccess []string `json:"hostAccess,omitempty"`
 	// HostSelector lists the labels that a host must have to run the instances.
 	HostSelector map[string]string `json:"hostSelector,omitempty"`
 	// Runtime is [RuntimeHosts], or the name of a Kubernetes runtime. A stored template has "" for the former. In a
@@ -250,7 +252,7 @@ func (t Template) encode() canonical.Message {
 		m = m.Nested(33, s.encode())
 	}
 	m = m.Map(34, t.HostSelector).List(35, t.SourceParts).Text(36, t.KubernetesRuntime()).Optional(37, t.Kubernetes.encode())
-	return m.Packed(38, t.FurtherPorts).Bool(39, t.AllPorts).List(40, t.AllPortsCallers)
+	return m.Packed(38, t.FurtherPorts).Bool(39, t.AllPorts).List(40, t.AllPortsCallers).List(45, t.HostAccess)
 }
 
 func (s Sidecar) encode() canonical.Message {

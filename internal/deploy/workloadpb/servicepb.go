@@ -32,6 +32,7 @@ func TemplateProto(t service.Template) *pb.Template {
 		Secrets:        wire.MapSlice(t.Secrets, secretProto),
 		Volumes:        wire.MapSlice(t.Volumes, VolumeMountProto),
 		Sidecars:       wire.MapSlice(t.Sidecars, sidecarProto),
+		HostAccess:     t.HostAccess,
 	}
 }
 
@@ -92,7 +93,7 @@ func TemplateFromProto(p *pb.Template) service.Template {
 		ReadyTimeout: p.GetReadyTimeout().AsDuration(), GracePeriod: p.GetGracePeriod().AsDuration(),
 		Group: p.GetGroup(), Handover: p.GetHandover(), Idempotent: p.GetIdempotent(), MTLS: p.GetMtls(), ServicePort: int(p.GetServicePort()),
 		FurtherPorts: p.GetFurtherPorts(), AllPorts: p.GetAllPorts(), AllPortsCallers: p.GetAllPortsCallers(),
-		SessionAffinity: p.GetSessionAffinity(), HostSelector: p.GetHostSelector(),
+		SessionAffinity: p.GetSessionAffinity(), HostSelector: p.GetHostSelector(), HostAccess: p.GetHostAccess(),
 		Runtime: p.GetRuntime(), Kubernetes: kubernetesFromProto(p.GetKubernetes()),
 		ReleaseCommand: p.GetReleaseCommand(), ReleaseTimeout: p.GetReleaseTimeout().AsDuration(),
 		Metadata:  service.Metadata{Name: md.GetName(), Labels: md.GetLabels(), Annotations: md.GetAnnotations()},

@@ -20,7 +20,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
-	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 )
 
 // ErrNoHTTP2 means that the instance accepted a connection but closed it during the HTTP/2 handshake.
@@ -88,7 +87,7 @@ type conn struct {
 }
 
 func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
-	tcp, err := balance.Dial(ctx, remote.Dialer{}.DialContext, p.address, p.named)
+	tcp, err := p.connect(ctx)
 	if err != nil && p.mtls.Load() != nil {
 		return nil, resetAsRefusal(err)
 	} else if err != nil {

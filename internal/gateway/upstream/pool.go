@@ -13,9 +13,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/fairlead-platform/fairlead/internal/base/remote"
-	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 )
 
 // MaxIdle is how long an idle HTTP/1.1 connection remains usable. A request that crosses the
@@ -101,7 +98,7 @@ func (p *Pool) Reachable(ctx context.Context, http2 bool) bool {
 func (p *Pool) DialTCP(ctx context.Context, serverName, protocol string) (_ net.Conn, release func(), _ error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	socket, err := balance.Dial(ctx, remote.Dialer{}.DialContext, p.address, p.named)
+	socket, err := p.connect(ctx)
 	if m := p.mtls.Load(); err == nil && m != nil {
 		return (&MTLS{cmp.Or(serverName, m.Service), m.Handshaker}).secure(ctx, socket, protocol)
 	} else if m != nil {

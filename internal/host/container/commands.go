@@ -1,6 +1,7 @@
 package container
 
 import (
+	"cmp"
 	"encoding/json"
 	"os"
 	"os/exec"
@@ -63,19 +64,7 @@ func startSteps(spec driver.Spec, b bundle) ([]shim.Step, error) {
 	steps := []shim.Step{
 		{Command: creator, Role: shim.Main, PIDFile: bundlePath(spec.StateDir, filePID), StopSignal: b.StopSignal, Init: true},
 	}
-	log := bundlePath(spec.StateDir, fileNetworkLog)
-	outbound := hostCommand(spec.Ref, toolPath("slirp4netns"), "--configure", "--cidr", privateSubnet,
-		"--mtu=65520", "--enable-sandbox", "--enable-seccomp", "--ready-fd=3", shim.MainPID, "eth0")
-	// The sandbox of slirp4netns unmounts everything in its namespace. As root, that would propagate to
-	// the machine's own mounts if they are shared, as they are under systemd.
-	outbound.PrivateMounts = os.Geteuid() == 0
-	steps = append(steps, shim.Step{Command: outbound, Role: shim.Helper, AwaitReady: true, OutputPath: log})
-	if b.Network.Port != 0 {
-		inbound := hostCommand(spec.Ref, forwarderArgs(
-			spec.Addr.String(), b.Network.address().String(), nsenterCommand(b.IDs, shim.MainPID, "--net"))...)
-		inbound.Path = shim.ThisProgram
-		steps = append(steps, shim.Step{Command: inbound, Role: shim.Helper, AwaitReady: true, OutputPath: log})
-	}
+	relay, relayErr := relayStep(spec.Ref, b.IDs, b.Network.config(spec))
 	start := hostCommand(spec.Ref, runcCommand(spec.Ref, "start", b.ID)...)
-	return append(steps, shim.Step{Command: start, Role: shim.Setup}), err
+	return append(steps, relay, shim.Step{Command: start, Role: shim.Setup}), cmp.Or(err, relayErr)
 }

@@ -119,10 +119,7 @@ func (b *bundle) create() error {
 	if err := b.withStandIn(b.runcCreate); err != nil {
 		return err
 	}
-	if err := b.checkMounted(); err != nil || !b.Network.Names || b.Name != "" {
-		return err
-	}
-	return passSockets()
+	return b.checkMounted()
 }
 
 func (b *bundle) writeFiles() error {
@@ -172,18 +169,11 @@ func (b *bundle) setSeccomp() error {
 	if err != nil {
 		return fmt.Errorf("cannot build the seccomp profile: %w", err)
 	}
-	override := func(with specs.LinuxSyscall) {
-		for i, rule := range profile.Syscalls {
-			profile.Syscalls[i].Names = slices.DeleteFunc(rule.Names, func(n string) bool { return slices.Contains(with.Names, n) })
-		}
-		profile.Syscalls = append(profile.Syscalls, with)
-	}
 	if b.IDs.SingleID() {
-		override(specs.LinuxSyscall{Names: identityCalls, Action: specs.ActErrno, ErrnoRet: new(uint)})
-	}
-	if b.Network.Names {
-		override(specs.LinuxSyscall{Names: []string{"connect"}, Action: specs.ActNotify})
-		profile.ListenerPath = shimSocket
+		for i, rule := range profile.Syscalls {
+			profile.Syscalls[i].Names = slices.DeleteFunc(rule.Names, func(n string) bool { return slices.Contains(identityCalls, n) })
+		}
+		profile.Syscalls = append(profile.Syscalls, specs.LinuxSyscall{Names: identityCalls, Action: specs.ActErrno, ErrnoRet: new(uint)})
 	}
 	b.Spec.Linux.Seccomp = profile
 	return nil

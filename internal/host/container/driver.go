@@ -44,7 +44,6 @@ const (
 	fileProcess    = "process.json" // the main process's settings, without arguments and environment
 	fileOwner      = "owner.json"   // see fileOwnerIDs
 	fileResolvConf = "resolv.conf"
-	fileNetworkLog = "network.log"
 )
 
 // startPullTimeout limits how long Start waits for an image. The download continues afterwards.
@@ -107,7 +106,6 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 	if err != nil {
 		return nil, err
 	}
-	spec.Network.Container = spec.Intercept && process.NameSupport().Interception == ""
 	b, err := d.newBundle(spec, images[""])
 	if err != nil {
 		return nil, err
@@ -125,7 +123,7 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 		pipes.Close()
 		return nil, err
 	}
-	main, err := process.LaunchAttached(ctx, spec, pipes, steps...)
+	main, err := process.LaunchAttached(ctx, spec, nil, pipes, steps...)
 	if err != nil {
 		return nil, startError(spec.StateDir, err)
 	}
@@ -135,7 +133,7 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, error) {
 	c := spec.Template.Container
 	net := chooseNetwork(c, img.Config, spec.Addr)
-	net.Names = spec.Network.Container
+	net.Names = spec.Network.Names
 	block, err := d.blockOf(spec.UserNumber)
 	if err != nil {
 		return bundle{}, err
@@ -176,8 +174,6 @@ func startError(stateDir string, err error) error {
 	reported := new(errcode.Error)
 	if failure, ok := errors.AsType[*shim.Failure](err); ok && json.Unmarshal(failure.Report, reported) == nil {
 		err = reported
-	} else if log, _ := os.ReadFile(bundlePath(stateDir, fileNetworkLog)); len(log) > 0 {
-		err = fmt.Errorf("%w; output of the last network helper: %.500q", err, bytes.TrimSpace(log))
 	}
 	// Other programs return no error number, and their output is lost on a full disk.
 	if reported.Code == errcode.Exhausted || reported.Code != errcode.Invalid && isNearlyFull(stateDir) {

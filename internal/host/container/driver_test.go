@@ -195,6 +195,7 @@ func TestDriver_HasOwnNamespaces(t *testing.T) {
 	loopbackOnly := newContainer(t, d, tmpl, "httpd", "-f", "-p", "127.0.0.1:$(PORT)")
 	portless := newContainer(t, d, tmpl, "sleep", "700")
 	portless.spec.Addr = netip.AddrPortFrom(portless.spec.Addr.Addr(), 0)
+	portless.spec.Network.Access.Loopback = true
 	seen := map[string]bool{}
 	for _, pid := range []int{os.Getpid(), loopbackOnly.start().PID(), portless.start().PID()} {
 		for _, kind := range []string{"user", "net"} {

@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
 )
 
 // instance implements [driver.Instance] for a container.
@@ -41,11 +42,14 @@ func (inst *instance) Wait(ctx context.Context) (driver.Exit, error) {
 	return exit, err
 }
 
-// CheckListening checks the container's own socket, and never the port forwarder's.
+// CheckListening checks the container's own socket, and never the relay's.
 func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
 	addr := inst.bundle.Network.address()
 	state := inst.CheckSocket(addr, diagnose)
 	if !state.Listening && inst.bundle.IDs.Rootless && inst.HasHiddenSocket(addr) {
+		if err := inst.Publish(); err != nil {
+			return driver.SocketState{Detail: err.Error()}
+		}
 		return driver.SocketState{Listening: true}
 	}
 	if state.Listening {
@@ -64,6 +68,11 @@ func (inst *instance) CheckListening(diagnose bool) driver.SocketState {
 		state.Detail = "" // the caller keeps the last diagnosis
 	}
 	return state
+}
+
+// HasLocalClient implements [driver.Networked].
+func (inst *instance) HasLocalClient(state sockdiag.State) bool {
+	return inst.HasClientAt(inst.bundle.Network.address(), state)
 }
 
 func (inst *instance) Exec(ctx context.Context, c driver.Command) (_ driver.ExecResult, err error) {

@@ -53,22 +53,21 @@ func TestDriver_PrivateNetwork(t *testing.T) {
 		defer server.Close()
 		c := newContainer(t, d, tmpl, "sleep", "700")
 		c.spec.Env["FAIRLEAD_URL"] = server.URL
+		c.spec.Network.Access.Ports = []uint16{netip.MustParseAddrPort(server.Listener.Addr().String()).Port()}
 		if c.start().listening() {
-			t.Error("the forwarder's socket counts as the container's")
+			t.Error("the relay's socket counts as the container's")
 		}
 		c.check("test $PORT = 80", "wget -O- $FAIRLEAD_URL")
 	})
 	t.Run("UnprivilegedUserAndDeadHelper", func(t *testing.T) {
-		for helper := range 2 {
-			c := newContainer(t, d, tmpl, httpd...)
-			c.spec.Template.User = "app"
-			c.start().await(c.listening)
-			main, err := process.Stat(c.PID())
-			must(t, err)
-			helpers := slices.DeleteFunc(shim.Children(main.Parent), func(pid int) bool { return pid == c.PID() })
-			must(t, syscall.Kill(helpers[helper], syscall.SIGKILL))
-			c.wantExit(0, syscall.SIGKILL)
-		}
+		c := newContainer(t, d, tmpl, httpd...)
+		c.spec.Template.User = "app"
+		c.start().await(c.listening)
+		main, err := process.Stat(c.PID())
+		must(t, err)
+		helpers := slices.DeleteFunc(shim.Children(main.Parent), func(pid int) bool { return pid == c.PID() })
+		must(t, syscall.Kill(helpers[0], syscall.SIGKILL))
+		c.wantExit(0, syscall.SIGKILL)
 	})
 }
 

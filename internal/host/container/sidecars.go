@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"net/netip"
 	"os"
 	"path"
@@ -18,6 +19,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/unixsock"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/imagecache"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
@@ -54,12 +56,6 @@ func (d *Driver) addSidecars(steps []shim.Step, main driver.Spec, images map[str
 	}
 	last := len(steps) - 1
 	steps[0].Start, steps = new(steps[last].Command), steps[:last]
-	if slices.ContainsFunc(sidecars, service.Sidecar.HasNetworkProbe) {
-		dialer := enterCommand(main.Ref, "fairlead-probe-dialer", nsenterCommand(d.IDs, shim.MainPID, "--net"), stageDial)
-		steps = append(steps, shim.Step{
-			Command: dialer, Role: shim.Helper, AwaitReady: true, OutputPath: bundlePath(main.StateDir, fileNetworkLog),
-		})
-	}
 	bundles := map[string]bundle{}
 	for _, s := range sidecars {
 		b, step, err := d.sidecarStep(main, s, images[s.Name])
@@ -98,8 +94,7 @@ func (d *Driver) sidecarStep(main driver.Spec, s service.Sidecar, img imagecache
 	}
 	step.Path, step.Cgroups = shim.ThisProgram, own.Cgroups
 	step.Input, err = json.Marshal(b)
-	return b, step, cmp.Or(err, os.MkdirAll(bundlePath(spec.StateDir), 0o700),
-		os.Symlink(toMainBundle+shim.NetworkSocket, filepath.Join(spec.StateDir, shim.NetworkSocket)))
+	return b, step, cmp.Or(err, os.MkdirAll(bundlePath(spec.StateDir), 0o700))
 }
 
 // join makes the container use the network and user namespaces of the process with the given ID.
@@ -116,6 +111,37 @@ func (b *bundle) join(pid string) {
 // sidecar returns a view of the instance whose Exec enters the named container.
 func (inst *instance) sidecar(name string) *instance {
 	return &instance{Instance: inst.Instance, ref: sidecarRef(inst.ref, name), bundle: inst.sidecars[name]}
+}
+
+// fileDialer is the socket of the helper that connects to sidecars, if the instance was started without a relay. It
+// reads a port up to the end of the stream, and replies with a socket or the text of an error.
+const fileDialer = "dialer.sock"
+
+// Dial implements [driver.Group].
+func (inst *instance) Dial(ctx context.Context, _, address string) (net.Conn, error) {
+	to, err := netip.ParseAddrPort(address)
+	if err != nil {
+		return nil, err
+	}
+	if inst.HasNetwork() {
+		return inst.DialPort(ctx, to.Port())
+	}
+	helper, err := unixsock.Dial(ctx, "unix", bundlePath(inst.ref.StateDir, fileDialer))
+	if err != nil {
+		return nil, err
+	}
+	defer helper.Close()
+	defer context.AfterFunc(ctx, func() { helper.Close() })()
+	_, err = fmt.Fprint(helper, to.Port())
+	if err := errors.Join(err, helper.CloseWrite()); err != nil {
+		return nil, err
+	}
+	text, socket, err := unixsock.Receive(helper, make([]byte, 256))
+	if socket == nil {
+		return nil, cmp.Or(err, errors.New(string(text)))
+	}
+	defer socket.Close()
+	return net.FileConn(socket)
 }
 
 // deleteContainers applies deleteContainer to all of an instance's containers.

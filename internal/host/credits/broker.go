@@ -53,6 +53,8 @@ type Instance struct {
 	Drain      time.Duration // time allowed for requests in flight when the instance stops
 	Token      func() string // returns signed proof that this host may run the instance
 	Recheck    func()        // requests a readiness check after a refused connection
+	// Abandoned reports whether a connection is open that its client has closed. It alone may block.
+	Abandoned func() bool
 }
 
 // instance tracks what the gateways have been sent about a running instance.

@@ -2,7 +2,6 @@ package credits
 
 import (
 	"maps"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -57,8 +56,8 @@ func (b *Broker) reclaimAfterExit(gateway string, p *process.Handle) {
 // gateway's requests, and then sets needsRetry.
 func (b *Broker) tryReclaim(gateway string, p *process.Handle) (needsRetry bool) {
 	open := map[string]bool{} // keyed by instance ID
-	for id, addr := range b.disconnectExitedGateway(gateway, p) {
-		open[id] = process.HasHalfClosedConnection(addr)
+	for id, abandoned := range b.disconnectExitedGateway(gateway, p) {
+		open[id] = abandoned()
 	}
 	if slices.Contains(slices.Collect(maps.Values(open)), false) {
 		defer b.notify()
@@ -80,18 +79,18 @@ func (b *Broker) tryReclaim(gateway string, p *process.Handle) (needsRetry bool)
 }
 
 // disconnectExitedGateway marks a gateway as disconnected after its process has exited. It returns
-// the addresses of the instances for which the gateway may hold credits, by instance ID.
-func (b *Broker) disconnectExitedGateway(gateway string, p *process.Handle) map[string]netip.AddrPort {
+// [Instance.Abandoned] of the instances for which the gateway may hold credits, by instance ID.
+func (b *Broker) disconnectExitedGateway(gateway string, p *process.Handle) map[string]func() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.processes[gateway] != p {
 		return nil
 	}
 	b.ledger.disconnect(gateway)
-	out := map[string]netip.AddrPort{}
+	out := map[string]func() bool{}
 	for id, inst := range b.instances {
 		if b.ledger.mayOwnCredits(gateway, id) {
-			out[id] = inst.Addr
+			out[id] = inst.Abandoned
 		}
 	}
 	return out

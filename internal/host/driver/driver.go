@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -98,10 +98,10 @@ type Spec struct {
 	Sidecars map[string]Sidecar
 	// Record is opaque data that the instance's shim keeps in memory, as a backup for the host.
 	Record []byte
-	// Network connects the instance to the host's agent. The driver sets the fields that depend on it.
-	Network shim.Network
-	// Intercept lets the instance call services by name. It requires Network.Agent.
-	Intercept bool
+	// Network describes the instance's own network. The driver sets the fields that follow from this Spec.
+	Network instancenet.Config
+	// Unpublished keeps Addr closed on the machine, so that only the host and its agent reach the main port.
+	Unpublished bool
 	// Streams, if set, attaches a user to the main process, whose output is then not logged. Such an instance
 	// does not outlive the host process, or a canceled Wait.
 	Streams *Streams

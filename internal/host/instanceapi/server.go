@@ -176,6 +176,14 @@ func (sv *Server) SetEnv(env map[string]string, id, queue string) {
 	}
 }
 
+// Addr returns the address at which the server listens, or "" if it does not.
+func (sv *Server) Addr() string {
+	if sv.ln == nil {
+		return ""
+	}
+	return sv.ln.Addr().String()
+}
+
 // Token returns an instance's bearer token: its ID and an HMAC of the ID.
 func (sv *Server) Token(id string) string {
 	mac := hmac.New(sha256.New, sv.signingKey)

@@ -22,12 +22,14 @@ import (
 
 var errEmptyCommand = errcode.New(errcode.Invalid, "", "cannot run an empty command")
 
-// Driver runs instances that share the host's file system and network.
+// Driver runs instances that share the host's file system.
 type Driver struct {
 	// Path is the default value of $PATH.
 	Path string
 	// Isolated is set if instances run as other users even when their template names none.
 	Isolated bool
+	// SharedNetwork leaves instances in the machine's network, instead of giving each its own.
+	SharedNetwork bool
 	// Artifact returns the path of the executable with the given digest, downloading it if necessary.
 	Artifact func(ctx context.Context, digest string) (string, error)
 }
@@ -36,6 +38,9 @@ type Driver struct {
 func (d *Driver) Prepare(ctx context.Context, t service.Template) (err error) {
 	if len(t.Command) == 0 {
 		return errEmptyCommand
+	}
+	if err := d.checkNetwork(t.MTLS); err != nil {
+		return err
 	}
 	var user *syscall.Credential
 	if d.Isolated && t.User == "" {
@@ -76,7 +81,7 @@ func checkWorkDir(dir string) error {
 
 // Start implements [driver.Driver].
 func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, error) {
-	if err := useNames(&spec); err != nil {
+	if err := d.checkNetwork(spec.Network.Inbound.IsValid()); err != nil {
 		return nil, err
 	}
 	cmd, err := d.command(ctx, spec)
@@ -89,32 +94,11 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 			return nil, err
 		}
 	}
-	inst, err := LaunchAttached(ctx, spec, pipes, shim.Step{Command: cmd})
+	inst, err := LaunchAttached(ctx, spec, d.network(spec), pipes, shim.Step{Command: cmd})
 	if err != nil {
 		return nil, err
 	}
 	return inst, nil
-}
-
-// useNames completes spec so that the instance calls services by name, as far as the machine allows.
-func useNames(spec *driver.Spec) error {
-	n := &spec.Network
-	if n.Process = spec.Intercept && NameSupport().Interception == ""; !n.Process {
-		if n.InboundPort != 0 {
-			return fmt.Errorf("cannot use mTLS, because the program's own port would stay open to other machines (%s); deploy a container instead",
-				cmp.Or(NameSupport().Interception, "the host has --no-intercept"))
-		}
-		return nil
-	}
-	if NameSupport().ResolvConf == "" {
-		n.ResolvConf = filepath.Join(spec.StateDir, "resolv.conf")
-		return nil
-	}
-	machine, _ := os.ReadFile("/etc/resolv.conf")                                              // optional
-	env := map[string]string{"LOCALDOMAIN": shim.SearchList(machine), "RES_OPTIONS": "use-vc"} // for glibc
-	maps.Copy(env, spec.Env)
-	spec.Env = env
-	return nil
 }
 
 // command creates the instance's private directories and returns its main command.

@@ -28,6 +28,9 @@ func TestDriver(t *testing.T) {
 	})
 }
 
+// becomeReady begins the script of a helper.
+const becomeReady = "printf " + shim.HelperReady + " >&3; exec 3>&-; "
+
 func TestLaunch_Steps(t *testing.T) {
 	sh := func(script string) shim.Command {
 		return shim.Command{Path: "/bin/sh", Args: []string{"sh", "-c", script}}
@@ -46,17 +49,17 @@ func TestLaunch_Steps(t *testing.T) {
 		"reads input":         {[]shim.Step{{Command: reader}}, "exit status 6"},
 		"follows a PID file": {[]shim.Step{
 			{Command: sh("sleep 700 & echo $! >" + dir + "/pid"), PIDFile: dir + "/pid"},
-			{Command: sh("echo >&3; exec sleep 700"), Role: shim.Helper, AwaitReady: true},
+			{Command: sh(becomeReady + "exec sleep 700"), Role: shim.Helper},
 			{Command: sh("kill " + shim.MainPID), Role: shim.Setup},
 		}, "signal: terminated"},
-		"helper exits":          {[]shim.Step{sleeper, {Command: sh("true"), Role: shim.Helper}}, "signal: killed"},
-		"helper is never ready": {[]shim.Step{sleeper, {Command: sh("true"), Role: shim.Helper, AwaitReady: true}}, ""},
+		"helper exits":          {[]shim.Step{sleeper, {Command: sh(becomeReady), Role: shim.Helper}}, "signal: killed"},
+		"helper is never ready": {[]shim.Step{sleeper, {Command: sh("true"), Role: shim.Helper}}, ""},
 		"setup fails":           {[]shim.Step{sleeper, {Command: sh("false"), Role: shim.Setup}}, ""},
 		"log is unwritable":     {[]shim.Step{{Command: sh("seq 100000")}}, "exit status 0"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			spec := driver.Spec{Ref: driver.Ref{ID: rand.Text(), StateDir: t.TempDir(), LogPath: dir}}
-			inst, err := process.Launch(t.Context(), spec, c.steps...)
+			inst, err := process.Launch(t.Context(), spec, nil, c.steps...)
 			if (err != nil) != (c.want == "") {
 				t.Fatalf("Launch: %v; want exit %q", err, c.want)
 			}
@@ -73,13 +76,16 @@ func TestLaunch_Steps(t *testing.T) {
 // A process that is exiting has neither an environment nor an output pipe, but may still hold locks and
 // ports. These steps look the same for longer, and ignore the death of their shim.
 func TestWait_KillsUnmarkedProcessesAfterAdoption(t *testing.T) {
-	unmarked := shim.Command{Path: "/bin/sh", Args: []string{
-		"sh", "-c", `exec setpriv --pdeathsig clear sh -c 'echo >&3; exec sleep 700' >/dev/null 2>&1`,
-	}}
+	unmarked := func(script string) shim.Command {
+		return shim.Command{Path: "/bin/sh", Args: []string{
+			"sh", "-c", `exec setpriv --pdeathsig clear sh -c '` + script + `exec sleep 700' >/dev/null 2>&1`,
+		}}
+	}
+	started := t.TempDir() + "/started"
 	spec := driver.Spec{Ref: driver.Ref{ID: rand.Text(), StateDir: t.TempDir(), LogPath: t.TempDir() + "/log"}}
-	inst, err := process.Launch(t.Context(), spec,
-		shim.Step{Command: unmarked, AwaitReady: true},
-		shim.Step{Command: unmarked, AwaitReady: true, Role: shim.Helper})
+	inst, err := process.Launch(t.Context(), spec, nil,
+		shim.Step{Command: unmarked("touch " + started + "; ")},
+		shim.Step{Command: unmarked("until [ -e " + started + " ]; do sleep 0.01; done; " + becomeReady), Role: shim.Helper})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
 )
 
 // CheckListening implements [driver.Instance].
@@ -31,9 +33,13 @@ func (inst *Instance) CheckSocket(addr netip.AddrPort, diagnose bool) driver.Soc
 		if err != nil {
 			return driver.SocketState{Detail: err.Error(), Unknown: true}
 		}
-		if inst.socket = match.socket; match.socket == nil {
+		if inst.socket = nil; match.socket == nil {
 			return driver.SocketState{Detail: match.detail, OtherListener: match.other}
 		}
+		if err := inst.Publish(); err != nil {
+			return driver.SocketState{Detail: err.Error()}
+		}
+		inst.socket = match.socket
 	}
 	s := driver.SocketState{Listening: true}
 	pid, _ := strconv.Atoi(strings.Split(inst.socket.fdPath, "/")[2]) // the link is /proc/PID/fd/N
@@ -53,28 +59,34 @@ func isSuspended(pid int) bool {
 	return err == nil && (p.State == 'T' || p.State == 't')
 }
 
-// NamespaceListeners returns the addresses of all listeners in the workload's network namespace.
+// NamespaceListeners returns the addresses of the listeners in the workload's network namespace, except the relay's.
 func (inst *Instance) NamespaceListeners() (addrs []netip.AddrPort) {
-	listeners, _ := readSockets(inst.PID(), tcpListen) // fails once the process has exited
+	listeners, _ := readSockets(inst.PID(), sockdiag.Listen) // fails once the process has exited
 	for _, l := range listeners {
-		addrs = append(addrs, l.addr)
+		if !instancenet.IsRelay(l.Addr) {
+			addrs = append(addrs, l.Addr)
+		}
 	}
 	return addrs
 }
 
 // WildcardListener returns the lowest address, such as "0.0.0.0:80", at which one of the workload's
-// processes accepts TCP connections to any address of its network, or "" if there is none.
+// processes accepts TCP connections to any address of its network, or "" if there is none. It is also "" if
+// that network is not the machine's.
 func (inst *Instance) WildcardListener() string {
+	if inst.HasNetwork() {
+		return ""
+	}
 	own := inst.ownSockets()
 	if len(own) == 0 {
 		return ""
 	}
-	listeners, _ := readSockets(inst.PID(), tcpListen) // fails once the process has exited
-	listeners = slices.DeleteFunc(listeners, func(l tcpSocket) bool { return own[l.inode] == "" || !l.addr.Addr().IsUnspecified() })
+	listeners, _ := readSockets(inst.PID(), sockdiag.Listen) // fails once the process has exited
+	listeners = slices.DeleteFunc(listeners, func(l sockdiag.Socket) bool { return own[l.Inode] == "" || !l.Addr.Addr().IsUnspecified() })
 	if len(listeners) == 0 {
 		return ""
 	}
-	return slices.MinFunc(listeners, func(a, b tcpSocket) int { return a.addr.Compare(b.addr) }).addr.String()
+	return slices.MinFunc(listeners, func(a, b sockdiag.Socket) int { return a.Addr.Compare(b.Addr) }).Addr.String()
 }
 
 // HasHiddenSocket reports whether something listens on addr while the workload has a process whose
@@ -111,10 +123,9 @@ func (s *instanceSocket) isOpen() bool {
 // findSocket looks for a socket listening on addr among the workload's processes. With diagnose, it
 // also considers their sockets on other ports.
 func (inst *Instance) findSocket(addr netip.AddrPort, diagnose bool) (socketMatch, error) {
-	accepts := func(netip.AddrPort) bool { return true } // another namespace cannot be dialed
+	accepts := inst.acceptsClients
 	if sharesNetwork(inst.PID()) {
-		accepts = canDial
-		if onPort, err := querySockets(tcpListen, addr.Port()); err == nil { // the kernel may lack sock_diag
+		if onPort, err := sockdiag.Query(sockdiag.Listen, addr.Port()); err == nil { // the kernel may lack sock_diag
 			var match socketMatch
 			if len(onPort) > 0 {
 				match = matchSockets(onPort, inst.ownSockets(), addr, accepts)
@@ -128,7 +139,7 @@ func (inst *Instance) findSocket(addr netip.AddrPort, diagnose bool) (socketMatc
 	if len(own) == 0 {
 		return socketMatch{detail: NotListeningMessage(int(addr.Port()))}, nil
 	}
-	all, err := readSockets(inst.PID(), tcpListen)
+	all, err := readSockets(inst.PID(), sockdiag.Listen)
 	return matchSockets(all, own, addr, accepts), err
 }
 
@@ -157,18 +168,18 @@ func sharesNetwork(pid int) bool {
 // matchSockets finds the instance's socket that listens on wantAddr, or describes the mismatch.
 // fdPaths maps the instance's socket inodes to /proc paths. accepts tests whether a socket bound to
 // [::] also serves an IPv4 address.
-func matchSockets(listeners []tcpSocket, fdPaths map[uint64]string, wantAddr netip.AddrPort, accepts func(netip.AddrPort) bool) socketMatch {
+func matchSockets(listeners []sockdiag.Socket, fdPaths map[uint64]string, wantAddr netip.AddrPort, accepts func(netip.AddrPort) bool) socketMatch {
 	var addrs []netip.AddrPort
 	socket := &instanceSocket{}
 	for _, l := range listeners {
-		link, ok := fdPaths[l.inode]
+		link, ok := fdPaths[l.Inode]
 		if !ok {
 			continue
 		}
-		addrs = append(addrs, l.addr)
-		if l.addr.Port() == wantAddr.Port() {
-			if r, _ := matchListeners([]netip.AddrPort{l.addr}, wantAddr); r != unreachable || socket.fdPath == "" {
-				*socket = instanceSocket{link, l.inode}
+		addrs = append(addrs, l.Addr)
+		if l.Addr.Port() == wantAddr.Port() {
+			if r, _ := matchListeners([]netip.AddrPort{l.Addr}, wantAddr); r != unreachable || socket.fdPath == "" {
+				*socket = instanceSocket{link, l.Inode}
 			}
 		}
 	}

@@ -30,6 +30,9 @@ const (
 // shimTimeout is how long a reply may be overdue before the shim is treated as dead.
 const shimTimeout = shim.KillTimeout + 20*time.Second
 
+// publishTimeout limits the wait for an instance's network to open its port.
+const publishTimeout = 5 * time.Second
+
 // Instance is the host's handle on an instance that runs under a shim. It implements
 // [driver.Instance].
 type Instance struct {
@@ -44,9 +47,10 @@ type Instance struct {
 	suspendedChecks int             // consecutive checks that found the socket's process paused
 }
 
-// Launch starts a shim and waits until it has run the steps. On error, nothing is left running.
-func Launch(ctx context.Context, spec driver.Spec, steps ...shim.Step) (*Instance, error) {
-	child, conn, err := startShim(spec.Ref, spec.Network.ResolvConf != "")
+// Launch starts a shim and waits until it has run the steps, in network unless that is nil. On error,
+// nothing is left running.
+func Launch(ctx context.Context, spec driver.Spec, network *shim.Network, steps ...shim.Step) (*Instance, error) {
+	child, conn, err := startShim(spec.Ref, network != nil)
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the instance's shim: %w", err)
 	}
@@ -54,7 +58,7 @@ func Launch(ctx context.Context, spec driver.Spec, steps ...shim.Step) (*Instanc
 	ctx, cancel := context.WithTimeout(ctx, shim.StartTimeout+shimTimeout)
 	defer cancel()
 	err = conn.call(ctx, shim.Spec{
-		Steps: steps, GracePeriod: spec.Template.GracePeriodOrDefault(), Record: spec.Record, Network: spec.Network,
+		Steps: steps, GracePeriod: spec.Template.GracePeriodOrDefault(), Record: spec.Record, Workload: spec.Workload, Network: network,
 		LogPath: spec.LogPath, MaxLogSize: spec.MaxLogSize, ExitPath: filepath.Join(spec.StateDir, fileExit),
 		Transient: spec.Streams != nil,
 	}, &inst.status)

@@ -9,29 +9,26 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
 )
 
-type tcpSocket struct {
-	addr  netip.AddrPort // local
-	inode uint64
-}
-
 // parseSockets returns the sockets in /proc/net/tcp or tcp6 that are in a state, skipping malformed lines.
-func parseSockets(r io.Reader, state tcpState) ([]tcpSocket, error) {
-	var out []tcpSocket
+func parseSockets(r io.Reader, state sockdiag.State) ([]sockdiag.Socket, error) {
+	var out []sockdiag.Socket
 	lines, hexState := bufio.NewScanner(r), fmt.Sprintf("%02X", uint8(state))
 	for first := true; lines.Scan(); first = false {
 		f := strings.Fields(lines.Text())
 		if first || len(f) < 10 {
 			continue
 		}
-		if f[3] != hexState && state == tcpListen {
+		if f[3] != hexState && state == sockdiag.Listen {
 			break // listening sockets precede the potentially long list of connections
 		}
 		addr, ok := parseHexAddr(f[1])
 		inode, err := strconv.ParseUint(f[9], 10, 64)
 		if ok && err == nil && f[3] == hexState {
-			out = append(out, tcpSocket{addr, inode})
+			out = append(out, sockdiag.Socket{Addr: addr, Inode: inode})
 		}
 	}
 	return out, lines.Err()

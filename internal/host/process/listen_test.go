@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
 )
 
 func TestMatchListeners_ExplainsWrongAddress(t *testing.T) {
@@ -52,13 +54,13 @@ func TestParseListeners_IPv4AndIPv6(t *testing.T) {
 		{procNetTCP, "127.0.0.1:8080=4711 0.0.0.0:20001=4712"},
 		{procNetTCP6, "[::1]:20001=4714 127.0.0.1:20002=4715"},
 	} {
-		got, err := parseSockets(strings.NewReader(c.text), tcpListen)
+		got, err := parseSockets(strings.NewReader(c.text), sockdiag.Listen)
 		if err != nil {
 			t.Fatal(err)
 		}
 		var b strings.Builder
 		for _, l := range got {
-			b.WriteString(l.addr.String() + "=" + itoa(l.inode) + " ")
+			b.WriteString(l.Addr.String() + "=" + itoa(l.Inode) + " ")
 		}
 		if strings.TrimSpace(b.String()) != c.want {
 			t.Errorf("read %q, want %q", b.String(), c.want)
@@ -68,8 +70,8 @@ func TestParseListeners_IPv4AndIPv6(t *testing.T) {
 
 func TestHasConnection_MatchesLocalAddress(t *testing.T) {
 	for addr, want := range map[string]bool{"127.0.0.1:20001": true, "127.0.0.1:8080": false, "127.0.0.1:50000": false} {
-		sockets, _ := parseSockets(strings.NewReader(procNetTCP), tcpEstablished)
-		if got := slices.ContainsFunc(sockets, func(s tcpSocket) bool { return s.addr.String() == addr }); got != want {
+		sockets, _ := parseSockets(strings.NewReader(procNetTCP), sockdiag.Established)
+		if got := slices.ContainsFunc(sockets, func(s sockdiag.Socket) bool { return s.Addr.String() == addr }); got != want {
 			t.Errorf("a connection to %s: %v, want %v", addr, got, want)
 		}
 	}
@@ -87,9 +89,9 @@ func FuzzParseListeners(f *testing.F) {
 	f.Add([]byte(procNetTCP))
 	f.Add([]byte(procNetTCP6))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		got, err := parseSockets(bytes.NewReader(b), tcpListen)
+		got, err := parseSockets(bytes.NewReader(b), sockdiag.Listen)
 		for _, l := range got {
-			if err == nil && !l.addr.IsValid() {
+			if err == nil && !l.Addr.IsValid() {
 				t.Errorf("an invalid address was read from %q", b)
 			}
 		}
@@ -115,7 +117,7 @@ func FuzzParseStat(f *testing.F) {
 
 func TestMatchSockets_RequiresOwnSocket(t *testing.T) {
 	at := netip.MustParseAddrPort("127.0.0.1:20001")
-	all := []tcpSocket{{addr: at, inode: 7}}
+	all := []sockdiag.Socket{{Addr: at, Inode: 7}}
 	if s := matchSockets(all, map[uint64]string{8: "its own"}, at, canDial); s.socket != nil || !strings.Contains(s.detail, "does not listen") {
 		t.Errorf("matched another process's socket: %+v", s)
 	}

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
 )
 
 // Info holds fields of /proc/PID/stat.
@@ -110,8 +112,8 @@ func socketInode(fdPath string) (uint64, bool) {
 }
 
 // readSockets returns the TCP sockets in a process's network namespace that are in a state.
-func readSockets(pid int, state tcpState) ([]tcpSocket, error) {
-	var out []tcpSocket
+func readSockets(pid int, state sockdiag.State) ([]sockdiag.Socket, error) {
+	var out []sockdiag.Socket
 	for _, table := range []string{"tcp", "tcp6"} {
 		name := fmt.Sprintf("/proc/%d/net/%s", pid, table)
 		f, err := os.Open(name)
@@ -131,34 +133,25 @@ func readSockets(pid int, state tcpState) ([]tcpSocket, error) {
 	return out, nil
 }
 
-// tcpState is the kernel's number for the state of a TCP socket.
-type tcpState uint8
-
-const (
-	tcpEstablished tcpState = 1
-	tcpCloseWait   tcpState = 8 // closed by the peer but not locally
-	tcpListen      tcpState = 10
-)
-
 // HasConnection reports whether the local address has an established connection. It returns true on
 // error.
 func HasConnection(localAddr netip.AddrPort) bool {
-	return hasConnectionInState(localAddr, tcpEstablished)
+	return hasConnectionInState(localAddr, sockdiag.Established)
 }
 
 // HasHalfClosedConnection reports whether the local address has a connection that only the peer has
 // closed. It returns true on error.
 func HasHalfClosedConnection(localAddr netip.AddrPort) bool {
-	return hasConnectionInState(localAddr, tcpCloseWait)
+	return hasConnectionInState(localAddr, sockdiag.CloseWait)
 }
 
 // hasConnectionInState reports whether localAddr has a TCP connection in a state. It returns true on error.
-func hasConnectionInState(localAddr netip.AddrPort, state tcpState) bool {
-	sockets, err := querySockets(state, localAddr.Port())
+func hasConnectionInState(localAddr netip.AddrPort, state sockdiag.State) bool {
+	sockets, err := sockdiag.Query(state, localAddr.Port())
 	if err != nil { // the kernel may lack sock_diag
 		sockets, err = readSockets(os.Getpid(), state)
 	}
-	return err != nil || slices.ContainsFunc(sockets, func(s tcpSocket) bool { return s.addr == localAddr })
+	return err != nil || slices.ContainsFunc(sockets, func(s sockdiag.Socket) bool { return s.Addr == localAddr })
 }
 
 // BootID returns an ID that changes whenever the machine boots.

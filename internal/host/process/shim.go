@@ -5,24 +5,22 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"sync"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
+	"github.com/fairlead-platform/fairlead/internal/base/unixsock"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
 // startShim starts a shim and returns its first connection. The socket is created before the process,
 // so whenever the host crashes, its successor can reach every shim that exists.
-func startShim(ref driver.Ref, mounts bool) (*os.Process, *shimConn, error) {
+func startShim(ref driver.Ref, ownNetwork bool) (*os.Process, *shimConn, error) {
 	listener, err := listenForShim(ref.StateDir)
 	if err != nil {
 		return nil, nil, err
@@ -45,7 +43,7 @@ func startShim(ref driver.Ref, mounts bool) (*os.Process, *shimConn, error) {
 	}
 	child, err := os.StartProcess(shim.ThisProgram, []string{shim.Name, ref.ID}, &os.ProcAttr{
 		Dir: "/", Env: []string{"GOMAXPROCS=1", "GOGC=25", envStateDir + "=" + ref.StateDir}, Files: []*os.File{r, w, w, listener},
-		Sys: shimAttributes(mounts),
+		Sys: shimAttributes(ownNetwork),
 	})
 	if err != nil {
 		conn.Close()
@@ -54,49 +52,24 @@ func startShim(ref driver.Ref, mounts bool) (*os.Process, *shimConn, error) {
 	return child, conn, nil
 }
 
-// shimAttributes returns the settings of a shim's process. Without root, one that mounts needs a user
+// shimAttributes returns the settings of a shim's process. Without root, one that creates a network needs a user
 // namespace, in which the host's user keeps its IDs.
-func shimAttributes(mounts bool) *syscall.SysProcAttr {
+func shimAttributes(ownNetwork bool) *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Setsid: true}
-	if uid, gid := os.Geteuid(), os.Getegid(); mounts && uid != 0 {
-		attr.Cloneflags, attr.AmbientCaps = unix.CLONE_NEWUSER, []uintptr{unix.CAP_SYS_ADMIN, unix.CAP_SYS_PTRACE}
+	if uid, gid := os.Geteuid(), os.Getegid(); ownNetwork && uid != 0 {
+		attr.Cloneflags = unix.CLONE_NEWUSER
+		attr.AmbientCaps = []uintptr{unix.CAP_SYS_ADMIN, unix.CAP_NET_ADMIN, unix.CAP_NET_RAW, unix.CAP_NET_BIND_SERVICE}
 		attr.UidMappings = []syscall.SysProcIDMap{{ContainerID: uid, HostID: uid, Size: 1}}
 		attr.GidMappings = []syscall.SysProcIDMap{{ContainerID: gid, HostID: gid, Size: 1}}
 	}
 	return attr
 }
 
-// NameSupport reports what this machine allows shims to do for calls by name.
-var NameSupport = sync.OnceValue(func() shim.Support {
-	check := func(mounts bool) (s shim.Support, _ error) {
-		out, err := (&exec.Cmd{Path: shim.ThisProgram, Args: []string{shim.Name, shim.ArgCheck}, SysProcAttr: shimAttributes(mounts)}).Output()
-		return s, cmp.Or(err, json.Unmarshal(out, &s))
-	}
-	s, namespaceErr := check(true)
-	if namespaceErr == nil && s == (shim.Support{}) {
-		return s
-	}
-	without, err := check(false)
-	if s.Interception = without.Interception; err != nil {
-		s.Interception = err.Error()
-	}
-	if s.ResolvConf == "" {
-		s.ResolvConf = fmt.Sprint("cannot use a user namespace: ", cmp.Or(errors.Unwrap(namespaceErr), namespaceErr, errors.ErrUnsupported))
-	}
-	return s
-})
-
 func listenForShim(stateDir string) (*os.File, error) {
-	path, release, err := listen.ShortSocketPath(filepath.Join(stateDir, fileSocket))
+	l, err := unixsock.Listen("unix", filepath.Join(stateDir, fileSocket))
 	if err != nil {
 		return nil, err
 	}
-	defer release()
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
-	if err != nil {
-		return nil, err
-	}
-	l.SetUnlinkOnClose(false)
 	defer l.Close()
 	return l.File()
 }

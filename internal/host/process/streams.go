@@ -257,8 +257,8 @@ func (p *Pipes) Close() {
 }
 
 // LaunchAttached is like [Launch], if p is nil or the main process uses it. Wait, or a failure, closes p.
-func LaunchAttached(ctx context.Context, spec driver.Spec, p *Pipes, steps ...shim.Step) (*Instance, error) {
-	inst, err := Launch(ctx, spec, steps...)
+func LaunchAttached(ctx context.Context, spec driver.Spec, network *shim.Network, p *Pipes, steps ...shim.Step) (*Instance, error) {
+	inst, err := Launch(ctx, spec, network, steps...)
 	if err != nil || p == nil {
 		p.Close()
 		return inst, err

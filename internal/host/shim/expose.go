@@ -1,11 +1,9 @@
 package shim
 
 import (
-	"cmp"
-	"io"
-	"os"
-	"sync"
-	"syscall"
+	"net/netip"
+
+	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 )
 
 // This file keeps an instance reachable when its host gets a new address. The shim relays the connections, so that they
@@ -17,11 +15,9 @@ type Exposure struct {
 	Port         int
 }
 
-func socketAddress(ip []byte, port int) (family int, _ syscall.Sockaddr) {
-	if len(ip) == 4 {
-		return syscall.AF_INET, &syscall.SockaddrInet4{Addr: [4]byte(ip), Port: port}
-	}
-	return syscall.AF_INET6, &syscall.SockaddrInet6{Addr: [16]byte(ip), Port: port}
+func (e Exposure) at(ip []byte) netip.AddrPort {
+	addr, _ := netip.AddrFromSlice(ip) // the host wrote it
+	return netip.AddrPortFrom(addr, uint16(e.Port))
 }
 
 // expose handles [OpExpose].
@@ -31,54 +27,10 @@ func (s *shim) expose(e Exposure) *Failure {
 	if s.exposed[string(e.IP)] != nil {
 		return nil
 	}
-	_, addr := socketAddress(e.IP, e.Port)
-	fd, err := bind(syscall.SOCK_STREAM, addr)
+	listener, err := instancenet.Expose(s.spec.Workload, e.at(e.IP), e.at(e.TargetIP))
 	if err != nil {
 		return asFailure(err)
 	}
-	listener := os.NewFile(uintptr(fd), "exposed")
 	s.exposed[string(e.IP)] = listener
-	go acceptEach(listener, func(client int) { go e.relay(client) })
 	return nil
-}
-
-// relay takes ownership of a non-blocking connection.
-func (e Exposure) relay(client int) {
-	family, target := socketAddress(e.TargetIP, e.Port)
-	server, err := syscall.Socket(family, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
-	if err != nil {
-		reset(client)
-		return
-	}
-	if cmp.Or(syscall.Connect(server, target), syscall.SetNonblock(server, true)) != nil {
-		syscall.Close(server)
-		reset(client)
-		return
-	}
-	var ends [2]*os.File
-	for i, fd := range []int{client, server} {
-		_ = syscall.SetsockoptInt(fd, syscall.IPPROTO_TCP, syscall.TCP_NODELAY, 1)
-		_ = syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_KEEPALIVE, 1)
-		ends[i] = os.NewFile(uintptr(fd), "relayed")
-		defer ends[i].Close()
-	}
-	var copying sync.WaitGroup
-	for i, from := range ends {
-		to := ends[1-i]
-		copying.Go(func() {
-			_, err := io.Copy(struct{ io.Writer }{to}, struct{ io.Reader }{from})
-			raw, _ := to.SyscallConn()         // it fails only for nil
-			_ = raw.Control(func(fd uintptr) { // it fails once the other direction has
-				if err == nil {
-					_ = syscall.Shutdown(int(fd), syscall.SHUT_WR)
-				} else { // a broken stream must not look complete
-					_ = syscall.SetsockoptLinger(int(fd), syscall.SOL_SOCKET, syscall.SO_LINGER, &syscall.Linger{Onoff: 1})
-				}
-			})
-			if err != nil {
-				to.Close()
-			}
-		})
-	}
-	copying.Wait()
 }

@@ -5,7 +5,7 @@
 // Any program that imports this package becomes a shim when it is run under the name [Name]. That
 // happens during package initialization, which Go orders by dependencies and then by import path. To
 // run before the program's large packages allocate memory, this package imports only basic parts of
-// the standard library.
+// the standard library, and package instancenet.
 //
 // A shim inherits the pipe for the instance's output and a listening Unix socket. Connections carry
 // [Request] messages and their replies, as JSON. The first connection begins with the [Spec] instead,
@@ -33,7 +33,8 @@ type Spec struct {
 	MaxLogSize  int64  // bytes
 	ExitPath    string // the file that receives the [Exit]
 	Record      []byte // returned in [Status]
-	Network     Network
+	Workload    string
+	Network     *Network // nil if the commands have the machine's, or get their own
 	// Transient kills the instance when the first connection closes, so that it does not outlive its host.
 	Transient bool
 }
@@ -51,8 +52,6 @@ type Command struct {
 	PrivateTemp string
 	// Mounts accompanies PrivateTemp. Those of the shim's first such command apply to all.
 	Mounts []Mount `json:",omitempty"`
-	// PrivateMounts gives the process a mount namespace whose changes reach no other. This needs root.
-	PrivateMounts bool
 	// Cgroups lists cgroup directories that the process joins before its first instruction.
 	Cgroups []string
 	// Input, if set, can be read once from a pipe at file descriptor 4.
@@ -77,6 +76,12 @@ func (c Command) name() string {
 	return c.Path
 }
 
+// HelperReady and FinishSignal are described at [Helper].
+const (
+	HelperReady  = "ready"
+	FinishSignal = syscall.SIGUSR1
+)
+
 // Role is the purpose of a [Step].
 type Role int
 
@@ -85,7 +90,8 @@ const (
 	Main Role = iota
 	// Setup must exit successfully before the next step starts.
 	Setup
-	// Helper runs alongside the workload and is killed after it. If it exits, the instance is killed.
+	// Helper runs alongside the workload. The next step waits until it has written [HelperReady], or else an error, to
+	// file descriptor 3, and closed that. If it exits, the instance is killed. It gets [FinishSignal] after the workload.
 	Helper
 	// Sidecar is a container that is stopped after the workload. If it exits, the instance is stopped and fails.
 	Sidecar
@@ -103,10 +109,6 @@ type Step struct {
 	// to this file. Role and Cgroups then apply to that descendant. The command can write
 	// [Failure.Report] to file descriptor 3; a failure is reported once that is closed.
 	PIDFile string
-	// AwaitReady delays the next step until the command writes to file descriptor 3.
-	AwaitReady bool
-	// OutputPath, if set, is a file that receives the command's output instead of the log.
-	OutputPath string
 	// StopSignal replaces SIGTERM, if set.
 	StopSignal syscall.Signal
 	// Init means that the [Main] process is the first in a PID namespace. The stop signal then goes

@@ -24,9 +24,8 @@ const (
 // reaper owns the shim's child processes. These include all orphaned descendants, because the shim is
 // a subreaper. Children are reaped only with mu held, so their IDs cannot be reused while it is.
 type reaper struct {
-	reaped chan struct{} // signaled after children exit
-	names  *network      // nil unless the connections of all children are intercepted
-	ports  *Ports        // see Network.Ports
+	reaped  chan struct{} // signaled after children exit
+	network *network      // nil unless all children have one
 
 	mu       sync.Mutex
 	awaited  map[int]chan syscall.WaitStatus // by PID
@@ -100,11 +99,11 @@ func (r *reaper) spawn(cmd Command, outputFD, readyFD uintptr) (int, <-chan sysc
 }
 
 func (r *reaper) startLocked(cmd Command, outputFD, readyFD uintptr) (pid int, err error) {
-	if cmd.PrivateTemp == "" && r.names == nil {
+	if cmd.PrivateTemp == "" && r.network == nil {
 		return startProcess(cmd, outputFD, readyFD)
 	}
 	if r.confined == nil {
-		if r.confined, err = newConfinedThread(cmd.PrivateTemp, cmd.Mounts, r.ports, r.names); err != nil {
+		if r.confined, err = newConfinedThread(cmd.PrivateTemp, cmd.Mounts, r.network); err != nil {
 			return 0, err
 		}
 	}

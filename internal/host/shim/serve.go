@@ -16,7 +16,7 @@ const (
 	maxExecOutput    = 4 << 10
 )
 
-// accept waits for a connection. Package net would be initialized too late for the shim to use it.
+// accept waits for a connection.
 func accept(listener *os.File) (int, error) {
 	raw, err := listener.SyscallConn()
 	if err != nil {

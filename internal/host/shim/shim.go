@@ -2,8 +2,10 @@ package shim
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"slices"
@@ -30,12 +32,8 @@ func init() {
 		return
 	}
 	main := run
-	switch os.Args[len(os.Args)-1] {
-	case ArgCheck:
-		main = printSupport
-	case argPause:
-		time.Sleep(StartTimeout)
-		syscall.Exit(0)
+	if os.Args[len(os.Args)-1] == ArgCheck {
+		main = printNetworkProblem
 	}
 	if main() != nil {
 		syscall.Exit(1)
@@ -53,16 +51,18 @@ type shim struct {
 	group    group
 	exitFile *os.File
 
-	stopSignal   syscall.Signal
-	mainIsInit   bool
-	mainExited   <-chan syscall.WaitStatus
-	helperFailed chan string   // receives a description
-	stops        chan Op       // OpTerminate or OpKill
-	fatalSignal  atomic.Uint32 // the signal in place of which the main process was killed
+	runningHelpers int
+
+	stopSignal  syscall.Signal
+	mainIsInit  bool
+	mainExited  <-chan syscall.WaitStatus
+	helperExits chan string   // receives a description of each
+	stops       chan Op       // OpTerminate or OpKill
+	fatalSignal atomic.Uint32 // the signal in place of which the main process was killed
 
 	mu       sync.Mutex
-	watchers map[*os.File]bool   // connections that await the Exit
-	exposed  map[string]*os.File // listeners by [Exposure.IP]
+	watchers map[*os.File]bool    // connections that await the Exit
+	exposed  map[string]io.Closer // listeners by [Exposure.IP]
 }
 
 func run() error {
@@ -71,7 +71,7 @@ func run() error {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM)
 	_ = os.WriteFile("/proc/self/comm", []byte("instance-shim"), 0) // only for display
 
-	s := &shim{stops: make(chan Op), watchers: map[*os.File]bool{}, exposed: map[string]*os.File{}}
+	s := &shim{stops: make(chan Op), watchers: map[*os.File]bool{}, exposed: map[string]io.Closer{}}
 	listener, err := inherit(listenerFD)
 	if err != nil {
 		return err
@@ -120,11 +120,8 @@ func (s *shim) open() (err error) {
 		return err
 	}
 	s.log = &logWriter{path: s.spec.LogPath, maxSize: s.spec.MaxLogSize}
-	s.output, s.children.ports = copyOutput(pipe, s.log), s.spec.Network.Ports
-	n, err := startNetwork(s.spec.Network, s.spec.ExitPath[:strings.LastIndexByte(s.spec.ExitPath, '/')])
-	if s.spec.Network.Process {
-		s.children.names = n
-	}
+	s.output = copyOutput(pipe, s.log)
+	s.children.network, err = startNetwork(s.spec.Network)
 	return err
 }
 
@@ -167,7 +164,8 @@ func (s *shim) awaitExit() (exit Exit) {
 		case <-graceEnd:
 			exit.GraceExpired = groupExists(pid)
 			kill()
-		case exit.Detail = <-s.helperFailed:
+		case exit.Detail = <-s.helperExits:
+			s.runningHelpers--
 			kill()
 		}
 	}
@@ -190,8 +188,14 @@ func (s *shim) awaitExit() (exit Exit) {
 
 // finish kills the remaining processes, completes the log, and then records and reports the exit.
 func (s *shim) finish(exit Exit) error {
+	ctx, cancel := drainContext(exit)
+	defer cancel()
+	s.finishHelpers(ctx)
 	if err := s.children.killAll(); err != nil {
 		exit.Detail = err.Error()
+	}
+	if n := s.children.network; n != nil {
+		n.Drain(ctx)
 	}
 	s.finishOutput()
 	err := s.saveExit(exit)
@@ -204,6 +208,27 @@ func (s *shim) finish(exit Exit) error {
 		_ = reply(conn, exit) // a host that misses it reads the file
 	}
 	return err
+}
+
+// finishHelpers lets the helpers complete their work, until ctx is done. Any sidecar that is left is killed first.
+func (s *shim) finishHelpers(ctx context.Context) {
+	if s.runningHelpers == 0 {
+		return
+	}
+	for _, pid := range Children(os.Getpid()) {
+		if slices.Contains(s.status.Helpers, pid) {
+			s.children.signalGroup(pid, FinishSignal)
+		} else {
+			s.children.signalGroup(pid, syscall.SIGKILL)
+		}
+	}
+	for ; s.runningHelpers > 0; s.runningHelpers-- {
+		select {
+		case <-s.helperExits:
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 func (s *shim) saveExit(exit Exit) error {

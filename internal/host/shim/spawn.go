@@ -44,9 +44,6 @@ func startProcess(cmd Command, outputFD, readyFD uintptr) (int, error) {
 		attr.Files[i] = f.Fd()
 	}
 	attr.Sys.Setctty = cmd.Terminal
-	if cmd.PrivateMounts {
-		attr.Sys.Unshareflags = syscall.CLONE_NEWNS // package syscall also makes every mount private
-	}
 	for _, v := range cmd.Env {
 		attr.Env = append(attr.Env, string(v))
 	}

@@ -2,6 +2,7 @@ package shim
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -21,7 +22,7 @@ const closedFD = ^uintptr(0)
 func (s *shim) start() error {
 	deadline := time.Now().Add(StartTimeout)
 	s.status = Status{ShimPID: os.Getpid(), Record: s.spec.Record}
-	s.helperFailed = make(chan string, len(s.spec.Steps))
+	s.helperExits = make(chan string, len(s.spec.Steps))
 	s.group.members, s.group.failed = map[string]*member{}, make(chan *member, len(s.spec.Steps))
 	for _, step := range s.spec.Steps {
 		if s.status.PID != 0 {
@@ -44,8 +45,9 @@ func (s *shim) start() error {
 			s.watchSidecar(step, pid, exited)
 		case Helper:
 			s.status.Helpers = append(s.status.Helpers, pid)
+			s.runningHelpers++
 			go func() {
-				s.helperFailed <- fmt.Sprintf("killed because %s ended with code %d", step.Args[0], Code(<-exited))
+				s.helperExits <- fmt.Sprintf("killed because %s ended with code %d", step.Args[0], Code(<-exited))
 			}()
 		case Setup:
 			if err := awaitSuccess(step, exited, deadline); err != nil {
@@ -61,7 +63,7 @@ func (s *shim) start() error {
 
 // runStep starts a step and waits until it is ready. It returns the process to which its role applies.
 func (s *shim) runStep(step Step, deadline time.Time) (int, <-chan syscall.WaitStatus, error) {
-	if step.PIDFile == "" && !step.AwaitReady {
+	if step.PIDFile == "" && step.Role != Helper {
 		return s.spawnWithOutput(step, closedFD)
 	}
 	r, w, err := os.Pipe() // unlike a file, it also passes a report on a full disk
@@ -82,10 +84,14 @@ func (s *shim) runStep(step Step, deadline time.Time) (int, <-chan syscall.WaitS
 	if step.PIDFile != "" {
 		return s.followDescendant(step, exited, r, deadline)
 	}
-	if _, err := r.Read(make([]byte, 1)); err != nil {
-		return 0, nil, fmt.Errorf("%s did not become ready: %w", step.Args[0], err)
+	switch report, err := io.ReadAll(r); {
+	case string(report) == HelperReady:
+		return pid, exited, nil
+	case len(report) > 0:
+		return 0, nil, errors.New(string(report))
+	default:
+		return 0, nil, fmt.Errorf("%s did not become ready: %w", step.Args[0], cmp.Or(err, io.EOF))
 	}
-	return pid, exited, nil
 }
 
 // followDescendant waits for the command of a step that has a PIDFile, and returns the process that it names.
@@ -117,15 +123,7 @@ func (s *shim) spawnWithOutput(step Step, extraFD uintptr) (int, <-chan syscall.
 	if step.Name != "" {
 		return s.spawnSidecar(step, extraFD)
 	}
-	if step.OutputPath == "" {
-		return s.children.spawn(step.Command, outputWriteFD, extraFD)
-	}
-	f, err := os.Create(step.OutputPath)
-	if err != nil {
-		return 0, nil, err
-	}
-	defer f.Close()
-	return s.children.spawn(step.Command, f.Fd(), extraFD)
+	return s.children.spawn(step.Command, outputWriteFD, extraFD)
 }
 
 func awaitSuccess(step Step, exited <-chan syscall.WaitStatus, deadline time.Time) error {

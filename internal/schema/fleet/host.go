@@ -90,8 +90,6 @@ type HostState struct {
 	Labels map[string]string
 	// NoLimitsReason is set if the host cannot enforce resource limits.
 	NoLimitsReason string
-	// NoPortLimitsReason is set if the host isolates services, but cannot keep their processes off others' ports.
-	NoPortLimitsReason string
 	// DeniedNamespaces lists those that a Kubernetes runtime was not allowed to read when it started.
 	DeniedNamespaces []string
 	// NoContainerRuntime is true if the host cannot run container images.

@@ -170,7 +170,10 @@ type Attachment struct {
 	// Identity is the directory in which the host keeps the revision's certificate.
 	Identity  string `json:"identity"`
 	Container bool   `json:"container,omitempty"`
-	// User is the ID of the instance's user, if it is a process that has its own. Other users can reach its name server.
+	// NetworkSocket is the path through which the agent connects to the instance's ports. It is empty for an instance
+	// that has no network of its own.
+	NetworkSocket string `json:"networkSocket,omitempty"`
+	// User is the ID of such an instance's user, if it is a process that has its own. Other users can reach its name server.
 	User uint32 `json:"user,omitempty"`
 	// Backend is the address to which the agent forwards mutual TLS connections, if the revision has them.
 	Backend string `json:"backend,omitempty"`

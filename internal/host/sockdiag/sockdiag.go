@@ -1,4 +1,5 @@
-package process
+// Package sockdiag asks the kernel about the TCP sockets of a network namespace; see sock_diag(7).
+package sockdiag
 
 import (
 	"encoding/binary"
@@ -8,7 +9,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// diagSocketID is struct inet_diag_sockid; see sock_diag(7). Its ports are big-endian.
+// Socket is a TCP socket.
+type Socket struct {
+	Addr  netip.AddrPort // local
+	Inode uint64
+}
+
+// State is the kernel's number for the state of a TCP socket.
+type State uint8
+
+// The states that callers ask for.
+const (
+	Established State = 1
+	CloseWait   State = 8 // closed by the peer but not locally
+	Listen      State = 10
+)
+
+// diagSocketID is struct inet_diag_sockid. Its ports are big-endian.
 type diagSocketID struct {
 	Port, _ [2]byte
 	Addr, _ [16]byte
@@ -31,9 +48,9 @@ type diagReply struct {
 	Inode           uint32
 }
 
-// querySockets returns the TCP sockets in the host's network namespace that have a state and a local port, or any
+// Query returns the TCP sockets in the calling thread's network namespace that have a state and a local port, or any
 // port if that is zero. The kernel filters them, which is far cheaper than formatting and parsing /proc/net/tcp.
-func querySockets(state tcpState, port uint16) ([]tcpSocket, error) {
+func Query(state State, port uint16) ([]Socket, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_SOCK_DIAG)
 	if err != nil {
 		return nil, err
@@ -44,7 +61,7 @@ func querySockets(state tcpState, port uint16) ([]tcpSocket, error) {
 		Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST | unix.NLM_F_DUMP,
 	}
 	binary.BigEndian.PutUint16(req.ID.Port[:], port)
-	var found []tcpSocket
+	var found []Socket
 	for _, req.Family = range []uint8{unix.AF_INET, unix.AF_INET6} {
 		b, _ := binary.Append(nil, binary.NativeEndian, req) // cannot fail for a type of fixed size
 		if _, err := unix.Write(fd, b); err != nil {
@@ -57,7 +74,7 @@ func querySockets(state tcpState, port uint16) ([]tcpSocket, error) {
 	return found, nil
 }
 
-func appendDiagReplies(found []tcpSocket, fd int) ([]tcpSocket, error) {
+func appendDiagReplies(found []Socket, fd int) ([]Socket, error) {
 	buf := make([]byte, 8<<10)
 	for {
 		n, err := unix.Read(fd, buf)
@@ -84,10 +101,10 @@ func appendDiagReplies(found []tcpSocket, fd int) ([]tcpSocket, error) {
 	}
 }
 
-func (r diagReply) socket() tcpSocket {
+func (r diagReply) socket() Socket {
 	addr := netip.AddrFrom16(r.ID.Addr).Unmap()
 	if r.Family == unix.AF_INET {
 		addr = netip.AddrFrom4([4]byte(r.ID.Addr[:]))
 	}
-	return tcpSocket{netip.AddrPortFrom(addr, binary.BigEndian.Uint16(r.ID.Port[:])), uint64(r.Inode)}
+	return Socket{netip.AddrPortFrom(addr, binary.BigEndian.Uint16(r.ID.Port[:])), uint64(r.Inode)}
 }

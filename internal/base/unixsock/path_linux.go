@@ -1,4 +1,4 @@
-package listen
+package unixsock
 
 import (
 	"fmt"
@@ -10,9 +10,9 @@ import (
 // maxSocketPath is the longest Unix socket path that the kernel accepts, in bytes.
 const maxSocketPath = 107
 
-// ShortSocketPath returns an equivalent socket path within the kernel's 107-byte limit, using a descriptor
+// ShortPath returns an equivalent socket path within the kernel's 107-byte limit, using a descriptor
 // of the parent directory if necessary. The result is valid until release is called.
-func ShortSocketPath(path string) (short string, release func(), err error) {
+func ShortPath(path string) (short string, release func(), err error) {
 	if len(path) <= maxSocketPath {
 		return path, func() {}, nil
 	}

@@ -1,0 +1,36 @@
+package service
+
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+)
+
+// The values of [Template.HostAccess].
+const (
+	// AccessLoopback is every server on the host's loopback addresses, except instances that the workload may not call.
+	AccessLoopback = "loopback"
+	// AccessMetadata is the link-local addresses, at which a cloud hands out the machine's credentials.
+	AccessMetadata = "metadata"
+)
+
+// HasHostAccess reports whether the template asks for [AccessLoopback] or [AccessMetadata].
+func (t Template) HasHostAccess(kind string) bool { return slices.Contains(t.HostAccess, kind) }
+
+// NormalizeHostAccess returns the form in which a template stores a list, so that its order creates no revision.
+func NormalizeHostAccess(kinds []string) []string {
+	return slices.Compact(slices.Sorted(slices.Values(kinds)))
+}
+
+func (t Template) checkHostAccess() error {
+	for _, kind := range t.HostAccess {
+		if kind != AccessLoopback && kind != AccessMetadata {
+			return naming.Invalidf("use loopback or metadata", "unknown host access %.63q", kind)
+		}
+	}
+	if len(t.HostAccess) > 0 && t.KubernetesRuntime() != "" {
+		return naming.Invalidf("remove it with --host-access '', or use --runtime hosts",
+			"a Kubernetes runtime cannot apply host access, because the cluster decides what its pods reach")
+	}
+	return nil
+}
