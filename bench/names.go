@@ -117,7 +117,7 @@ func benchNames(ctx context.Context, b *bench) (*section, error) {
 }
 
 // asNobody runs a command as a user without privileges, who has a TUN device and subordinate IDs.
-const asNobody = `mount -t tmpfs tmpfs /dev/net && mknod -m 666 /dev/net/tun c 10 200 && echo nobody:900000:65536 >/dev/net/ids &&
+const asNobody = `mount -t tmpfs tmpfs /dev/net && echo nobody:900000:65536 >/dev/net/ids &&
 	mount --bind /dev/net/ids /etc/subuid && mount --bind /dev/net/ids /etc/subgid && chown nobody "$FAIRLEAD_DATA" &&
 	exec setpriv --reuid 65534 --regid 65534 --clear-groups --pdeathsig TERM "$@"`
 
@@ -153,7 +153,7 @@ func (n *namesBench) startHost(ctx context.Context, prefix []string) (*cluster, 
 		return nil, err
 	}
 	n.processes = append(n.processes, c.process)
-	box := "--image " + n.image + " --env LISTEN_IP=0.0.0.0"
+	box := "--image " + n.image + " --host-access loopback --env LISTEN_IP=0.0.0.0"
 	commands := []string{
 		"deploy process -- " + n.runner, "deploy container " + box + " -- " + n.runner,
 		"set service/db policy.protocol=tcp endpoints=" + n.postgres,
@@ -295,7 +295,7 @@ func (n *namesBench) comparisons(ctx context.Context, root, rootless *cluster) (
 		}
 	}
 	pgbench := func(address string) []string { return n.pgbenchArgs(address, "-n", "-S", "-c", "8", "-T", seconds) }
-	direct := []path{{"no proxy, from a process", process, small, 0}, {"slirp4netns, from a container", container, "host.containers.internal:" + portOf(small), 0}}
+	direct := []path{{"from a process", process, small, 0}, {"from a container", container, "host.containers.internal:" + portOf(small), 0}}
 	all := []comparison{
 		{"HTTP/1.1, 32 connections", wrk("-c", "32"), 1, 2, append([]path{envoy, {"gateway", process, root.gateway, root.pid()}}, byName("http")...)},
 		{"TCP, 32 connections with small requests", wrk("-c", "32"), 0.8, 1, append(haproxy(small), byName("tcp")...)},

@@ -21,7 +21,7 @@ import (
 func TestAlerts_AreTheSameEverywhere(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
-	w.up("--min-ready", "200ms")
+	w.up("--shared-network", "--no-isolate", "--min-ready", "200ms")
 	required := filepath.Join(t.TempDir(), "required")
 	if err := os.WriteFile(required, nil, 0o600); err != nil {
 		t.Fatal(err)

@@ -119,7 +119,7 @@ func TestIsolate_EveryPairOfWorkloadKinds(t *testing.T) {
 		w.must("set", "queue/"+s.Name, "publishers="+s.Name)
 		args, mount, loopback := []string{"--", program}, shared, "127.0.0.1"
 		if secretFile = "./spy-secret"; s.Container {
-			args, mount, loopback = []string{"--image", image, "--volume", "shared:/shared:shared", "--", "/spy"}, "/shared", "host.containers.internal"
+			args, mount, loopback = []string{"--image", image, "--volume", "shared:/shared:shared", "--host-access", "loopback", "--", "/spy"}, "/shared", "host.containers.internal"
 			secretFile = "/spy-secret"
 		}
 		reach := strings.NewReplacer("127.0.0.1", loopback).Replace

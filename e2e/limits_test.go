@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"net"
 	"fmt"
 	"os"
 	"os/exec"
@@ -11,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
 func TestLimits_AreEnforced(t *testing.T) {
@@ -79,60 +81,32 @@ func TestIsolate_ProtectsKeysAndOtherServices(t *testing.T) {
 	}
 }
 
-// squatter tries to take the ports in its arguments and that of the instance API.
+// squatter listens on all addresses at each port in its arguments and at that of the instance API.
 const squatter = `
-import ctypes, os, socket, sys, urllib.parse
-def binds(port, family=socket.AF_INET, kind=socket.SOCK_STREAM, protocol=0):
-    try:
-        socket.socket(family, kind, protocol).bind(("", port))
-    except OSError as e:
-        return e.errno == 98 # only its owner was in the way
-    return True
-libc = ctypes.CDLL(None)
-landlock = libc.syscall(444, 0, 0, 1)
-for port in [urllib.parse.urlparse(os.environ["FAIRLEAD_SELF_URL"]).port] + [int(a.split(":")[-1]) for a in sys.argv[1:]]:
-    for name, taken in dict(tcp=binds(port), tcp6=binds(port, socket.AF_INET6), mptcp=binds(port, protocol=262), smc=binds(port, 43),
-                            udp=binds(port, kind=socket.SOCK_DGRAM)).items():
-        if taken: print("ALLOWED:", name, port)
-if landlock >= 4 and libc.syscall(425, 1, ctypes.create_string_buffer(120)) >= 0: print("ALLOWED: io_uring")
-for kind in socket.SOCK_STREAM, socket.SOCK_DGRAM:
-    assert all(binds(port, kind=kind) for port in (0, 40000, int(os.environ["PORT"])))
-assert socket.gethostbyname("victim").startswith("198.19.")
-print("FINISHED")
+import os, socket, sys, time, urllib.parse
+ports = [urllib.parse.urlparse(os.environ["FAIRLEAD_SELF_URL"]).port] + [int(a.split(":")[-1]) for a in sys.argv[1:]]
+sockets = [socket.create_server(("", port)) for port in ports + [int(os.environ["PORT"])]]
+time.sleep(700)
 `
 
-// withoutLandlock runs its arguments with a seccomp filter that makes landlock_create_ruleset fail with ENOSYS.
-const withoutLandlock = `
-import ctypes, os, struct, sys
-code = b"".join(struct.pack("HBBI", *i) for i in [(0x20, 0, 0, 0), (0x15, 0, 1, 444), (6, 0, 0, 0x50000 | 38), (6, 0, 0, 0x7fff0000)])
-code = ctypes.create_string_buffer(code)
-assert ctypes.CDLL(None).prctl(22, 2, struct.pack("HP", 4, ctypes.addressof(code))) == 0
-os.execv(sys.argv[1], sys.argv[1:])
-`
-
-// The test needs cgroup v2, at least beside v1.
 func TestIsolate_CannotBindOthersPorts(t *testing.T) {
 	t.Parallel()
-	for name, enter := range map[string][]string{"this kernel": nil, "no Landlock": {"/usr/bin/python3", "-c", withoutLandlock}} {
-		t.Run(name, func(t *testing.T) {
-			w := newFixtureIn(t, hosttest.InstanceDir(t))
-			w.enter = enter
-			up := w.up("--isolate", "--instance-dir", hosttest.InstanceDir(t), "--min-ready", "100ms", "--shared-ports", "20000-60999")
-			w.enter = nil
-			w.must("deploy", "victim", "--", testapp)
-			w.must("deploy", "intruder", "--memory", "256Mi", "--", testapp)
-			victim := w.status("victim").Instances[0]
-			for service, other := range map[string]instance{"intruder": victim, "victim": w.status("intruder").Instances[0]} {
-				r := w.run("exec", service, "--", "/usr/bin/python3", "-c", squatter, w.api, w.gateway, w.ops, w.hostListen, other.Address, "5432")
-				if strings.Contains(r.stdout, "ALLOWED") || !strings.Contains(r.stdout, "FINISHED") {
-					t.Errorf("%s must be able to bind its own and the shared ports, and no others:\n%s", service, r.all())
-				}
-			}
-			up.signal(os.Interrupt)
-			_ = up.wait()
-			if left, _ := filepath.Glob("/sys/fs/cgroup/*/fairlead-" + victim.ID); len(left) > 0 {
-				t.Errorf("cgroups remain: %v", left)
-			}
-		})
+	w, unshared, shared := newFixtureIn(t, hosttest.InstanceDir(t)), porttest.Free(t), porttest.Free(t)
+	_, sharedPort, _ := net.SplitHostPort(shared)
+	up := w.up("--isolate", "--instance-dir", hosttest.InstanceDir(t), "--min-ready", "100ms", "--shared-ports", "20000-32767,"+sharedPort)
+	w.must("deploy", "victim", "--", testapp)
+	released := w.status("victim").Instances[0].Address
+	w.must("delete", "victim")
+	w.must("deploy", "intruder", "--protocol", "tcp", "--", "/usr/bin/python3", "-c", squatter, released, unshared, shared)
+	for address, want := range map[string]bool{released: false, unshared: false, shared: true} {
+		conn, err := net.Dial("tcp", address)
+		if err == nil {
+			conn.Close()
+		}
+		if open := err == nil; open != want {
+			t.Errorf("%s is open: %v, want %v", address, open, want)
+		}
 	}
+	up.signal(os.Interrupt)
+	_ = up.wait()
 }

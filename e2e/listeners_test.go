@@ -5,10 +5,10 @@ import (
 	"testing"
 )
 
-func TestDeploy_WarnsOfPrivateProcessOnAllAddresses(t *testing.T) {
+func TestSharedNetwork_WarnsOfPrivateProcessOnAllAddresses(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
-	w.up("--min-ready", "100ms")
+	w.up("--shared-network", "--no-isolate", "--min-ready", "100ms")
 	warns := func(name string) bool {
 		return strings.Contains(w.must("status", name, "-o", "json").stdout, "ListensOnAllAddresses")
 	}

@@ -93,8 +93,8 @@ func (m *packageTest) checkOneServer() {
 	}
 	got := m.inside("writer", `awk '$2 == 0 { print "root is not mapped" }' /proc/self/uid_map
 		echo kept >/data/file
-		for host in 127.0.0.1 host.containers.internal; do wget -qO /dev/null http://$host:7701/healthz 2>/dev/null && echo $host; done`)
-	if got != "host.containers.internal" {
+		for host in 127.0.0.1 host.containers.internal; do wget -qO /dev/null http://$host:7701/healthz 2>/dev/null && echo $host; done; true`)
+	if got != "" {
 		m.t.Errorf("the container lacks its own users or network, or cannot use its volume:\n%s", got)
 	}
 	m.shell(`test "$(stat -c %u /srv/data/file) $(cat /srv/data/file)" = "101 kept"`)
@@ -314,7 +314,7 @@ func (m *packageTest) checkLimits() {
 // checkNothingIsLeft looks for the processes, cgroups, mounts and files of instances.
 func (m *packageTest) checkNothingIsLeft() {
 	m.t.Helper()
-	left := m.shell(`pgrep -af '^(\S*/)?(fairlead|slirp4netns|runc|busybox httpd)|^\S+ fairlead-' || true
+	left := m.shell(`pgrep -af '^(\S*/)?(fairlead|runc|busybox httpd)|^\S+ fairlead-' || true
 		find /sys/fs/cgroup -type d -path '*fairlead*' ! -name '*.slice'
 		grep fairlead /proc/mounts || true
 		find /var/lib -maxdepth 2 -path '*/fairlead-instances/*'`)

@@ -20,13 +20,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 )
 
-func mustRun(t *testing.T, command ...string) {
-	t.Helper()
-	if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %v\n%s", command, err, out)
-	}
-}
-
 // output runs a job, and returns what it printed.
 func (w *fixture) output(job string, args ...string) string {
 	w.t.Helper()
@@ -44,16 +37,12 @@ func TestNames_EveryResolverOnEveryKindOfHost(t *testing.T) {
 	registry := imagetest.StartRegistry(t)
 	image := registry.Push(t, "get:1", imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t),
 		imagetest.Program(t, musl, "/musl"), imagetest.Program(t, glibc, "/glibc"), imagetest.Program(t, testapp, "/testapp"))).Image
-	const asNobody = `mount -t tmpfs tmpfs /dev/net && mknod -m 666 /dev/net/tun c 10 200 &&
-		echo nobody:900000:65536 >/dev/net/ids && mount --bind /dev/net/ids /etc/subuid && mount --bind /dev/net/ids /etc/subgid &&
-		exec setpriv --reuid 65534 --regid 65534 --clear-groups "$@"`
 	for name, flags := range map[string][]string{"root": nil, "isolated": {"--isolate", "--instance-dir", hosttest.InstanceDir(t)}, "rootless": nil} {
 		t.Run(name, func(t *testing.T) {
 			w, app := newFixture(t), filepath.Join(programs, "testapp")
 			mustRun(t, "cp", "-n", testapp, app)
 			if name == "rootless" {
-				mustRun(t, "chown", "65534:65534", w.data)
-				w.enter = []string{"unshare", "--mount", "sh", "-c", asNobody, "sh"}
+				w.dropRoot()
 			}
 			up := w.up(append(flags, "--min-ready", "100ms")...)
 			defer func() { // killing the host would leave its containers and their cgroups behind

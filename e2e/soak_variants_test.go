@@ -21,9 +21,9 @@ func (s *soak) newVariants() []soakVariant {
 	image := imagetest.Image(s.t, config, imagetest.Program(s.t, testapp, "/testapp"))
 	ref := imagetest.StartRegistry(s.t).Push(s.t, "testapp:1", image).Image
 	return []soakVariant{
-		{args: []string{"--image", ref, "--port", "0"}, processes: 4},
+		{args: []string{"--image", ref, "--host-access", "loopback", "--port", "0"}, processes: 3},
 		{args: []string{"--image", "", "--", testapp}, processes: 2},
-		{args: []string{"--image", ref, "--port", "8080"}, processes: 4},
+		{args: []string{"--image", ref, "--host-access", "loopback", "--port", "8080"}, processes: 3},
 	}
 }
 

@@ -48,7 +48,7 @@ chroot "$root" systemctl --quiet mask timers.target getty.target e2scrub_reap.se
 # The file system is mounted so that it writes no data that it is not asked to sync.
 mkdir -p "$root"/ram/{dev,root}
 cp "$root/bin/busybox" "$root/ram/"
-modules=$(chroot "$root" sh -c 'modprobe -S "$(ls /lib/modules)" --show-depends -a virtio_pci virtio_blk virtio_net virtio_rng ext4 tun' |
+modules=$(chroot "$root" sh -c 'modprobe -S "$(ls /lib/modules)" --show-depends -a virtio_pci virtio_blk virtio_net virtio_rng ext4' |
   awk '$1 == "insmod" && !seen[$2]++ { print $2 }')
 for module in $modules; do cp "$root$module" "$root/ram/"; done
 install /dev/stdin "$root/ram/init" <<END
@@ -56,7 +56,6 @@ install /dev/stdin "$root/ram/init" <<END
 set -e
 for module in $(basename -a $modules | xargs); do /busybox insmod /\$module; done
 /busybox mount -t devtmpfs none /dev
-/busybox chmod 666 /dev/net/tun
 /busybox ifconfig eth0 10.0.2.15 netmask 255.255.255.0
 /busybox mount -t ext4 -o noauto_da_alloc,commit=3600 /dev/vda /root
 exec /busybox switch_root /root /sbin/init

@@ -114,7 +114,7 @@ func (d Desired) wildcardWarning(c Catalog, cs *ClusterState) (out alert.List) {
 	if i, ok := find(cs.InstancesOf(d.Service), exposed); ok {
 		ip, _, _ := net.SplitHostPort(i.Address) // a pool's instances have none
 		out.Add(ReasonListensOnAllAddresses, "{revision} is not public, but listens on {listener}, so anyone who can reach host {host} "+
-			"can connect to it directly. Listen on {address} only, deploy it as an image, or use a firewall.",
+			"can connect to it directly. Restart it on a host without --shared-network, or listen on {address} only.",
 			i.Revision, i.WildcardListener, i.Host, cmp.Or(ip, "127.0.0.1"))
 	}
 	return out

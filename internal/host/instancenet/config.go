@@ -1,4 +1,4 @@
-// Package instancenet gives an instance a network of its own, and relays what may cross its border. ADR 0097
+// Package instancenet gives an instance a network of its own, and relays what may cross its border. ADR 0108
 // explains the design.
 //
 // The instance's network namespace has no link to any other, so a program can listen on any address without

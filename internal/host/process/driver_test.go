@@ -16,6 +16,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	runNetworkProgram()
 	hosttest.Main()
 	reaper.Start()
 	m.Run()

@@ -230,7 +230,7 @@ func (w *world) startRegion() {
 	join("gateway", "gateway-2", "--zone", "b", "--host-listen", "127.0.0.1:7005")
 	for _, name := range []string{callerHost, "host-1", "host-2", "host-4"} {
 		join("host", name, "--zone", hostZones[name], "--advertise", hostAddress(name), "--instance-dir", "/run/"+name,
-			"--shared-ports", relayPort+",32768-60999")
+			"--shared-ports", relayPort)
 		if name == callerHost {
 			w.must("deploy", "caller", "--pool", "--env", "RELAY="+relayAddress, "--", w.App)
 		}
