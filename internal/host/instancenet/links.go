@@ -115,12 +115,9 @@ func encodePeer() ([]byte, error) {
 	return append(encodeStruct(unix.IfInfomsg{}), attributes...), err
 }
 
+// addAddress adds an address without a subnet, whose route would take precedence over the local one.
 func (r *routeRequests) addAddress(index uint32, ip netip.Addr) {
-	bits := ip.BitLen()
-	if privateSubnet.Contains(ip) {
-		bits = privateSubnet.Bits()
-	}
-	header := unix.IfAddrmsg{Family: uint8(familyOf(ip).domain), Prefixlen: uint8(bits), Flags: unix.IFA_F_NODAD, Index: index}
+	header := unix.IfAddrmsg{Family: uint8(familyOf(ip).domain), Prefixlen: uint8(ip.BitLen()), Flags: unix.IFA_F_NODAD, Index: index}
 	r.send("add the address "+ip.String(), unix.RTM_NEWADDR, header, func(a *netlink.AttributeEncoder) {
 		a.Bytes(unix.IFA_LOCAL, ip.AsSlice())
 	})
