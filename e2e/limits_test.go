@@ -3,8 +3,8 @@
 package e2e
 
 import (
-	"net"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"

@@ -131,14 +131,14 @@ func TestNetwork_InstancesReachOnlyWhatTheyMay(t *testing.T) {
 			}
 			eventually(t, "the caller policy applies", func() bool { return !reaches("process", "http://127.0.0.1:"+portOf("db")) })
 			for url, allowed := range map[string]string{
-				outside[0]:                             "process container trusted",
-				outside[1]:                             "process container trusted",
-				"http://process":                       "process container trusted",
+				outside[0]:                              "process container trusted",
+				outside[1]:                              "process container trusted",
+				"http://process":                        "process container trusted",
 				"http://127.0.0.1:" + portOf("trusted"): "process container trusted",
-				"http://127.0.0.1:" + portOf("db"):     "trusted",
-				database:                               "process trusted",
-				"http://" + w.ops + "/metrics":         "trusted",
-				metadata:                               "trusted",
+				"http://127.0.0.1:" + portOf("db"):      "trusted",
+				database:                                "process trusted",
+				"http://" + w.ops + "/metrics":          "trusted",
+				metadata:                                "trusted",
 			} {
 				for _, service := range []string{"process", "container", "trusted"} {
 					if got, want := reaches(service, url), strings.Contains(allowed, service); got != want {

@@ -13,6 +13,7 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 
@@ -119,12 +120,13 @@ const fileDialer = "dialer.sock"
 
 // Dial implements [driver.Group].
 func (inst *instance) Dial(ctx context.Context, _, address string) (net.Conn, error) {
-	to, err := netip.ParseAddrPort(address)
+	_, text, _ := net.SplitHostPort(address) // after an error, the text is no number
+	port, err := strconv.ParseUint(text, 10, 16)
 	if err != nil {
 		return nil, err
 	}
 	if inst.HasNetwork() {
-		return inst.DialPort(ctx, to.Port())
+		return inst.DialPort(ctx, uint16(port))
 	}
 	helper, err := unixsock.Dial(ctx, "unix", bundlePath(inst.ref.StateDir, fileDialer))
 	if err != nil {
@@ -132,7 +134,7 @@ func (inst *instance) Dial(ctx context.Context, _, address string) (net.Conn, er
 	}
 	defer helper.Close()
 	defer context.AfterFunc(ctx, func() { helper.Close() })()
-	_, err = fmt.Fprint(helper, to.Port())
+	_, err = fmt.Fprint(helper, port)
 	if err := errors.Join(err, helper.CloseWrite()); err != nil {
 		return nil, err
 	}
