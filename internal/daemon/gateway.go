@@ -130,8 +130,8 @@ func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained fun
 		internalAddress = advertised(addr, o.Advertise)
 	}
 	g.routes, err = routeclient.Open(routeclient.Config{
-		HasLocalNetworks: len(o.Listeners.LocalNetworks) > 0,
-		PeerAddress:      peerAddress, Federation: &g.federation, RegionTraffic: g.gateway.RegionTraffic,
+		LoopbackNames: len(o.Listeners.LocalNetworks) == 0,
+		PeerAddress:   peerAddress, Federation: &g.federation, RegionTraffic: g.gateway.RegionTraffic,
 		HTTPS: g.httpsReport, InternalAddress: internalAddress, HandshakeFailures: g.gateway.HandshakeFailures, TCPPorts: g.gateway.TCPPorts,
 		Name: cfg.Name, Session: session, PublicAddress: advertised(g.gateway.PublicAddr(), o.Advertise), HostAddress: g.gateway.HostAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(dir, "routes"), Servers: cfg.Servers,

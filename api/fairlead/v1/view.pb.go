@@ -273,8 +273,8 @@ type RouteHello struct {
 	Library string `protobuf:"bytes,8,opt,name=library,proto3" json:"library,omitempty"`
 	// The address of the listener for cluster-local services. Empty if there is none.
 	InternalAddress string `protobuf:"bytes,9,opt,name=internal_address,json=internalAddress,proto3" json:"internal_address,omitempty"`
-	// The public listeners serve the services' built-in names to some other machines.
-	HasLocalNetworks bool `protobuf:"varint,10,opt,name=has_local_networks,json=hasLocalNetworks,proto3" json:"has_local_networks,omitempty"`
+	// The public listeners serve the services' built-in names only to clients on loopback.
+	LoopbackNames bool `protobuf:"varint,10,opt,name=loopback_names,json=loopbackNames,proto3" json:"loopback_names,omitempty"`
 	// The address at which the gateways of other regions reach this one. Empty if there is none.
 	PeerAddress   string `protobuf:"bytes,150,opt,name=peer_address,json=peerAddress,proto3" json:"peer_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -374,9 +374,9 @@ func (x *RouteHello) GetInternalAddress() string {
 	return ""
 }
 
-func (x *RouteHello) GetHasLocalNetworks() bool {
+func (x *RouteHello) GetLoopbackNames() bool {
 	if x != nil {
-		return x.HasLocalNetworks
+		return x.LoopbackNames
 	}
 	return false
 }
@@ -4847,7 +4847,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x03ack\x18\x02 \x01(\v2\x15.fairlead.v1.RouteAckH\x00R\x03ack\x126\n" +
 	"\theartbeat\x18\x03 \x01(\v2\x16.fairlead.v1.HeartbeatH\x00R\theartbeat\x125\n" +
 	"\agoodbye\x18\x04 \x01(\v2\x19.fairlead.v1.RouteGoodbyeH\x00R\agoodbyeB\t\n" +
-	"\amessage\"\xb5\x03\n" +
+	"\amessage\"\xae\x03\n" +
 	"\n" +
 	"RouteHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -4858,9 +4858,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\tpersisted\x18\x06 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x12(\n" +
 	"\x05epoch\x18\a \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\x12\x18\n" +
 	"\alibrary\x18\b \x01(\tR\alibrary\x12)\n" +
-	"\x10internal_address\x18\t \x01(\tR\x0finternalAddress\x12,\n" +
-	"\x12has_local_networks\x18\n" +
-	" \x01(\bR\x10hasLocalNetworks\x12\"\n" +
+	"\x10internal_address\x18\t \x01(\tR\x0finternalAddress\x12%\n" +
+	"\x0eloopback_names\x18\n" +
+	" \x01(\bR\rloopbackNames\x12\"\n" +
 	"\fpeer_address\x18\x96\x01 \x01(\tR\vpeerAddress\"U\n" +
 	"\vSnapshotRef\x12.\n" +
 	"\aversion\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\aversion\x12\x16\n" +

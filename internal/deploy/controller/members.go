@@ -63,7 +63,7 @@ func (m *membership) admitGateway(ctx context.Context, g routing.GatewayState) (
 		old := m.cache.gatewayRecord(g.Name)
 		next := service.Gateway{
 			Name: g.Name, Session: g.Session, HostAddress: g.HostAddress, Public: g.PublicAddress,
-			Internal: g.InternalAddress, HasLocalNetworks: g.HasLocalNetworks, PeerListener: g.PeerAddress, PeerIP: g.PeerIP,
+			Internal: g.InternalAddress, LoopbackNames: g.LoopbackNames, PeerListener: g.PeerAddress, PeerIP: g.PeerIP,
 			Serving: g.Serving, Persisted: g.Persisted, Joined: cmp.Or(old.Value.Joined, time.Now()),
 		}
 		if old.Version != 0 && next == old.Value {

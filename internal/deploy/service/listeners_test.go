@@ -14,9 +14,9 @@ func TestGatewayListeners(t *testing.T) {
 	stopping := func(g Gateway) KnownGateway {
 		return KnownGateway{Gateway: g, State: &routing.GatewayState{Stopping: true}}
 	}
-	a := Gateway{Public: "10.0.0.1:80", PeerIP: "10.9.9.9", HasLocalNetworks: true}
-	b := Gateway{Public: "[::]:80", Internal: "0.0.0.0:81", PeerIP: "10.0.0.2", HostAddress: "10.8.8.8:7000", HasLocalNetworks: true}
-	local := Gateway{Public: "[::]:80", PeerIP: "127.0.0.1", HostAddress: "10.0.0.3:7000"}
+	a := Gateway{Public: "10.0.0.1:80", PeerIP: "10.9.9.9"}
+	b := Gateway{Public: "[::]:80", Internal: "0.0.0.0:81", PeerIP: "10.0.0.2", HostAddress: "10.8.8.8:7000"}
+	local := Gateway{Public: "[::]:80", PeerIP: "127.0.0.1", HostAddress: "10.0.0.3:7000", LoopbackNames: true}
 	for _, test := range []struct {
 		name                     string
 		gateways                 []KnownGateway
@@ -25,7 +25,7 @@ func TestGatewayListeners(t *testing.T) {
 		{"none", nil, "", "", ""},
 		{"wildcard", []KnownGateway{live(b), live(a)}, "10.0.0.1:80 10.0.0.2:80", "10.0.0.2:81", "mtls://10.8.8.8:7000"},
 		{"on the leader's machine", []KnownGateway{live(local)}, "", "", "mtls://10.0.0.3:7000"},
-		{"only loopback", []KnownGateway{live(Gateway{Public: "[::]:80", PeerIP: "127.0.0.1"})}, "127.0.0.1:80", "", ""},
+		{"only loopback", []KnownGateway{live(Gateway{Public: "[::]:80", PeerIP: "127.0.0.1", LoopbackNames: true})}, "127.0.0.1:80", "", ""},
 		{"unknown IP address", []KnownGateway{live(Gateway{Public: "[::]:80"})}, "", "", ""},
 		{"one dead", []KnownGateway{live(a), dead(b)}, "10.0.0.1:80", "10.0.0.2:81", "mtls://10.8.8.8:7000"},
 		{"one stopping", []KnownGateway{live(a), stopping(b)}, "10.0.0.1:80", "10.0.0.2:81", "mtls://10.8.8.8:7000"},

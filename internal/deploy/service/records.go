@@ -306,8 +306,8 @@ type Gateway struct {
 	Public string `json:"public"`
 	// Internal is the address that accepts requests for cluster-local services. It may be empty.
 	Internal string `json:"internal,omitempty"`
-	// HasLocalNetworks is set if the public listeners serve built-in names to some other machines.
-	HasLocalNetworks bool `json:"hasLocalNetworks,omitempty"`
+	// LoopbackNames is set if the public listeners serve built-in names only to clients on loopback.
+	LoopbackNames bool `json:"loopbackNames,omitempty"`
 	// PeerListener is the address that accepts requests from other regions. It may be empty.
 	PeerListener string `json:"peerListener,omitempty"`
 	// PeerIP is the address from which the gateway last connected to the leader.

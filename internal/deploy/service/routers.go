@@ -167,7 +167,7 @@ func GatewayListeners(gateways []KnownGateway) routing.GatewayListeners {
 // publicByName returns the public listener if it serves built-in names to the clients that can reach it, or else "".
 func (g KnownGateway) publicByName() string {
 	address, _ := g.dialable(g.Public)
-	if a, _ := netip.ParseAddrPort(address); a.Addr().IsLoopback() || g.HasLocalNetworks {
+	if a, _ := netip.ParseAddrPort(address); a.Addr().IsLoopback() || !g.LoopbackNames {
 		return g.Public
 	}
 	return ""

@@ -126,8 +126,8 @@ type GatewayState struct {
 	Library       string // self-reported program name and version
 	// InternalAddress receives requests for cluster-local services. It may be empty.
 	InternalAddress string
-	// HasLocalNetworks is set if the public listeners serve built-in names to some other machines.
-	HasLocalNetworks bool
+	// LoopbackNames is set if the public listeners serve built-in names only to clients on loopback.
+	LoopbackNames bool
 	// PeerAddress receives requests from the gateways of other regions. It may be empty.
 	PeerAddress string
 	// PeerIP is the address from which the gateway connected. It may be empty.

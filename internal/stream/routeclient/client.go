@@ -39,8 +39,8 @@ type Config struct {
 	HostAddress, PublicAddress string
 	// InternalAddress accepts requests for cluster-local services. It may be empty.
 	InternalAddress string
-	// HasLocalNetworks is set if the public listeners serve built-in names to some other machines.
-	HasLocalNetworks bool
+	// LoopbackNames is set if the public listeners serve built-in names only to clients on loopback.
+	LoopbackNames bool
 	// PeerAddress accepts requests from the gateways of other regions. It may be empty.
 	PeerAddress string
 	// Federation, if set, receives the leader's multi-region state, which is cached next to Path.

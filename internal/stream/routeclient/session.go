@@ -235,9 +235,9 @@ func (c *Client) hello() *pb.WatchRoutesRequest {
 	m := &pb.RouteHello{
 		Name: c.cfg.Name, Session: c.cfg.Session,
 		CreditAddress: c.cfg.HostAddress, PublicAddress: c.cfg.PublicAddress, InternalAddress: c.cfg.InternalAddress, Library: c.cfg.Library,
-		HasLocalNetworks: c.cfg.HasLocalNetworks,
-		PeerAddress:      c.cfg.PeerAddress,
-		Serving:          cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.latest.Epoch()),
+		LoopbackNames: c.cfg.LoopbackNames,
+		PeerAddress:   c.cfg.PeerAddress,
+		Serving:       cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.latest.Epoch()),
 	}
 	if c.rejectedIncarnation != "" { // send the epoch that made the last server outdated
 		m.Epoch = wire.EpochProto(c.latest.EpochOf(c.rejectedIncarnation))

@@ -113,7 +113,7 @@ func (gs *gatewayStream) awaitHello() (*pb.RouteHello, error) {
 func stateFromHello(h *pb.RouteHello) routing.GatewayState {
 	return routing.GatewayState{
 		Name: h.GetName(), Session: h.GetSession(), HostAddress: h.GetCreditAddress(), PublicAddress: h.GetPublicAddress(),
-		InternalAddress: h.GetInternalAddress(), HasLocalNetworks: h.GetHasLocalNetworks(), PeerAddress: h.GetPeerAddress(), Library: h.GetLibrary(),
+		InternalAddress: h.GetInternalAddress(), LoopbackNames: h.GetLoopbackNames(), PeerAddress: h.GetPeerAddress(), Library: h.GetLibrary(),
 		Connected: true,
 		Serving:   wire.Version(h.GetServing().GetVersion()), ServingDigest: h.GetServing().GetDigest(),
 		Persisted: wire.Version(h.GetPersisted().GetVersion()), Epoch: wire.Epoch(h.GetEpoch()),
