@@ -138,9 +138,9 @@ func (inst *instance) Dial(ctx context.Context, _, address string) (net.Conn, er
 	if err := errors.Join(err, helper.CloseWrite()); err != nil {
 		return nil, err
 	}
-	text, socket, err := unixsock.Receive(helper, make([]byte, 256))
+	reply, socket, err := unixsock.Receive(helper, make([]byte, 256))
 	if socket == nil {
-		return nil, cmp.Or(err, errors.New(string(text)))
+		return nil, cmp.Or(err, errors.New(string(reply)))
 	}
 	defer socket.Close()
 	return net.FileConn(socket)
