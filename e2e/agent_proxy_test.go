@@ -168,7 +168,7 @@ func TestAgentProxy_ServesAMachine(t *testing.T) {
 	t.Log("with control down, the proxy reaches a service that only the agent's other clients have used")
 	f.must("deploy", "mail", "--", testapp)
 	socket := filepath.Join(dir, "data", "agent.sock")
-	m.await(shopUser, "curl -sS --unix-socket "+socket+" 'http://agent/v1/resolve/mail?wait=1s'", "mail-00001")
+	m.await("0", "curl -sS --unix-socket "+socket+" 'http://agent/v1/resolve/mail?wait=1s'", "mail-00001")
 	f.control.kill()
 	m.await(shopUser, "curl -sS http://mail", "mail-00001")
 
