@@ -23,7 +23,7 @@ x-base: &base {image: IMAGE}
 services:
   silent: # nothing says that it has a port
     <<: *base
-    command: /testapp -listen :3000
+    command: sh -c '/testapp -listen 127.0.0.1:3001 & exec /testapp -listen :3000'
     healthcheck: {test: "curl -sf http://127.0.0.1:3000", interval: 1s}
   both:
     <<: *base
@@ -71,7 +71,7 @@ func TestCompose_ServicesAreCalledOnAnyPort(t *testing.T) {
 			t.Errorf("curl %s: %s", arguments, r.all())
 		}
 	}
-	for _, c := range [][2]string{
+	for _, c := range [][2]string{ // a loopback port, and callers outside the application
 		{"shop-client", "http://silent:3001"}, {"stranger", "http://shop-silent:3000"}, {"stranger", "http://shop-rpc:9090"},
 	} {
 		if r := call(c[0], c[1]); r.code == 0 {
@@ -105,7 +105,7 @@ func TestExclusiveHandover_HeldConnectionsDoNotDelayIt(t *testing.T) {
 	w.must("expose", "db", "--tcp-port", public)
 	w.start("port-forward", "db", local)
 	caller := w.deployCaller("web")
-	for _, command := range []string{"deploy db --env V=2", "restart db", "stop db"} {
+	for _, command := range []string{"deploy db --env V=2", "restart db", "delete db"} {
 		var held []net.Conn
 		for _, address := range []string{"127.0.0.1:" + public, "127.0.0.1:" + local, caller} {
 			route{address, "db"}.waitFor(t, http.StatusOK, "db-0000")

@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
@@ -75,6 +76,7 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	if sv.ctx.Err() != nil {
 		return // the next host process resumes the stop
 	}
+	sv.disconnectClients(inst)
 	stop, held := inst.proc.Terminate, inst.pod != nil && kube.Hold(inst.rec.Assignment.Template) > time.Second
 	awaited := held && sv.table.delaysHandover(inst, reason)
 	sv.table.mu.Lock()
@@ -88,6 +90,18 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	sv.table.mu.Unlock()
 	if err := stop(); err != nil {
 		sv.log.Error("cannot terminate an instance", "instance", inst.rec.ID, "error", err)
+	}
+}
+
+// disconnectClients ends the connections that remain after the drain of an exclusive TCP service. A database may wait for
+// its clients to leave, and would be killed at the end of its grace period.
+func (sv *supervisor) disconnectClients(inst *instance) {
+	t, network := inst.rec.Assignment.Template, driver.NetworkOf(inst.proc)
+	if network == nil || t.Protocol != view.TCP || !t.Exclusive() {
+		return
+	}
+	if err := network.Disconnect(); err != nil {
+		sv.log.Warn("cannot disconnect the clients of a stopping instance", "instance", inst.rec.ID, "error", err)
 	}
 }
 

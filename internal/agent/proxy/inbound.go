@@ -224,6 +224,9 @@ func (in *inbound) dialPod(ctx context.Context, _ int) (net.Conn, error) {
 func (in *inbound) dialLoopback(ctx context.Context, port int) (net.Conn, error) {
 	address, _ := netip.ParseAddrPort(in.backend) // without a main port, the dial fails
 	if port != 0 {
+		if !slices.Contains(in.further.Ports, uint32(port)) {
+			return nil, errors.New("it has no network of its own, so a port that it has not declared may be another program's")
+		}
 		address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(port))
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address.String())

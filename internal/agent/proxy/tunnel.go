@@ -2,10 +2,8 @@ package proxy
 
 import (
 	"context"
-	"errors"
 	"net"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -52,7 +50,7 @@ const startTime = 30 * time.Second
 func (in *inbound) dialFurtherPort(ctx context.Context, port int) (net.Conn, error) {
 	for {
 		conn, err := in.dial(ctx, port)
-		starting := errors.Is(err, syscall.ECONNREFUSED) && time.Since(in.further.attached) < startTime
+		starting := err != nil && time.Since(in.further.attached) < startTime
 		if !starting || !retry.Sleep(ctx, 50*time.Millisecond) {
 			return conn, err
 		}

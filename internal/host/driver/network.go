@@ -13,6 +13,8 @@ type Networked interface {
 	HasNetwork() bool
 	// DialPort connects to a port of the instance, whether or not that is open on the machine. Port 0 is its main port.
 	DialPort(ctx context.Context, port uint16) (net.Conn, error)
+	// Disconnect resets the connections that clients outside the instance have to any of its ports.
+	Disconnect() error
 	// HasLocalClient reports whether its main port has a connection in a state. Those of the machine's gateways and
 	// agents are visible only in the instance's network.
 	HasLocalClient(state sockdiag.State) bool

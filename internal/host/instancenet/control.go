@@ -10,14 +10,16 @@ import (
 	"syscall"
 
 	"github.com/fairlead-platform/fairlead/internal/base/unixsock"
+	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
 )
 
 // This file lets the host and its agent into an instance's network, which they cannot enter without root.
 
 // The requests to [Config.ControlSocket]. An instance may be older than its host, so their meaning must not change.
 const (
-	requestPublish = "publish"
-	requestDial    = "dial " // a port follows
+	requestPublish    = "publish"
+	requestDisconnect = "disconnect"
+	requestDial       = "dial " // a port follows
 )
 
 // Dial connects to a port in the network that has the given [Config.ControlSocket]. Port 0 stands for [Config.Target].
@@ -39,9 +41,22 @@ func Publish(ctx context.Context, controlSocket string) error {
 	return err
 }
 
+// Disconnect resets the connections of the instance's clients.
+func Disconnect(ctx context.Context, controlSocket string) error {
+	link, err := unixsock.Dial(ctx, "unixpacket", controlSocket)
+	if err != nil {
+		return err
+	}
+	_, err = unixsock.Ask(ctx, link, requestDisconnect)
+	return err
+}
+
 func (n *Network) answer(ctx context.Context, _ *net.UnixConn, request string) (unixsock.Reply, error) {
 	if request == requestPublish {
 		return unixsock.Reply{}, n.publisher.update()
+	}
+	if request == requestDisconnect {
+		return unixsock.Reply{}, n.ns.do(func() error { return sockdiag.AbortMarked(clientMark) })
 	}
 	text, isDial := strings.CutPrefix(request, requestDial)
 	port, err := strconv.ParseUint(text, 10, 16)
@@ -52,10 +67,13 @@ func (n *Network) answer(ctx context.Context, _ *net.UnixConn, request string) (
 	return unixsock.Reply{Conn: conn}, err
 }
 
-// dialPort connects to the program's listener on a port, whichever address that has.
+// dialPort connects to the program's listener on a port, whichever address that has. As under Docker, a container's
+// loopback listeners are its own, and it must not take a client for one of its processes, which it may trust.
 func (n *Network) dialPort(ctx context.Context, port uint16) (net.Conn, error) {
 	wanted := n.cfg.Target
-	if port != 0 {
+	if port != 0 && n.cfg.Container {
+		wanted = netip.AddrPortFrom(OwnIP, port)
+	} else if port != 0 {
 		wanted = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), port)
 	}
 	listeners, err := n.ns.listeners(wanted.Port())
@@ -69,7 +87,8 @@ func (n *Network) dialPort(ctx context.Context, port uint16) (net.Conn, error) {
 		}
 	}
 	for _, l := range listeners { // the program may have resolved its host name, or localhost
-		if port != 0 && !IsRelay(l) {
+		private := IsRelay(l) || n.cfg.Container && (l.Addr().IsLoopback() || l.Addr().IsUnspecified())
+		if port != 0 && !private {
 			return asConn(n.ns.dial(ctx, netip.Addr{}, l))
 		}
 	}

@@ -66,6 +66,9 @@ func (ns *Namespace) do(f func() error) error {
 	return <-result
 }
 
+// clientMark tells the connections that come from outside the instance from those between its own processes.
+const clientMark = 0x666c
+
 // dial connects to an address in the namespace. The peer sees the address from, if that is valid.
 func (ns *Namespace) dial(ctx context.Context, from netip.Addr, to netip.AddrPort) (*net.TCPConn, error) {
 	var inside int
@@ -77,6 +80,9 @@ func (ns *Namespace) dial(ctx context.Context, from netip.Addr, to netip.AddrPor
 		return nil, err
 	}
 	defer unix.Close(inside)
+	if err := unix.SetsockoptInt(inside, unix.SOL_SOCKET, unix.SO_MARK, clientMark); err != nil {
+		return nil, os.NewSyscallError("setsockopt", err)
+	}
 	dialer := net.Dialer{KeepAlive: -1, Control: control(func(fd int) error {
 		return os.NewSyscallError("dup3", unix.Dup3(inside, fd, unix.O_CLOEXEC)) // replaces the dialer's own socket
 	})}

@@ -106,6 +106,13 @@ func (inst *Instance) DialPort(ctx context.Context, port uint16) (net.Conn, erro
 	return instancenet.Dial(ctx, NetworkSocket(inst.ref.StateDir), port)
 }
 
+// Disconnect resets the connections of the clients of an instance that has a network.
+func (inst *Instance) Disconnect() error {
+	ctx, cancel := context.WithTimeout(context.Background(), publishTimeout)
+	defer cancel()
+	return instancenet.Disconnect(ctx, NetworkSocket(inst.ref.StateDir))
+}
+
 // Publish opens the instance's port on the machine, which must be done before anyone is told that it listens.
 func (inst *Instance) Publish() error {
 	if !inst.HasNetwork() {

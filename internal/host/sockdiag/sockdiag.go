@@ -27,9 +27,10 @@ const (
 
 // diagSocketID is struct inet_diag_sockid. Its ports are big-endian.
 type diagSocketID struct {
-	Port, _ [2]byte
-	Addr, _ [16]byte
-	_       [3]uint32
+	Port, PeerPort [2]byte
+	Addr, PeerAddr [16]byte
+	Interface      uint32
+	Cookie         [2]uint32
 }
 
 // diagRequest is a netlink header and struct inet_diag_req_v2.
@@ -56,47 +57,55 @@ func Query(state State, port uint16) ([]Socket, error) {
 		return nil, err
 	}
 	defer unix.Close(fd)
+	var found []Socket
+	err = dump(fd, state, port, func(r diagReply, _ []byte) { found = append(found, r.socket()) })
+	return found, err
+}
+
+// dump calls visit for each socket that [Query] would return.
+func dump(fd int, state State, port uint16, visit func(r diagReply, attributes []byte)) error {
 	req := diagRequest{Protocol: unix.IPPROTO_TCP, States: 1 << state}
 	req.Header = unix.NlMsghdr{
 		Len: uint32(binary.Size(req)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST | unix.NLM_F_DUMP,
 	}
 	binary.BigEndian.PutUint16(req.ID.Port[:], port)
-	var found []Socket
 	for _, req.Family = range []uint8{unix.AF_INET, unix.AF_INET6} {
-		b, _ := binary.Append(nil, binary.NativeEndian, req) // cannot fail for a type of fixed size
-		if _, err := unix.Write(fd, b); err != nil {
-			return nil, err
-		}
-		if found, err = appendDiagReplies(found, fd); err != nil {
-			return nil, err
+		if err := exchange(fd, req, visit); err != nil {
+			return err
 		}
 	}
-	return found, nil
+	return nil
 }
 
-func appendDiagReplies(found []Socket, fd int) ([]Socket, error) {
+// exchange sends a request, and calls visit for each socket in the response.
+func exchange(fd int, req diagRequest, visit func(r diagReply, attributes []byte)) error {
+	b, _ := binary.Append(nil, binary.NativeEndian, req) // cannot fail for a type of fixed size
+	if _, err := unix.Write(fd, b); err != nil {
+		return err
+	}
 	buf := make([]byte, 8<<10)
 	for {
 		n, err := unix.Read(fd, buf)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		messages, err := syscall.ParseNetlinkMessage(buf[:n])
 		if err != nil {
-			return nil, err
+			return err
 		}
 		for _, m := range messages {
 			if m.Header.Type != unix.SOCK_DIAG_BY_FAMILY { // the end or an error, with a negated errno
 				if code := int32(binary.NativeEndian.Uint32(m.Data)); code < 0 {
-					return nil, syscall.Errno(-code)
+					return syscall.Errno(-code)
 				}
-				return found, nil
+				return nil
 			}
 			var r diagReply
-			if _, err := binary.Decode(m.Data, binary.NativeEndian, &r); err != nil {
-				return nil, err
+			size, err := binary.Decode(m.Data, binary.NativeEndian, &r)
+			if err != nil {
+				return err
 			}
-			found = append(found, r.socket())
+			visit(r, m.Data[size:])
 		}
 	}
 }
