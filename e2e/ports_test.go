@@ -25,9 +25,10 @@ services:
     <<: *base
     command: sh -c '/testapp -listen 127.0.0.1:3001 & exec /testapp -listen :3000'
     healthcheck: {test: "curl -sf http://127.0.0.1:3000", interval: 1s}
-  both:
+  both: # it needs its own name before it is ready
     <<: *base
-    command: sh -c 'LABEL=one /testapp -listen :4001 & LABEL=two exec /testapp -listen :4002'
+    command: sh -c 'LABEL=one /testapp -listen both:4001 & LABEL=two exec /testapp -listen both:4002'
+    healthcheck: {test: "curl -sf http://both:4002", interval: 1s}
   rpc:
     <<: *base
     command: sh -c '/testapp -listen :9090 & exec /testapp -h2c -listen :7233'

@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
@@ -66,6 +67,7 @@ func (a *Application) FitPorts(s *manifest.Service, deployed service.Template) (
 			t.AllPorts, t.AllPortsCallers = false, nil
 		}
 		if isPool {
+			maps.DeleteFunc(t.ServiceAliases, func(_, target string) bool { return target == s.Name })
 			t.Kind, t.Protocol, t.MTLS, t.AllPorts = service.PoolWorkload, "", false, false
 			delete(t.Env, "PORT")
 		}

@@ -120,7 +120,7 @@ shop-web instances = 2
 shop-web host names = shop.example.com
 shop-web release command = ./check
 shop-web depends on = shop-main-db shop-migrate
-shop-web service aliases = main_db=shop-main-db pg=shop-main-db redis=shop-redis
+shop-web service aliases = main_db=shop-main-db pg=shop-main-db redis=shop-redis web=shop-web
 shop-web env DEBUG = no
 shop-web env DATABASE_URL =
 shop-web.env DATABASE_URL = postgres://db:hunter2@main_db/shop
@@ -146,7 +146,7 @@ shop-main-db ready timeout = 10m45s
 shop-redis port = 6379
 shop-redis mTLS = required
 shop-web mTLS =
-shop-redis service aliases =
+shop-redis service aliases = redis=shop-redis
 shop-debug kind =`,
 		problems: "Differs services.main_db.ports\nDiffers services.web.ports",
 	}, {

@@ -350,16 +350,18 @@ func (t *translator) reportUnserved(w *workload) {
 	}
 }
 
-// aliases returns the host names that w needs besides those that its application gives it. It also lists the services
-// that w is known to call, so that their names never reach another service, even before they are deployed. It lists
-// no more than that, because a change restarts w.
+// aliases returns the host names that w needs besides those that its application gives it. It also lists w and the
+// services that it is known to call, so that their names never reach another service, even before they are deployed.
+// It lists no more than that, because a change restarts w.
 func (t *translator) aliases(w *workload) object {
 	aliases := object{}
 	for host, to := range t.hosts(w) {
 		_, depends := w.DependsOn[to.Name]
 		calls := slices.ContainsFunc(w.calls, func(c call) bool { return c.host == host })
 		implied := t.application+"-"+strings.ReplaceAll(host, "_", "-") == to.name || host == to.name
-		if to.kind == service.ServiceWorkload && (depends || calls || !implied && w.server.port == 0) {
+		needed := to == w || depends || calls
+		mayBeNeeded := !implied && w.server.port == 0
+		if to.kind == service.ServiceWorkload && (needed || mayBeNeeded) {
 			aliases[host] = to.name
 		}
 	}

@@ -133,7 +133,7 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, error) {
 	c := spec.Template.Container
 	net := chooseNetwork(c, img.Config, spec.Addr)
-	net.Names = spec.Network.Names
+	net.Names, net.OwnNames = spec.Network.Names, ownNames(spec)
 	block, err := d.blockOf(spec.UserNumber)
 	if err != nil {
 		return bundle{}, err

@@ -29,6 +29,20 @@ type network struct {
 	Loopback bool
 	// Names means that the agent answers its lookups.
 	Names bool
+	// OwnNames resolve to the container's own address.
+	OwnNames []string
+}
+
+// ownNames returns the aliases by which a service that has all ports calls itself. As under Compose, they lead to the
+// container, which can then listen on them, and use them before it is ready.
+func ownNames(spec driver.Spec) (names []string) {
+	for alias, target := range spec.Template.ServiceAliases {
+		if spec.Template.AllPorts && target == spec.Workload {
+			names = append(names, alias)
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // config returns the description of the network for its relay.
@@ -109,6 +123,9 @@ func (n network) files(hostname string) map[string]string {
 		resolvConf = instancenet.ResolvConf(resolvConf)
 	} else {
 		resolvConf = append([]byte("nameserver "+instancenet.HostNameServer.String()+"\n"), resolvConf...)
+	}
+	for _, name := range n.OwnNames {
+		hosts = append([]byte(instancenet.OwnIP.String()+" "+name+"\n"), hosts...)
 	}
 	return map[string]string{
 		fileHostname:   hostname + "\n",
