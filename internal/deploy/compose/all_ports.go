@@ -23,8 +23,11 @@ func (t *translator) addAllPorts(w *workload, settings object) {
 	if w.port == 0 && !w.mayBeWorker && portVariable().MatchString(strings.Join(w.commandLine(), " ")) {
 		return // it lets the host choose its port, to which every number then leads
 	}
-	settings["allPorts"] = true
 	settings.set("furtherPorts", t.furtherPorts(w))
+	if w.asksForPods() && !w.mayBeWorker {
+		return
+	}
+	settings["allPorts"] = true
 	if peers := t.peersOf(w); w.public && len(peers) < len(t.workloads) { // a private service's policy lists them
 		settings["allPortsCallers"] = peers
 	}
@@ -46,6 +49,12 @@ func (t *translator) furtherPorts(w *workload) (ports []int) {
 	}
 	slices.Sort(ports)
 	return slices.DeleteFunc(slices.Compact(ports), func(port int) bool { return port == 0 || port == w.port })
+}
+
+// asksForPods reports whether the file itself gives w a Kubernetes runtime. [Application.FitPorts] handles any other.
+func (w *workload) asksForPods() bool {
+	runtime, _ := w.ext.Settings["runtime"].(string)
+	return service.Template{Runtime: runtime}.KubernetesRuntime() != ""
 }
 
 // serves reports whether anything shows that w listens on a port.

@@ -22,6 +22,7 @@ func TestFitPorts(t *testing.T) {
 		"a new worker":                     {worker, service.Template{}, "service, all ports true"},
 		"a worker that is a deployed pool": {worker, service.Template{Kind: service.PoolWorkload, Container: container}, "pool, all ports false"},
 		"a worker on Kubernetes":           {onPods, service.Template{}, "pool, all ports false"},
+		"a service on Kubernetes":          {`{image: a, x-fairlead: {kind: service, runtime: east}}`, service.Template{}, "service, all ports false"},
 		"a new service without a port":     {portless, service.Template{}, "service, all ports true"},
 		"one that already listens on PORT": {portless, service.Template{Container: container}, "service, all ports false"},
 	} {

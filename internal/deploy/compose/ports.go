@@ -275,7 +275,8 @@ func (t *translator) choosePort(w *workload) {
 	expectsProxy := t.expectsProxy(w)
 	serves := w.ext.Kind == "service" || wantsPublic || expectsProxy || w.ext.Port+w.server.port+len(declared)+len(calls) > 0 ||
 		t.runsDefault(w) && t.hasDependent(w, "")
-	if w.kind != service.JobWorkload && w.ext.Kind == "pool" {
+	podWorker := !serves && w.asksForPods() && !t.hasDependent(w, "")
+	if w.kind != service.JobWorkload && (w.ext.Kind == "pool" || podWorker) {
 		w.kind = service.PoolWorkload
 	}
 	if w.kind != service.ServiceWorkload {
