@@ -17,9 +17,9 @@ index, count = int(os.environ["CLOUD_RUN_TASK_INDEX"]), int(os.environ["CLOUD_RU
 open("scratch", "x").close()  # each attempt has its own copy of the directory
 if index == 1 and os.environ["CLOUD_RUN_TASK_ATTEMPT"] == "0":
     os._exit(1)
-print(sum(range(index, 10, count)), open("key").read())
+print(sum(range(index, 10, count)), open("key").read().upper())
 `))
 	w.must("secret", "set", "key", "--from-file", writeProgram(t, "key", "hunter2"))
 	w.must("job", "deploy", "sum", "--tasks", "2", "--source", dir, "--secret", "./key=key", "--wait", "--", "python3", "main.py")
-	w.expectLines([]string{"[task 0] 20 hunter2", "[task 1, retry 1] 25 hunter2"}, "logs", "sum")
+	w.expectLines([]string{"[task 0] 20 HUNTER2", "[task 1, retry 1] 25 HUNTER2"}, "logs", "sum")
 }

@@ -257,7 +257,7 @@ fairlead: {source: .}
 		t.Errorf("want one generation, a schedule and no run, got %v", &job)
 	}
 	w.must("job", "run", "export", "--wait")
-	w.expectLines([]string{"full postgres://db job.yaml"}, "logs", "export", "--task", "1")
+	w.expectLines([]string{"full [redacted] job.yaml"}, "logs", "export", "--task", "1")
 }
 
 func testJobBadInput(t *testing.T, w *fixture) {

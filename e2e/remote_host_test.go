@@ -121,7 +121,7 @@ func TestSecrets_RotateAndStayPrivate(t *testing.T) {
 	}
 	p.must("deploy", "shop")
 	p.awaitEnv("shop", "SEEN=hunter2-b hunter2-b")
-	p.must("rollback", "shop")
+	p.must("rollback", "shop", "--old-secrets")
 	p.awaitEnv("shop", "SEEN=hunter2-a hunter2-a")
 	assertNoFileContains(t, p.data, password)
 

@@ -114,7 +114,7 @@ func TestSidecars(t *testing.T) {
 	}
 	up = w.up(flags...)
 	pid := restarts(0)
-	shows("[collector] hello-from-a-secret", "logs", "web")
+	shows("[collector] [redacted]", "logs", "web")
 	shows(busybox.Digest, "explain", "web", "-o", "json")
 	shows("hello-from-a-secret", "exec", "web", "-c", "collector", "--", "wget", "-qO-", "http://web")
 	shows("hello-from-a-secret", "run", "web", "--", "wget", "-qO-", "127.0.0.1:8888")

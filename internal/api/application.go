@@ -38,6 +38,11 @@ func (a *applicationAPI) RollbackApplication(ctx context.Context, req *pb.Rollba
 			return errcode.New(errcode.NotFound, "run `fairlead get` to list services", "application %s has no workloads that you may deploy", name)
 		}
 		plan, err := members.PlanRollback(name)
+		if err == nil && !req.GetOldSecrets() {
+			if err := a.writer.RenewSecrets(b.ctx, name, plan); err != nil {
+				return err
+			}
+		}
 		out.Workloads = nil
 		for _, u := range plan {
 			result, err := b.undo(u)
@@ -76,7 +81,8 @@ func (b *batch) undo(u service.Undo) (*pb.WorkloadRollback, error) {
 		out.Revision = u.History[u.Back].Revision
 		request = &pb.RollbackServiceRequest{Service: u.Name, To: out.Revision}
 	}
-	out.Warnings = conditionsProto(u.History[0].Template.SecretsRolledBack(*u.History[u.Back].Template, u.Name, false))
+	out.RenewedSecrets = u.Renewal.Secrets
+	out.Warnings = conditionsProto(u.History[0].Template.SecretsRolledBack(u.Restored(), u.Name, false))
 	return out, b.change(kind.Noun()+" "+u.Name, procedure, request, noDetails, stage)
 }
 

@@ -56,6 +56,9 @@ func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			return nil, err
 		}
 		resp, err := next(a.scopeArtifacts(ctx), req)
+		if err == nil && !user.deploysAnything() {
+			user.hideCredentials(ctx, resp.Any().(proto.Message), "")
+		}
 		if err != nil || rule.Scope != rpcauth.FilteredScope {
 			return resp, err
 		}

@@ -198,7 +198,7 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *fairleadv1.Rollba
 		return moved, err
 	}
 	generation, choice, err := a.writer.Rollback(ctx, desiredStateRequest(ctx, req), desired.RollbackOptions{
-		To: req.GetTo(), ExpectedRevision: req.GetExpectedRevision(), DryRun: req.GetDryRun(),
+		To: req.GetTo(), ExpectedRevision: req.GetExpectedRevision(), DryRun: req.GetDryRun(), OldSecrets: req.GetOldSecrets(),
 		Check: func(revision string) error {
 			err := a.checkMTLSTraffic(ctx, req.GetService(), []*fairleadv1.TrafficTarget{{Revision: revision, Percent: 100}})
 			if e, ok := errors.AsType[*errcode.Error](err); ok {
@@ -209,7 +209,7 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *fairleadv1.Rollba
 	})
 	return &fairleadv1.RollbackServiceResponse{
 		Generation: generation, Revision: choice.Revision, Reason: choice.Reason, ReasonCode: string(choice.Code), Warm: choice.Warm,
-		Warnings: conditionsProto(choice.Warnings),
+		Warnings: conditionsProto(choice.Warnings), RenewedSecrets: choice.RenewedSecrets,
 	}, err
 }
 

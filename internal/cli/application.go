@@ -228,7 +228,7 @@ func (inv *invocation) mentionSiblings(cl *client, before *pb.Service, target st
 
 // rollBackApplication undoes the application's latest release, and waits for each workload.
 func (cmd *rollbackCmd) rollBackApplication(c *invocation, cl *client) error {
-	resp, err := cl.RollbackApplication(c.ctx, &pb.RollbackApplicationRequest{Application: cmd.App, DryRun: cmd.DryRun})
+	resp, err := cl.RollbackApplication(c.ctx, &pb.RollbackApplicationRequest{Application: cmd.App, DryRun: cmd.DryRun, OldSecrets: cmd.OldSecrets})
 	if err != nil {
 		return apiError(err)
 	}
@@ -260,7 +260,13 @@ func (cmd *rollbackCmd) rollBackApplication(c *invocation, cl *client) error {
 func rollbackText(w *pb.WorkloadRollback) string {
 	switch w.GetKeptReason() {
 	case "":
-		return "returns to " + cmp.Or(w.GetRevision(), "its previous template")
+		text := "returns to " + cmp.Or(w.GetRevision(), "its previous template")
+		if secrets := w.GetRenewedSecrets(); len(secrets) > 0 {
+			text += ", " + renewalText(secrets)
+		}
+		return text
+	case string(service.KeptSecretsOnly):
+		return "is left as it is, because only the values of its secrets changed"
 	case string(service.KeptReturned):
 		return "already runs " + cmp.Or(w.GetRevision(), "its previous template")
 	case string(service.KeptCanceled):

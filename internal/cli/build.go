@@ -72,11 +72,15 @@ func newImageSource(dir, archive string, b image.Build) (*imageSource, error) {
 	return &imageSource{archive, b}, err
 }
 
-// check returns an error if the source's files do not exist. It fills in the default Dockerfile.
+// check returns an error if the source's files do not exist, or include credentials. It fills in the default Dockerfile.
 func (s *imageSource) check() (err error) {
 	if s.archive == "" {
-		s.build, err = s.build.Check()
-	} else if _, err = os.Stat(s.archive); err != nil {
+		if s.build, err = s.build.Check(); err != nil {
+			return err
+		}
+		return checkBuildContext(s.build)
+	}
+	if _, err = os.Stat(s.archive); err != nil {
 		err = naming.Invalidf("specify an OCI or Docker archive, or an OCI layout", "cannot read the image: %v", err)
 	}
 	return err

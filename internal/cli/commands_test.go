@@ -348,7 +348,7 @@ func TestOutput_KeysAreStable(t *testing.T) {
 		{"discovery history hello", "incompleteReason policies transitions"},
 		{"get hello --settings", "managed name problems service serviceStatus set state updatedAt updatedBy version"},
 		{"discovery flaps hello", "changes observing quarantines service"},
-		{"rollback hello --to hello-00001 --dry-run", "generation reason reasonCode revision warm warnings"},
+		{"rollback hello --to hello-00001 --dry-run", "generation reason reasonCode renewedSecrets revision warm warnings"},
 	}, clusterCommands...) {
 		p.wantKeys(t, r[0], r[1])
 	}

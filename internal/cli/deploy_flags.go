@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -39,7 +40,7 @@ func parseIfGiven[T any](setting *T, name string, flag *string, parse func(strin
 
 type programFlags struct {
 	buildFlags
-	Source *string `placeholder:"DIR" help:"Upload a directory, except what its .fairleadignore lists, and run the command in it. An empty value removes it."`
+	Source *string `placeholder:"DIR" help:"Upload a directory, except credentials and what its .fairleadignore lists, and run the command in it. An empty value removes it."`
 	Image  *string `placeholder:"IMAGE" help:"Run a container image. Its tag is resolved each time that this flag is given. A path such as ./app.tar, oci-archive:PATH or docker-archive:PATH uploads an archive or OCI layout. An empty value removes it."`
 
 	Entrypoint *string `placeholder:"PROGRAM" help:"Replace the image's entrypoint and default arguments. An empty value restores them."`
@@ -48,6 +49,8 @@ type programFlags struct {
 	Dir    *string  `placeholder:"DIR" help:"Working directory in the source, container or host. Default: the source directory, the image's, or an empty one."`
 	User   *string  `placeholder:"USER" help:"User that the instances run as."`
 	Volume []string `sep:"none" placeholder:"NAME:PATH[:ro|:shared]" help:"Mount a volume, which is created unless hosts declare it; PATH- removes the mount. Without an image, PATH is relative to the working directory. Unless it is read-only or shared, it allows one writer: one instance, with an exclusive handover. May be repeated."`
+
+	IgnoreImageVolume []string `sep:"none" placeholder:"PATH" help:"Accept that the files in the image's VOLUME at or below PATH are lost when an instance exits. May be repeated. Replaces the earlier list; an empty value clears it."`
 
 	port *int // a flag that only services have
 }
@@ -64,12 +67,18 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 			return naming.Invalidf("other programs listen on $PORT, and use the host's files directly",
 				"--entrypoint, --port and --pull-secret need --image")
 		}
+		if f.IgnoreImageVolume != nil {
+			return naming.Invalidf("", "--ignore-image-volume needs --image")
+		}
 		if len(words) > 0 {
 			t.Command, t.Artifact = slices.Clone(words), ""
 		}
 		return editVolumes(t, f.Volume)
 	}
 	setIfGiven(&t.Container.Port, f.port)
+	if f.IgnoreImageVolume != nil {
+		t.Container.IgnoredVolumes = nonEmpty(f.IgnoreImageVolume)
+	}
 	_ = t.EditContainers(func(_ string, c *service.Template) error { // as in a manifest, they share the secret
 		setIfGiven(&c.Container.PullSecret, f.PullSecret)
 		return nil
@@ -121,6 +130,11 @@ func (f programFlags) selectProgram(t *service.Template, source string) error {
 		return naming.Invalidf("choose one", "cannot use both --image and --source")
 	}
 	if (image != "") != t.IsContainer() {
+		if len(t.Volumes) > 0 && len(f.Volume) == 0 {
+			v := t.Volumes[0]
+			return naming.Invalidf("mount it again with --volume "+v.Name+":PATH, or remove it with --volume "+v.Path+"-",
+				"a change between a process and an image would leave the volume %s unmounted", v.Name)
+		}
 		t.Command, t.Artifact, t.Source, t.Container, t.Volumes = nil, "", "", service.Container{}, nil
 		t.Dir, t.User, t.SourceParts = "", "", nil
 	}
@@ -146,7 +160,7 @@ func nonEmpty(list []string) []string {
 
 type environmentFlags struct {
 	Env     []string `sep:"none" placeholder:"K=V" help:"Set an environment variable; K- removes it. May be repeated."`
-	EnvFile []string `sep:"none" placeholder:"FILE" help:"Set a .env file's variables, unexpanded, except PORT. --env takes precedence. Repeatable."`
+	EnvFile []string `sep:"none" placeholder:"FILE" help:"Set a .env file's variables, read as Compose does, except PORT. --env takes precedence. Repeatable."`
 	Secret  []string `sep:"none" placeholder:"ENV|PATH=SECRET" help:"Deliver the secret NAME[/KEY][:VERSION] as a variable, or as a file if the target contains a slash; ENV- or PATH- removes it. May be repeated."`
 
 	SecretEnv []string `sep:"none" placeholder:"NAME[:VERSION]" help:"Make each key a variable; NAME- removes them. --env and --secret win. Repeatable."`
@@ -155,18 +169,18 @@ type environmentFlags struct {
 func (f environmentFlags) apply(t *service.Template) error {
 	env := map[string]string{}
 	maps.Copy(env, t.Env)
+	var fromFiles map[string]string
 	for _, file := range f.EnvFile {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			return naming.Invalidf("", "cannot read --env-file: %v", err)
 		}
-		values, err := parseEnvFile(file, text)
-		if err != nil {
+		if fromFiles, err = compose.ReadVariables(file, text, os.Environ(), fromFiles); err != nil {
 			return err
 		}
-		delete(values, "PORT") // usual in such files, but chosen by the host
-		maps.Copy(env, values)
 	}
+	delete(fromFiles, "PORT") // usual in such files, but chosen by the host
+	maps.Copy(env, fromFiles)
 	if err := editMap(env, "--env", f.Env); err != nil {
 		return err
 	}

@@ -106,10 +106,10 @@ func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 	}
 }
 
-func TestDeployFlags_EnvFileKeepsDollarSigns(t *testing.T) {
+func TestDeployFlags_EnvFileKeepsQuotedDollarSigns(t *testing.T) {
 	const value = "pa$SWORD:$(PORT)"
 	file := filepath.Join(t.TempDir(), ".env")
-	if err := os.WriteFile(file, []byte("A="+value+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("A='"+value+"'\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	var got service.Template

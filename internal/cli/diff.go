@@ -66,7 +66,7 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 		return r.GetService() == nil || proto.Size(r.GetService()) > 0
 	})
 	if err = apiError(err); onlyWorkloads && errcode.HasReason(err, errcode.ReasonPermissionDenied) {
-		fmt.Fprintln(c.env.Stderr, "warning: only the templates are compared:", sanitize(err.Error()))
+		fmt.Fprintln(c.env.Stderr, "warning: only the templates are compared, without any credentials that you may not read:", sanitize(err.Error()))
 		return nil, true, nil
 	}
 	set.printDeployedAccess(c, resp)

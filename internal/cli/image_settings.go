@@ -5,20 +5,19 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
-
-// warningTimeout limits the delay that reading an image adds to a deploy, if it can only result in a warning.
-const warningTimeout = 3 * time.Second
 
 // imageUser is the request for a service, pool or job that may run an image.
 type imageUser struct {
@@ -70,21 +69,16 @@ func (set manifestSet) useImages(c *invocation, cl *client) error {
 	return c.useImages(cl, &set, users...)
 }
 
-// useImages gives the workloads that come from a Compose file what their images declare. For others, it only warns
-// about a new image's volumes. set is nil unless they come from manifests. Their images must have been uploaded.
+// useImages gives the workloads that come from a Compose file what their images declare. For others, it checks
+// that the images' volumes are mounted. set is nil unless they come from manifests. Their images must have been uploaded.
 func (inv *invocation) useImages(cl *client, set *manifestSet, users ...imageUser) error {
 	reader := imageReader{cl: cl, known: map[[2]string]*pb.InspectedImage{}}
-	flag := "--volume NAME:%s"
-	if set != nil {
-		flag = "a volumeMount at %s"
-	}
 	for _, u := range users {
 		t, deployed := workloadpb.TemplateFromProto(*u.template), workloadpb.TemplateFromProto(u.deployed)
-		pinned := t.Container.PinnedImage()
-		same := strings.Contains(pinned, "@") && pinned == deployed.Container.PinnedImage()
+		same, fromCompose := sameImage(t, deployed), set != nil && set.compose != nil
 		switch {
-		case !t.IsContainer() || same && (set == nil || set.compose == nil):
-		case compose.Made(t):
+		case !t.IsContainer():
+		case compose.Made(t) && (fromCompose || !same):
 			change := compose.ImageChange{Name: u.name, Deployed: deployed, Template: t, Fits: u.fits}
 			for _, other := range users {
 				if other.name != u.name {
@@ -94,7 +88,7 @@ func (inv *invocation) useImages(cl *client, set *manifestSet, users ...imageUse
 			var err error
 			if stored := compose.StoredSettings(t); same && stored != nil {
 				change.Settings = *stored
-			} else if change.Template.Container.Digest, change.Settings, err = reader.read(inv.ctx, u); err != nil {
+			} else if change.Template.Container.Digest, change.Settings, err = reader.read(inv.ctx, u, t.Container); err != nil {
 				return err
 			}
 			t, notes, err := compose.UseImage(change)
@@ -110,16 +104,62 @@ func (inv *invocation) useImages(cl *client, set *manifestSet, users ...imageUse
 				secret := set.secrets[t.Container.PullSecret]
 				u.alone.Secrets = []*pb.SetSecretRequest{{Name: t.Container.PullSecret, Namespace: secret.Namespace, Values: secret.Values}}
 			}
-			ctx, cancel := context.WithTimeout(inv.ctx, warningTimeout)
-			_, settings, _ := reader.read(ctx, u) // the deploy reports any problem with the image
-			cancel()
-			for _, dir := range compose.UnmountedVolumes(t, settings) {
-				fmt.Fprintf(inv.env.Stderr, "warning: the image of %s declares the VOLUME %s, whose files are lost whenever an instance exits; "+
-					"to keep them, add %s\n", u.name, sanitize(dir), fmt.Sprintf(flag, sanitize(dir)))
+			if err := reader.checkVolumes(inv.ctx, u, set != nil); err != nil {
+				return err
 			}
 		}
 	}
 	return nil
+}
+
+// checkVolumes refuses a deploy whose instances would lose the files in an image's VOLUME.
+func (r imageReader) checkVolumes(ctx context.Context, u imageUser, fromManifest bool) error {
+	t := workloadpb.TemplateFromProto(*u.template)
+	deployed := maps.Collect(workloadpb.TemplateFromProto(u.deployed).Containers())
+	accepted := u.deployed.GetContainer().GetIgnoredVolumes()
+	for name, c := range t.Containers() {
+		before := deployed[name]
+		c.Container.IgnoredVolumes, before.Container.IgnoredVolumes = t.Container.IgnoredVolumes, accepted
+		if slices.Contains(c.Container.IgnoredVolumes, "/") || sameImage(c, before) && keepsMounts(c, before) {
+			continue
+		}
+		_, settings, err := r.read(ctx, u, c.Container)
+		if err != nil && t.KubernetesRuntime() != "" && strings.Contains(c.Container.Image, "@") {
+			continue // perhaps only the nodes can read it; otherwise the deploy reports the error
+		}
+		if err != nil {
+			return err
+		}
+		dirs := compose.UnmountedVolumes(c, settings)
+		if len(dirs) == 0 {
+			continue
+		}
+		hint := "to keep them, add --volume " + u.name + "-data:" + dirs[0] + "; if they may be lost, add --ignore-image-volume " + dirs[0]
+		if fromManifest {
+			hint = "to keep them, mount a persistentVolumeClaim there; if they may be lost, list the path in fairlead.ignoreImageVolumes"
+		}
+		return errcode.New(errcode.Invalid, hint, "the image %s of %s declares the VOLUME %s, whose files would be lost whenever an instance exits; "+
+			"nothing was changed", c.Container.Image, u.name, strings.Join(dirs, " and "))
+	}
+	return nil
+}
+
+// sameImage reports whether t is certain to run the deployed image.
+func sameImage(t, deployed service.Template) bool {
+	pinned := t.Container.PinnedImage()
+	return strings.Contains(pinned, "@") && pinned == deployed.Container.PinnedImage()
+}
+
+// keepsMounts reports whether t provides for every path that the deployed template does.
+func keepsMounts(t, deployed service.Template) bool {
+	paths := map[string]struct{}{}
+	for _, v := range deployed.Volumes {
+		paths[v.Path] = struct{}{}
+	}
+	for _, dir := range slices.Concat(deployed.Container.EmptyDirs, deployed.Container.IgnoredVolumes) {
+		paths[dir] = struct{}{}
+	}
+	return len(compose.UnmountedVolumes(t, image.Settings{Volumes: paths})) == 0
 }
 
 // imageReader has the control plane read images, each once, so that workloads with one tag get one digest.
@@ -128,12 +168,14 @@ type imageReader struct {
 	known map[[2]string]*pb.InspectedImage // by reference and pull secret
 }
 
-func (r imageReader) read(ctx context.Context, u imageUser) (digest string, settings image.Settings, _ error) {
-	c := workloadpb.TemplateFromProto(*u.template).Container
+// read inspects the image of c, which is one of u's containers.
+func (r imageReader) read(ctx context.Context, u imageUser, c service.Container) (digest string, settings image.Settings, _ error) {
 	key := [2]string{c.PinnedImage(), c.PullSecret}
 	if r.known[key] == nil {
 		req := proto.CloneOf(u.alone)
 		req.DryRun, req.InspectImages = true, true
+		main := mainContainer(req) // the only one that is read
+		main.Image, main.Digest, main.PullSecret, main.Blobs = c.Image, c.Digest, c.PullSecret, c.Blobs
 		resp, err := r.cl.ApplyResources(ctx, req)
 		if err != nil {
 			return "", settings, apiError(err)
@@ -144,4 +186,12 @@ func (r imageReader) read(ctx context.Context, u imageUser) (digest string, sett
 		return "", settings, fmt.Errorf("the control plane did not describe the image of %s: %w", u.name, err)
 	}
 	return r.known[key].GetDigest(), settings, nil
+}
+
+// mainContainer returns that of the only workload in req.
+func mainContainer(req *pb.ApplyResourcesRequest) *pb.Container {
+	if jobs := req.GetJobs(); len(jobs) > 0 {
+		return jobs[0].GetSpec().GetTemplate().GetContainer()
+	}
+	return req.GetDeploys()[0].GetTemplate().GetContainer()
 }

@@ -140,6 +140,10 @@ func TestScripts(t *testing.T) {
 					ts.Setenv("IMAGE_"+volume[1:], registry.Push(t, "app:"+volume[1:], img).Image)
 				}
 			},
+			// "expand FILE" replaces the variables in a file.
+			"expand": func(ts *testscript.TestScript, _ bool, args []string) {
+				ts.Check(os.WriteFile(ts.MkAbs(args[0]), []byte(os.Expand(ts.ReadFile(args[0]), ts.Getenv)), 0o600))
+			},
 			// "exits CODE ARGS..." runs fairlead and checks its exit code.
 			"exits": func(ts *testscript.TestScript, _ bool, args []string) {
 				err := ts.Exec("fairlead", args[1:]...)

@@ -11,6 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
@@ -22,7 +23,7 @@ type secretCmd struct {
 type secretSetCmd struct {
 	Name        string   `arg:"" help:"Name of the secret."`
 	FromFile    []string `sep:"none" placeholder:"[KEY=]FILE" help:"Read a value from a file, or from standard input if FILE is -. KEY defaults to the file's name. May be repeated. Default: standard input, with the key 'value'."`
-	FromEnvFile string   `placeholder:"FILE" help:"Read values from a file of KEY=VALUE lines."`
+	FromEnvFile string   `placeholder:"FILE" help:"Read values from a .env file, as Compose does."`
 }
 
 func (cmd *secretSetCmd) Run(c *invocation, cl *client) error {
@@ -62,7 +63,7 @@ func (cmd *secretSetCmd) readValues(stdin io.Reader) (service.SecretValues, erro
 		if err != nil {
 			return nil, err
 		}
-		vars, err := parseEnvFile(cmd.FromEnvFile, text)
+		vars, err := compose.ReadVariables(cmd.FromEnvFile, text, os.Environ(), nil)
 		if err != nil {
 			return nil, err
 		}

@@ -13,7 +13,7 @@ func TestSecretSet_ReadsValues(t *testing.T) {
 	}{
 		{secretSetCmd{}, "\x00\xff\n", `map["value":"\x00\xff\n"]`},
 		{secretSetCmd{FromFile: []string{"url=-"}}, "x", `map["url":"x"]`},
-		{secretSetCmd{FromEnvFile: "-"}, "# c\nA=pa$WORD\nexport B=\"$A b\"\n", `map["A":"pa$WORD" "B":"$A b"]`},
+		{secretSetCmd{FromEnvFile: "-"}, "# c\nA='pa$WORD'\nexport B=\"$A b\"\n", `map["A":"pa$WORD" "B":"pa$WORD b"]`},
 		{secretSetCmd{FromEnvFile: "-"}, `A="hunter2`, ""},
 		{secretSetCmd{FromEnvFile: "-"}, "hunter2", ""},
 		{secretSetCmd{FromFile: []string{"-", "-"}}, "hunter2", ""},

@@ -5,10 +5,13 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
 )
 
@@ -37,7 +40,7 @@ func (inv *invocation) packSource(dir string) (*sourceArchive, error) {
 	}
 	src := &sourceArchive{file: file, unlinked: os.Remove(file.Name()) == nil}
 	if err = src.pack(inv, dir); err == nil && src.summary.Files == 0 {
-		err = errcode.New(errcode.Invalid, hint, "it has no regular files, or %s excludes them all", sourcedir.IgnoreFile)
+		err = errcode.New(errcode.Invalid, hint, "it has no regular files, other than credentials and those that %s excludes", sourcedir.IgnoreFile)
 	}
 	if err != nil {
 		src.close()
@@ -90,7 +93,32 @@ func (u *uploader) source(src *sourceArchive) error {
 	if changed {
 		printSourceNotes(u.env.Stderr, src.summary)
 	}
+	if names := src.summary.Credentials; len(names) > 0 {
+		fmt.Fprintf(u.env.Stderr, "note: left out, as likely credentials: %s. Pass them with --env-file or --secret, "+
+			"or upload one with a line such as %q in %s\n", quoteSome(names), "!"+names[0], sourcedir.IgnoreFile)
+	}
 	return err
+}
+
+// quoteSome lists the first few names, and counts the rest.
+func quoteSome(names []string) string {
+	const limit = 10
+	var quoted []string
+	for _, name := range names[:min(len(names), limit)] {
+		quoted = append(quoted, strconv.Quote(name))
+	}
+	return strings.Join(quoted, ", ") + formatIfSet(" and %d more", len(names)-len(quoted))
+}
+
+// checkBuildContext refuses a build that would put credentials in the image by accident. Leaving them out could
+// change what is built.
+func checkBuildContext(b image.Build) error {
+	names, ignoreFile, err := sourcedir.CopiedCredentials(b.Context, b.Dockerfile)
+	if err != nil || len(names) == 0 {
+		return err
+	}
+	return errcode.New(errcode.Invalid, fmt.Sprintf("list each in %s: as %q to leave it out, or as %q to copy it", ignoreFile, names[0], "!"+names[0]),
+		"the build would copy likely credentials that Git ignores into the image: %s", quoteSome(names))
 }
 
 // printSourceNotes points out the files that will not be the same on a host.
@@ -102,6 +130,5 @@ func printSourceNotes(w io.Writer, s sourcedir.Summary) {
 	}
 	note("special files and Fairlead data directories are not uploaded", s.Skipped)
 	note("the targets of absolute symbolic links must exist on each host", s.HostLinks)
-	note("uploads are not encrypted, so list files with credentials in "+sourcedir.IgnoreFile, s.EnvFiles)
 	note("a virtualenv's scripts refer to this machine, so use its `bin/python -m MODULE`", s.Virtualenvs)
 }

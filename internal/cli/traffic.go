@@ -88,7 +88,8 @@ type rollbackCmd struct {
 	App  string `placeholder:"APP" help:"Undo this application's latest release instead, except databases and new workloads."`
 	To   string `placeholder:"REV" help:"Revision to roll back to. Default: the previously serving revision."`
 
-	DryRun bool `help:"Show which revision would be chosen, without rolling back."`
+	OldSecrets bool `help:"Also return to the values that its secrets had then. By default, it gets the current ones."`
+	DryRun     bool `help:"Show which revision would be chosen, without rolling back."`
 	waitFlags
 }
 
@@ -101,7 +102,7 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	if cmd.App != "" {
 		return cmd.rollBackApplication(c, cl)
 	}
-	req := &fairleadv1.RollbackServiceRequest{Service: cmd.Name, To: cmd.To, DryRun: true}
+	req := &fairleadv1.RollbackServiceRequest{Service: cmd.Name, To: cmd.To, DryRun: true, OldSecrets: cmd.OldSecrets}
 	choice, err := cl.RollbackService(c.ctx, req)
 	if err != nil {
 		return apiError(err)
@@ -121,8 +122,13 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	// The server rejects the rollback if it would no longer choose the printed revision.
 	req = &fairleadv1.RollbackServiceRequest{
 		Service: cmd.Name, To: cmd.To, ExpectedGeneration: choice.GetGeneration(), ExpectedRevision: choice.GetRevision(),
+		OldSecrets: cmd.OldSecrets,
 	}
 	return submitAndWait(c, cl, cl.RollbackService, req, operation{service: cmd.Name, verb: "rollback", wait: cmd.waitFlags})
+}
+
+func renewalText(secrets []string) string {
+	return "with the current value of " + strings.Join(secrets, " and ")
 }
 
 func printRollbackPlan(inv *invocation, name string, kind service.WorkloadKind, choice *fairleadv1.RollbackServiceResponse) {
@@ -132,6 +138,10 @@ func printRollbackPlan(inv *invocation, name string, kind service.WorkloadKind, 
 		out = &printer{Writer: inv.env.Stderr}
 	}
 	defer printMessages(out, "warning: ", choice.GetWarnings())
+	if secrets := choice.GetRenewedSecrets(); len(secrets) > 0 {
+		out.line("Rollback target for %s is %s: %s; a copy of it is deployed, %s", name, choice.GetRevision(), choice.GetReason(), renewalText(secrets))
+		return
+	}
 	if kind == service.PoolWorkload || choice.GetGeneration() == 0 { // or a source
 		out.line("Rollback target for %s is %s: %s", name, choice.GetRevision(), choice.GetReason())
 		return

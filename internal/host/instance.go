@@ -226,17 +226,13 @@ func (inst *instance) queueCaller() instanceapi.QueueInstance {
 
 func (inst *instance) instanceLog() logs.InstanceLog {
 	a := &inst.rec.Assignment
-	var redact func(string) string
-	if a.RunsRelease() { // its output ends up in the logs of CI systems
-		redact = inst.redactor.Redact
-	}
 	var fetch func(context.Context, bool) error
 	if inst.pod != nil {
 		fetch = inst.pod.CopyLog
 	}
 	return logs.InstanceLog{
 		ID: inst.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
-		Token: inst.assignmentToken(), File: inst.output, Redact: redact, Fetch: fetch,
+		Token: inst.assignmentToken(), File: inst.output, Redact: inst.redactor.forLogs(), Fetch: fetch,
 		IsTask: a.RunsTasks(), Task: inst.rec.Task.Index, Attempt: inst.rec.Task.Attempt,
 	}
 }

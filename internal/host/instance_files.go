@@ -56,7 +56,7 @@ func installedSize(path string) (int64, error) {
 func (l *launcher) installFiles(ctx context.Context, spec *driver.Spec, secretFiles map[string][]byte) error {
 	t := spec.Template
 	if t.IsContainer() {
-		mounts, err := writeSecretMounts(spec.StateDir, secretFiles)
+		mounts, err := writeSecretMounts(spec.StateDir, t, secretFiles)
 		spec.Mounts = append(spec.Mounts, mounts...)
 		return err
 	}

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -51,11 +52,21 @@ func (c *secretCache) Load(ctx context.Context, t service.Template) (service.Ins
 	})
 }
 
-// redactor returns a redactor for those of t's secrets that are cached.
+// Redactor returns a redactor for the credentials among t's variables, and for those of its secrets that are cached.
 func (c *secretCache) Redactor(t service.Template) (r redactor) {
+	for _, container := range t.Containers() {
+		for name, value := range container.Env {
+			if service.IsCredential(name, value) {
+				r.add(value)
+			}
+		}
+	}
 	for _, ref := range t.ResolvedSecrets() {
-		for _, value := range c.cached(ref.Selector()) {
-			r.add(string(value))
+		for key, value := range c.cached(ref.Selector()) {
+			r.addAssignedCredentials(string(value))
+			if !t.IsConfiguration(ref) || ref.Path == "" && service.IsCredential(cmp.Or(ref.Env, key), string(value)) {
+				r.add(string(value))
+			}
 		}
 	}
 	return r

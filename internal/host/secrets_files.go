@@ -13,6 +13,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 )
 
@@ -50,7 +51,7 @@ func mkdirAll(root *os.Root, dir string, uid, gid int) error {
 // writeSecretMounts stores a container's secret files in dir, and returns the mounts that expose them. Any
 // user in the container can read the files, so other users of the host must have no access to dir. Scripts are
 // executable.
-func writeSecretMounts(dir string, files map[string][]byte) (mounts []driver.Mount, err error) {
+func writeSecretMounts(dir string, t service.Template, files map[string][]byte) (mounts []driver.Mount, err error) {
 	for i, target := range slices.Sorted(maps.Keys(files)) {
 		source := filepath.Join(dir, fmt.Sprintf("secret-%d", i))
 		mode, isScript := fs.FileMode(0o444), bytes.HasPrefix(files[target], []byte("#!"))
@@ -61,7 +62,9 @@ func writeSecretMounts(dir string, files map[string][]byte) (mounts []driver.Mou
 		if err := cmp.Or(os.WriteFile(source, files[target], mode), os.Chmod(source, mode)); err != nil {
 			return nil, fmt.Errorf("cannot create secret file %s: %w", target, err)
 		}
-		mounts = append(mounts, driver.Mount{Source: source, Target: target, Executable: isScript})
+		access := t.FileAccess(target)
+		executable := cmp.Or(access.Mode, mode)&0o111 != 0
+		mounts = append(mounts, driver.Mount{Source: source, Target: target, Executable: executable, Access: access})
 	}
 	return mounts, nil
 }

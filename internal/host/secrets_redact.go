@@ -1,8 +1,13 @@
 package host
 
 import (
+	"encoding/json"
 	"net/url"
+	"slices"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 const (
@@ -13,23 +18,26 @@ const (
 	minFragmentBytes = 16
 )
 
-// redactor removes secret values from text that an instance produced. It cannot recognize values that
-// the instance has encoded. The zero value removes nothing.
+// redactor removes secret values from text that an instance produced. It recognizes them in JSON and in
+// URLs, but in no other encoding. The zero value removes nothing.
 type redactor struct {
 	byPrefix map[string][]string // values, by their first minSecretBytes bytes
 }
 
+// commonWords are settings that often share a secret with credentials. Hiding them would only garble logs.
+var commonWords = strings.Fields("true false null none debug info warn warning error production staging development localhost")
+
 // add registers each line of a value, because output is quoted line by line.
 func (r *redactor) add(value string) {
 	for line := range strings.Lines(value) {
-		if line = strings.TrimSpace(line); len(line) < minSecretBytes {
+		line = strings.TrimSpace(line)
+		if len(line) < minSecretBytes || slices.Contains(commonWords, strings.ToLower(line)) {
 			continue
 		}
-		if r.byPrefix == nil {
-			r.byPrefix = map[string][]string{}
+		quoted, _ := json.Marshal(line) // a string can always be encoded
+		for _, form := range []string{line, string(quoted[1 : len(quoted)-1]), url.QueryEscape(line)} {
+			r.register(form)
 		}
-		prefix := line[:minSecretBytes]
-		r.byPrefix[prefix] = append(r.byPrefix[prefix], line)
 		if u, err := url.Parse(line); err == nil {
 			password, _ := u.User.Password()
 			r.add(password)
@@ -37,11 +45,44 @@ func (r *redactor) add(value string) {
 	}
 }
 
-// Redact returns text with each secret replaced by a placeholder.
+func (r *redactor) register(text string) {
+	if r.byPrefix == nil {
+		r.byPrefix = map[string][]string{}
+	}
+	if prefix := text[:minSecretBytes]; !slices.Contains(r.byPrefix[prefix], text) {
+		r.byPrefix[prefix] = append(r.byPrefix[prefix], text)
+	}
+}
+
+// assignment matches a line such as `NAME=VALUE`, `"name": "value",` or `name value;`.
+var assignment = naming.LazyRegexp(`(?m)^[ \t]*(?:export )?"?([\w.-]+)"?(?:[ \t]*[=:][ \t]*|[ \t]+)["']?([^\s"']+?)["']?[,;]?[ \t\r]*$`)
+
+// addAssignedCredentials registers the credentials within a file of settings, which a program prints without their lines.
+func (r *redactor) addAssignedCredentials(file string) {
+	for _, m := range assignment().FindAllStringSubmatch(file, -1) {
+		if service.IsCredential(m[1], m[2]) {
+			r.add(m[2])
+		}
+	}
+}
+
+// forLogs returns the function that redacts a line of a log, or nil if there is nothing to hide.
+func (r redactor) forLogs() func(string) string {
+	if r.byPrefix == nil {
+		return nil
+	}
+	return r.hide
+}
+
+// Redact returns text as valid UTF-8, with each secret replaced by a placeholder.
 func (r redactor) Redact(text string) string {
 	if r.byPrefix == nil {
 		return text
 	}
+	return strings.ToValidUTF8(r.hide(text), "?")
+}
+
+func (r redactor) hide(text string) string {
 	var out strings.Builder
 	hiddenUntil := 0
 	for i := range len(text) {
@@ -55,7 +96,7 @@ func (r redactor) Redact(text string) string {
 		}
 		hiddenUntil = max(hiddenUntil, i+n)
 	}
-	return strings.ToValidUTF8(out.String(), "?")
+	return out.String()
 }
 
 // RedactLines returns a redacted copy of lines.

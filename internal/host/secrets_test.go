@@ -33,6 +33,27 @@ func TestRedactor(t *testing.T) {
 	}
 }
 
+func TestRedactor_HidesCredentialsButNotConfiguration(t *testing.T) {
+	stored := map[string]service.SecretValues{
+		"db":             {"value": []byte(`pl"um tree`)},
+		"shop-web.env":   {"TOKEN": []byte("quince"), "LOG_LEVEL": []byte("info")},
+		"shop-web.files": {"1-conf": []byte("listen 8080;\nrequirepass damson\n")},
+	}
+	c := secretCache{Dir: t.TempDir(), Fetch: func(_ context.Context, sel service.SecretSelector) (service.SecretValues, error) {
+		return stored[sel.Name], nil
+	}}
+	template := service.Template{Application: "shop", Env: map[string]string{"DB_PASSWORD": "medlar", "COLOR": "mauve"}, Secrets: []service.SecretRef{
+		{Name: "db", ResolvedVersion: 1, Env: "DB"},
+		{Name: "shop-web.env", ResolvedVersion: 1, AllKeys: true},
+		{Name: "shop-web.files", ResolvedVersion: 1, Path: "/conf"},
+	}}
+	must(t, c.Prepare(t.Context(), template))
+	got := c.Redactor(template).forLogs()(`info "pl\"um tree" pl%22um+tree quince damson medlar mauve listen 8080; ` + "\xff")
+	if want := `info "[redacted]" [redacted] [redacted] [redacted] [redacted] mauve listen 8080; ` + "\xff"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestCache_ServesDuringOutageUntilUnused(t *testing.T) {
 	value, outage := "before the restore", error(nil)
 	c := secretCache{Dir: t.TempDir(), Fetch: func(context.Context, service.SecretSelector) (service.SecretValues, error) {

@@ -42,7 +42,7 @@ func (l *launcher) addSidecars(ctx context.Context, spec *driver.Spec, inst *ins
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			return err
 		}
-		if out.Mounts, err = writeSecretMounts(dir, secrets.Files); err != nil {
+		if out.Mounts, err = writeSecretMounts(dir, t, secrets.Files); err != nil {
 			return service.InContainer(s.Name, err)
 		}
 		spec.Sidecars[s.Name] = out

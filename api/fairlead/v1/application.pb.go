@@ -25,7 +25,9 @@ type RollbackApplicationRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Application string                 `protobuf:"bytes,1,opt,name=application,proto3" json:"application,omitempty"`
 	// Selects the revisions without changing anything.
-	DryRun        bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	DryRun bool `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// As in RollbackServiceRequest.
+	OldSecrets    bool `protobuf:"varint,3,opt,name=old_secrets,json=oldSecrets,proto3" json:"old_secrets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -70,6 +72,13 @@ func (x *RollbackApplicationRequest) GetApplication() string {
 func (x *RollbackApplicationRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
+	}
+	return false
+}
+
+func (x *RollbackApplicationRequest) GetOldSecrets() bool {
+	if x != nil {
+		return x.OldSecrets
 	}
 	return false
 }
@@ -130,9 +139,11 @@ type WorkloadRollback struct {
 	// A reason code, if the workload is left as it is.
 	KeptReason string `protobuf:"bytes,5,opt,name=kept_reason,json=keptReason,proto3" json:"kept_reason,omitempty"`
 	// As in RollbackServiceResponse.
-	Warnings      []*Condition `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []*Condition `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The secrets whose current values it gets, in place of those that it had.
+	RenewedSecrets []string `protobuf:"bytes,7,rep,name=renewed_secrets,json=renewedSecrets,proto3" json:"renewed_secrets,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *WorkloadRollback) Reset() {
@@ -207,16 +218,25 @@ func (x *WorkloadRollback) GetWarnings() []*Condition {
 	return nil
 }
 
+func (x *WorkloadRollback) GetRenewedSecrets() []string {
+	if x != nil {
+		return x.RenewedSecrets
+	}
+	return nil
+}
+
 var File_fairlead_v1_application_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_application_proto_rawDesc = "" +
 	"\n" +
-	"\x1dfairlead/v1/application.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\"W\n" +
+	"\x1dfairlead/v1/application.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\"x\n" +
 	"\x1aRollbackApplicationRequest\x12 \n" +
 	"\vapplication\x18\x01 \x01(\tR\vapplication\x12\x17\n" +
-	"\adry_run\x18\x02 \x01(\bR\x06dryRun\"Z\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12\x1f\n" +
+	"\vold_secrets\x18\x03 \x01(\bR\n" +
+	"oldSecrets\"Z\n" +
 	"\x1bRollbackApplicationResponse\x12;\n" +
-	"\tworkloads\x18\x01 \x03(\v2\x1d.fairlead.v1.WorkloadRollbackR\tworkloads\"\xcb\x01\n" +
+	"\tworkloads\x18\x01 \x03(\v2\x1d.fairlead.v1.WorkloadRollbackR\tworkloads\"\xf4\x01\n" +
 	"\x10WorkloadRollback\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1e\n" +
@@ -226,7 +246,8 @@ const file_fairlead_v1_application_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1f\n" +
 	"\vkept_reason\x18\x05 \x01(\tR\n" +
 	"keptReason\x122\n" +
-	"\bwarnings\x18\x06 \x03(\v2\x16.fairlead.v1.ConditionR\bwarnings2\x9b\x01\n" +
+	"\bwarnings\x18\x06 \x03(\v2\x16.fairlead.v1.ConditionR\bwarnings\x12'\n" +
+	"\x0frenewed_secrets\x18\a \x03(\tR\x0erenewedSecrets2\x9b\x01\n" +
 	"\x15ApplicationAPIService\x12\x81\x01\n" +
 	"\x13RollbackApplication\x12'.fairlead.v1.RollbackApplicationRequest\x1a(.fairlead.v1.RollbackApplicationResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\x0fservices.deploy\x18\x03BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"

@@ -3729,8 +3729,10 @@ type RollbackServiceRequest struct {
 	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	// If set, the request fails unless it selects this revision, typically that of a dry run.
 	ExpectedRevision string `protobuf:"bytes,5,opt,name=expected_revision,json=expectedRevision,proto3" json:"expected_revision,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Also returns to the versions of secrets that the revision had, instead of using their current values.
+	OldSecrets    bool `protobuf:"varint,6,opt,name=old_secrets,json=oldSecrets,proto3" json:"old_secrets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RollbackServiceRequest) Reset() {
@@ -3798,6 +3800,13 @@ func (x *RollbackServiceRequest) GetExpectedRevision() string {
 	return ""
 }
 
+func (x *RollbackServiceRequest) GetOldSecrets() bool {
+	if x != nil {
+		return x.OldSecrets
+	}
+	return false
+}
+
 type RollbackServiceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The new generation, or the current one for a dry run.
@@ -3810,9 +3819,11 @@ type RollbackServiceResponse struct {
 	// StillServing, ServedBefore, Requested, RequestedFailed or RequestedNeverServed.
 	ReasonCode string `protobuf:"bytes,5,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// Effects that are easy to miss, such as a secret that returns to an earlier version.
-	Warnings      []*Condition `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []*Condition `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// The secrets that have changed since the revision. A copy of it is deployed, with their current values.
+	RenewedSecrets []string `protobuf:"bytes,7,rep,name=renewed_secrets,json=renewedSecrets,proto3" json:"renewed_secrets,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RollbackServiceResponse) Reset() {
@@ -3883,6 +3894,13 @@ func (x *RollbackServiceResponse) GetReasonCode() string {
 func (x *RollbackServiceResponse) GetWarnings() []*Condition {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *RollbackServiceResponse) GetRenewedSecrets() []string {
+	if x != nil {
+		return x.RenewedSecrets
 	}
 	return nil
 }
@@ -6920,13 +6938,15 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x12SetTrafficResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
-	"generation\"\xb9\x01\n" +
+	"generation\"\xda\x01\n" +
 	"\x16RollbackServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x12\x0e\n" +
 	"\x02to\x18\x03 \x01(\tR\x02to\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
-	"\x11expected_revision\x18\x05 \x01(\tR\x10expectedRevision\"\xd6\x01\n" +
+	"\x11expected_revision\x18\x05 \x01(\tR\x10expectedRevision\x12\x1f\n" +
+	"\vold_secrets\x18\x06 \x01(\bR\n" +
+	"oldSecrets\"\xff\x01\n" +
 	"\x17RollbackServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
@@ -6936,7 +6956,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x04warm\x18\x04 \x01(\bR\x04warm\x12\x1f\n" +
 	"\vreason_code\x18\x05 \x01(\tR\n" +
 	"reasonCode\x122\n" +
-	"\bwarnings\x18\x06 \x03(\v2\x16.fairlead.v1.ConditionR\bwarnings\"`\n" +
+	"\bwarnings\x18\x06 \x03(\v2\x16.fairlead.v1.ConditionR\bwarnings\x12'\n" +
+	"\x0frenewed_secrets\x18\a \x03(\tR\x0erenewedSecrets\"`\n" +
 	"\x13AbortServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\"6\n" +

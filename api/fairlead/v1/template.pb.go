@@ -806,10 +806,14 @@ type Container struct {
 	Blobs []string `protobuf:"bytes,13,rep,name=blobs,proto3" json:"blobs,omitempty"`
 	// The image's USER, and its exposed TCP port if it has exactly one. The server sets them for a Kubernetes
 	// runtime, which never downloads the image.
-	ImageUser     string `protobuf:"bytes,14,opt,name=image_user,json=imageUser,proto3" json:"image_user,omitempty"`
-	ExposedPort   int32  `protobuf:"varint,15,opt,name=exposed_port,json=exposedPort,proto3" json:"exposed_port,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ImageUser      string   `protobuf:"bytes,14,opt,name=image_user,json=imageUser,proto3" json:"image_user,omitempty"`
+	ExposedPort    int32    `protobuf:"varint,15,opt,name=exposed_port,json=exposedPort,proto3" json:"exposed_port,omitempty"`
+	Tmpfs          []*Tmpfs `protobuf:"bytes,16,rep,name=tmpfs,proto3" json:"tmpfs,omitempty"`                                         // Sorted by path.
+	IgnoredVolumes []string `protobuf:"bytes,17,rep,name=ignored_volumes,json=ignoredVolumes,proto3" json:"ignored_volumes,omitempty"` // The image's VOLUME paths whose files may be lost.
+	Hostname       string   `protobuf:"bytes,18,opt,name=hostname,proto3" json:"hostname,omitempty"`                                   // Empty selects the instance's ID.
+	StopSignal     string   `protobuf:"bytes,19,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`             // Replaces the image's STOPSIGNAL.
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Container) Reset() {
@@ -947,6 +951,87 @@ func (x *Container) GetExposedPort() int32 {
 	return 0
 }
 
+func (x *Container) GetTmpfs() []*Tmpfs {
+	if x != nil {
+		return x.Tmpfs
+	}
+	return nil
+}
+
+func (x *Container) GetIgnoredVolumes() []string {
+	if x != nil {
+		return x.IgnoredVolumes
+	}
+	return nil
+}
+
+func (x *Container) GetHostname() string {
+	if x != nil {
+		return x.Hostname
+	}
+	return ""
+}
+
+func (x *Container) GetStopSignal() string {
+	if x != nil {
+		return x.StopSignal
+	}
+	return ""
+}
+
+// Tmpfs keeps one of a container's empty_dirs in memory.
+type Tmpfs struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Options       string                 `protobuf:"bytes,2,opt,name=options,proto3" json:"options,omitempty"` // Mount options, such as "size=1m,exec".
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Tmpfs) Reset() {
+	*x = Tmpfs{}
+	mi := &file_fairlead_v1_template_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Tmpfs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Tmpfs) ProtoMessage() {}
+
+func (x *Tmpfs) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_template_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Tmpfs.ProtoReflect.Descriptor instead.
+func (*Tmpfs) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Tmpfs) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Tmpfs) GetOptions() string {
+	if x != nil {
+		return x.Options
+	}
+	return ""
+}
+
 // VolumeMount gives an instance a directory whose contents outlive it.
 type VolumeMount struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -956,13 +1041,14 @@ type VolumeMount struct {
 	ReadOnly bool                   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// Allows several instances and workloads to write at once. Otherwise a writable mount has one writer.
 	Shared        bool `protobuf:"varint,5,opt,name=shared,proto3" json:"shared,omitempty"`
+	NoCopy        bool `protobuf:"varint,6,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"` // A new volume does not get the image's files.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VolumeMount) Reset() {
 	*x = VolumeMount{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[7]
+	mi := &file_fairlead_v1_template_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1060,7 @@ func (x *VolumeMount) String() string {
 func (*VolumeMount) ProtoMessage() {}
 
 func (x *VolumeMount) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[7]
+	mi := &file_fairlead_v1_template_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1073,7 @@ func (x *VolumeMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeMount.ProtoReflect.Descriptor instead.
 func (*VolumeMount) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *VolumeMount) GetName() string {
@@ -1025,6 +1111,13 @@ func (x *VolumeMount) GetShared() bool {
 	return false
 }
 
+func (x *VolumeMount) GetNoCopy() bool {
+	if x != nil {
+		return x.NoCopy
+	}
+	return false
+}
+
 // Resources limits each instance. Zero means no limit.
 type Resources struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
@@ -1039,7 +1132,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[8]
+	mi := &file_fairlead_v1_template_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1051,7 +1144,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[8]
+	mi := &file_fairlead_v1_template_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1064,7 +1157,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Resources) GetMemoryBytes() int64 {
@@ -1113,7 +1206,7 @@ type ResourceUsage struct {
 
 func (x *ResourceUsage) Reset() {
 	*x = ResourceUsage{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[9]
+	mi := &file_fairlead_v1_template_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1125,7 +1218,7 @@ func (x *ResourceUsage) String() string {
 func (*ResourceUsage) ProtoMessage() {}
 
 func (x *ResourceUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[9]
+	mi := &file_fairlead_v1_template_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1138,7 +1231,7 @@ func (x *ResourceUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceUsage.ProtoReflect.Descriptor instead.
 func (*ResourceUsage) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ResourceUsage) GetMilliCpu() int64 {
@@ -1168,13 +1261,14 @@ type Probe struct {
 	Timeout          *durationpb.Duration   `protobuf:"bytes,8,opt,name=timeout,proto3" json:"timeout,omitempty"`
 	SuccessThreshold int32                  `protobuf:"varint,9,opt,name=success_threshold,json=successThreshold,proto3" json:"success_threshold,omitempty"`
 	FailureThreshold int32                  `protobuf:"varint,10,opt,name=failure_threshold,json=failureThreshold,proto3" json:"failure_threshold,omitempty"`
+	StartInterval    *durationpb.Duration   `protobuf:"bytes,11,opt,name=start_interval,json=startInterval,proto3" json:"start_interval,omitempty"` // The time between attempts until the instance is first ready.
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[10]
+	mi := &file_fairlead_v1_template_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1280,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[10]
+	mi := &file_fairlead_v1_template_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1293,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Probe) GetType() string {
@@ -1272,6 +1366,13 @@ func (x *Probe) GetFailureThreshold() int32 {
 	return 0
 }
 
+func (x *Probe) GetStartInterval() *durationpb.Duration {
+	if x != nil {
+		return x.StartInterval
+	}
+	return nil
+}
+
 // SecretRef delivers a secret as a file if path is set, and otherwise as an environment variable.
 type SecretRef struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
@@ -1283,13 +1384,15 @@ type SecretRef struct {
 	Env             string                 `protobuf:"bytes,6,opt,name=env,proto3" json:"env,omitempty"`
 	Path            string                 `protobuf:"bytes,7,opt,name=path,proto3" json:"path,omitempty"`
 	Optional        bool                   `protobuf:"varint,8,opt,name=optional,proto3" json:"optional,omitempty"` // Allows the deploy even if the secret or key does not exist.
+	Owner           string                 `protobuf:"bytes,9,opt,name=owner,proto3" json:"owner,omitempty"`        // Of a file in a container, as UID:GID. An empty part stands for the container's user.
+	Mode            uint32                 `protobuf:"varint,10,opt,name=mode,proto3" json:"mode,omitempty"`        // The permissions of a file in a container. Zero selects the default.
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SecretRef) Reset() {
 	*x = SecretRef{}
-	mi := &file_fairlead_v1_template_proto_msgTypes[11]
+	mi := &file_fairlead_v1_template_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1404,7 @@ func (x *SecretRef) String() string {
 func (*SecretRef) ProtoMessage() {}
 
 func (x *SecretRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_template_proto_msgTypes[11]
+	mi := &file_fairlead_v1_template_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1417,7 @@ func (x *SecretRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRef.ProtoReflect.Descriptor instead.
 func (*SecretRef) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_template_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SecretRef) GetName() string {
@@ -1371,6 +1474,20 @@ func (x *SecretRef) GetOptional() bool {
 		return x.Optional
 	}
 	return false
+}
+
+func (x *SecretRef) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *SecretRef) GetMode() uint32 {
+	if x != nil {
+		return x.Mode
+	}
+	return 0
 }
 
 var File_fairlead_v1_template_proto protoreflect.FileDescriptor
@@ -1479,7 +1596,7 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcb\x04\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdb\x05\n" +
 	"\tContainer\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1f\n" +
@@ -1499,16 +1616,25 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x05blobs\x18\r \x03(\tR\x05blobs\x12\x1d\n" +
 	"\n" +
 	"image_user\x18\x0e \x01(\tR\timageUser\x12!\n" +
-	"\fexposed_port\x18\x0f \x01(\x05R\vexposedPort\x1a@\n" +
+	"\fexposed_port\x18\x0f \x01(\x05R\vexposedPort\x12(\n" +
+	"\x05tmpfs\x18\x10 \x03(\v2\x12.fairlead.v1.TmpfsR\x05tmpfs\x12'\n" +
+	"\x0fignored_volumes\x18\x11 \x03(\tR\x0eignoredVolumes\x12\x1a\n" +
+	"\bhostname\x18\x12 \x01(\tR\bhostname\x12\x1f\n" +
+	"\vstop_signal\x18\x13 \x01(\tR\n" +
+	"stopSignal\x1a@\n" +
 	"\x12EmptyDirNamesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x85\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"5\n" +
+	"\x05Tmpfs\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
+	"\aoptions\x18\x02 \x01(\tR\aoptions\"\x9e\x01\n" +
 	"\vVolumeMount\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x19\n" +
 	"\bsub_path\x18\x03 \x01(\tR\asubPath\x12\x1b\n" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x16\n" +
-	"\x06shared\x18\x05 \x01(\bR\x06shared\"\xce\x01\n" +
+	"\x06shared\x18\x05 \x01(\bR\x06shared\x12\x17\n" +
+	"\ano_copy\x18\x06 \x01(\bR\x06noCopy\"\xce\x01\n" +
 	"\tResources\x12!\n" +
 	"\fmemory_bytes\x18\x01 \x01(\x03R\vmemoryBytes\x120\n" +
 	"\x14memory_request_bytes\x18\x02 \x01(\x03R\x12memoryRequestBytes\x12\x1b\n" +
@@ -1517,7 +1643,7 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x11milli_cpu_request\x18\x05 \x01(\x03R\x0fmilliCpuRequest\"O\n" +
 	"\rResourceUsage\x12\x1b\n" +
 	"\tmilli_cpu\x18\x01 \x01(\x03R\bmilliCpu\x12!\n" +
-	"\fmemory_bytes\x18\x02 \x01(\x03R\vmemoryBytes\"\xea\x03\n" +
+	"\fmemory_bytes\x18\x02 \x01(\x03R\vmemoryBytes\"\xac\x04\n" +
 	"\x05Probe\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12>\n" +
@@ -1529,10 +1655,11 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\atimeout\x18\b \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12+\n" +
 	"\x11success_threshold\x18\t \x01(\x05R\x10successThreshold\x12+\n" +
 	"\x11failure_threshold\x18\n" +
-	" \x01(\x05R\x10failureThreshold\x1a:\n" +
+	" \x01(\x05R\x10failureThreshold\x12@\n" +
+	"\x0estart_interval\x18\v \x01(\v2\x19.google.protobuf.DurationR\rstartInterval\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd3\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xfd\x01\n" +
 	"\tSecretRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x19\n" +
@@ -1541,7 +1668,10 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x10resolved_version\x18\x05 \x01(\x05R\x0fresolvedVersion\x12\x10\n" +
 	"\x03env\x18\x06 \x01(\tR\x03env\x12\x12\n" +
 	"\x04path\x18\a \x01(\tR\x04path\x12\x1a\n" +
-	"\boptional\x18\b \x01(\bR\boptionalBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\boptional\x18\b \x01(\bR\boptional\x12\x14\n" +
+	"\x05owner\x18\t \x01(\tR\x05owner\x12\x12\n" +
+	"\x04mode\x18\n" +
+	" \x01(\rR\x04modeBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_template_proto_rawDescOnce sync.Once
@@ -1555,7 +1685,7 @@ func file_fairlead_v1_template_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_template_proto_rawDescData
 }
 
-var file_fairlead_v1_template_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_fairlead_v1_template_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_fairlead_v1_template_proto_goTypes = []any{
 	(*Template)(nil),            // 0: fairlead.v1.Template
 	(*KubernetesSettings)(nil),  // 1: fairlead.v1.KubernetesSettings
@@ -1564,62 +1694,65 @@ var file_fairlead_v1_template_proto_goTypes = []any{
 	(*Sidecar)(nil),             // 4: fairlead.v1.Sidecar
 	(*RevisionMetadata)(nil),    // 5: fairlead.v1.RevisionMetadata
 	(*Container)(nil),           // 6: fairlead.v1.Container
-	(*VolumeMount)(nil),         // 7: fairlead.v1.VolumeMount
-	(*Resources)(nil),           // 8: fairlead.v1.Resources
-	(*ResourceUsage)(nil),       // 9: fairlead.v1.ResourceUsage
-	(*Probe)(nil),               // 10: fairlead.v1.Probe
-	(*SecretRef)(nil),           // 11: fairlead.v1.SecretRef
-	nil,                         // 12: fairlead.v1.Template.EnvEntry
-	nil,                         // 13: fairlead.v1.Template.ServiceAliasesEntry
-	nil,                         // 14: fairlead.v1.Template.HostSelectorEntry
-	nil,                         // 15: fairlead.v1.KubernetesSettings.ExtendedResourcesEntry
-	nil,                         // 16: fairlead.v1.Sidecar.EnvEntry
-	nil,                         // 17: fairlead.v1.RevisionMetadata.LabelsEntry
-	nil,                         // 18: fairlead.v1.RevisionMetadata.AnnotationsEntry
-	nil,                         // 19: fairlead.v1.Container.EmptyDirNamesEntry
-	nil,                         // 20: fairlead.v1.Probe.HeadersEntry
-	(*durationpb.Duration)(nil), // 21: google.protobuf.Duration
+	(*Tmpfs)(nil),               // 7: fairlead.v1.Tmpfs
+	(*VolumeMount)(nil),         // 8: fairlead.v1.VolumeMount
+	(*Resources)(nil),           // 9: fairlead.v1.Resources
+	(*ResourceUsage)(nil),       // 10: fairlead.v1.ResourceUsage
+	(*Probe)(nil),               // 11: fairlead.v1.Probe
+	(*SecretRef)(nil),           // 12: fairlead.v1.SecretRef
+	nil,                         // 13: fairlead.v1.Template.EnvEntry
+	nil,                         // 14: fairlead.v1.Template.ServiceAliasesEntry
+	nil,                         // 15: fairlead.v1.Template.HostSelectorEntry
+	nil,                         // 16: fairlead.v1.KubernetesSettings.ExtendedResourcesEntry
+	nil,                         // 17: fairlead.v1.Sidecar.EnvEntry
+	nil,                         // 18: fairlead.v1.RevisionMetadata.LabelsEntry
+	nil,                         // 19: fairlead.v1.RevisionMetadata.AnnotationsEntry
+	nil,                         // 20: fairlead.v1.Container.EmptyDirNamesEntry
+	nil,                         // 21: fairlead.v1.Probe.HeadersEntry
+	(*durationpb.Duration)(nil), // 22: google.protobuf.Duration
 }
 var file_fairlead_v1_template_proto_depIdxs = []int32{
-	12, // 0: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
-	21, // 1: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
-	21, // 2: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
-	21, // 3: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
-	21, // 4: fairlead.v1.Template.grace_period:type_name -> google.protobuf.Duration
+	13, // 0: fairlead.v1.Template.env:type_name -> fairlead.v1.Template.EnvEntry
+	22, // 1: fairlead.v1.Template.request_timeout:type_name -> google.protobuf.Duration
+	22, // 2: fairlead.v1.Template.drain:type_name -> google.protobuf.Duration
+	22, // 3: fairlead.v1.Template.ready_timeout:type_name -> google.protobuf.Duration
+	22, // 4: fairlead.v1.Template.grace_period:type_name -> google.protobuf.Duration
 	5,  // 5: fairlead.v1.Template.metadata:type_name -> fairlead.v1.RevisionMetadata
 	6,  // 6: fairlead.v1.Template.container:type_name -> fairlead.v1.Container
-	8,  // 7: fairlead.v1.Template.resources:type_name -> fairlead.v1.Resources
-	10, // 8: fairlead.v1.Template.startup_probe:type_name -> fairlead.v1.Probe
-	10, // 9: fairlead.v1.Template.readiness_probe:type_name -> fairlead.v1.Probe
-	10, // 10: fairlead.v1.Template.liveness_probe:type_name -> fairlead.v1.Probe
-	11, // 11: fairlead.v1.Template.secrets:type_name -> fairlead.v1.SecretRef
-	13, // 12: fairlead.v1.Template.service_aliases:type_name -> fairlead.v1.Template.ServiceAliasesEntry
-	21, // 13: fairlead.v1.Template.release_timeout:type_name -> google.protobuf.Duration
-	7,  // 14: fairlead.v1.Template.volumes:type_name -> fairlead.v1.VolumeMount
+	9,  // 7: fairlead.v1.Template.resources:type_name -> fairlead.v1.Resources
+	11, // 8: fairlead.v1.Template.startup_probe:type_name -> fairlead.v1.Probe
+	11, // 9: fairlead.v1.Template.readiness_probe:type_name -> fairlead.v1.Probe
+	11, // 10: fairlead.v1.Template.liveness_probe:type_name -> fairlead.v1.Probe
+	12, // 11: fairlead.v1.Template.secrets:type_name -> fairlead.v1.SecretRef
+	14, // 12: fairlead.v1.Template.service_aliases:type_name -> fairlead.v1.Template.ServiceAliasesEntry
+	22, // 13: fairlead.v1.Template.release_timeout:type_name -> google.protobuf.Duration
+	8,  // 14: fairlead.v1.Template.volumes:type_name -> fairlead.v1.VolumeMount
 	4,  // 15: fairlead.v1.Template.sidecars:type_name -> fairlead.v1.Sidecar
-	14, // 16: fairlead.v1.Template.host_selector:type_name -> fairlead.v1.Template.HostSelectorEntry
+	15, // 16: fairlead.v1.Template.host_selector:type_name -> fairlead.v1.Template.HostSelectorEntry
 	1,  // 17: fairlead.v1.Template.kubernetes:type_name -> fairlead.v1.KubernetesSettings
 	2,  // 18: fairlead.v1.KubernetesSettings.tolerations:type_name -> fairlead.v1.Toleration
-	15, // 19: fairlead.v1.KubernetesSettings.extended_resources:type_name -> fairlead.v1.KubernetesSettings.ExtendedResourcesEntry
-	16, // 20: fairlead.v1.Sidecar.env:type_name -> fairlead.v1.Sidecar.EnvEntry
+	16, // 19: fairlead.v1.KubernetesSettings.extended_resources:type_name -> fairlead.v1.KubernetesSettings.ExtendedResourcesEntry
+	17, // 20: fairlead.v1.Sidecar.env:type_name -> fairlead.v1.Sidecar.EnvEntry
 	6,  // 21: fairlead.v1.Sidecar.container:type_name -> fairlead.v1.Container
-	8,  // 22: fairlead.v1.Sidecar.resources:type_name -> fairlead.v1.Resources
-	10, // 23: fairlead.v1.Sidecar.startup_probe:type_name -> fairlead.v1.Probe
-	10, // 24: fairlead.v1.Sidecar.liveness_probe:type_name -> fairlead.v1.Probe
-	11, // 25: fairlead.v1.Sidecar.secrets:type_name -> fairlead.v1.SecretRef
-	7,  // 26: fairlead.v1.Sidecar.volumes:type_name -> fairlead.v1.VolumeMount
-	17, // 27: fairlead.v1.RevisionMetadata.labels:type_name -> fairlead.v1.RevisionMetadata.LabelsEntry
-	18, // 28: fairlead.v1.RevisionMetadata.annotations:type_name -> fairlead.v1.RevisionMetadata.AnnotationsEntry
-	19, // 29: fairlead.v1.Container.empty_dir_names:type_name -> fairlead.v1.Container.EmptyDirNamesEntry
-	20, // 30: fairlead.v1.Probe.headers:type_name -> fairlead.v1.Probe.HeadersEntry
-	21, // 31: fairlead.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
-	21, // 32: fairlead.v1.Probe.period:type_name -> google.protobuf.Duration
-	21, // 33: fairlead.v1.Probe.timeout:type_name -> google.protobuf.Duration
-	34, // [34:34] is the sub-list for method output_type
-	34, // [34:34] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	9,  // 22: fairlead.v1.Sidecar.resources:type_name -> fairlead.v1.Resources
+	11, // 23: fairlead.v1.Sidecar.startup_probe:type_name -> fairlead.v1.Probe
+	11, // 24: fairlead.v1.Sidecar.liveness_probe:type_name -> fairlead.v1.Probe
+	12, // 25: fairlead.v1.Sidecar.secrets:type_name -> fairlead.v1.SecretRef
+	8,  // 26: fairlead.v1.Sidecar.volumes:type_name -> fairlead.v1.VolumeMount
+	18, // 27: fairlead.v1.RevisionMetadata.labels:type_name -> fairlead.v1.RevisionMetadata.LabelsEntry
+	19, // 28: fairlead.v1.RevisionMetadata.annotations:type_name -> fairlead.v1.RevisionMetadata.AnnotationsEntry
+	20, // 29: fairlead.v1.Container.empty_dir_names:type_name -> fairlead.v1.Container.EmptyDirNamesEntry
+	7,  // 30: fairlead.v1.Container.tmpfs:type_name -> fairlead.v1.Tmpfs
+	21, // 31: fairlead.v1.Probe.headers:type_name -> fairlead.v1.Probe.HeadersEntry
+	22, // 32: fairlead.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
+	22, // 33: fairlead.v1.Probe.period:type_name -> google.protobuf.Duration
+	22, // 34: fairlead.v1.Probe.timeout:type_name -> google.protobuf.Duration
+	22, // 35: fairlead.v1.Probe.start_interval:type_name -> google.protobuf.Duration
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_template_proto_init() }
@@ -1633,7 +1766,7 @@ func file_fairlead_v1_template_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_template_proto_rawDesc), len(file_fairlead_v1_template_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -97,7 +97,7 @@ services:
     depends_on: {migrate: {condition: service_completed_successfully}, main_db: {condition: service_healthy}}
     deploy: {replicas: 2}
     x-fairlead: {hostNames: [shop.example.com], release: {command: [./check]}}
-  worker: {image: shop, command: celery worker, restart: "no", scale: 3}
+  worker: {image: shop, command: celery worker, scale: 3}
   migrate: {image: shop, command: ./migrate, restart: "on-failure:2"}
   report: {image: shop, command: ./report, x-fairlead: {schedule: 0 3 * * *}}
   main_db:
@@ -194,7 +194,7 @@ services:
     cap_add: [CHOWN, SETUID, SETGID, NET_RAW]
     security_opt: ["no-new-privileges:true"]
     deploy: {resources: {limits: {cpus: "0.5", memory: 1g, pids: 50}, reservations: {memory: 64m}}}
-    logging: {driver: none}
+    logging: {driver: local}
     labels: {a: b}
   b: {image: b, entrypoint: "", command: ./run now}
 -- .env --

@@ -32,12 +32,20 @@ var (
 	}
 	resourceFields = fieldRules{accepted: "cpus memory pids"}
 	buildFields    = fieldRules{
-		accepted: "args cache_from cache_to context dockerfile labels provenance sbom tags target",
-		ignored:  "network no_cache no_cache_filter platforms pull shm_size ulimits",
+		accepted: "args context dockerfile target",
+		ignored:  "cache_from cache_to labels network no_cache no_cache_filter platforms provenance pull sbom shm_size tags ulimits",
 	}
 	attachmentFields = fieldRules{accepted: "aliases gw_priority priority"}
 	volumeFields     = fieldRules{accepted: "driver external labels name"}
 	fileFields       = fieldRules{accepted: "content environment external file labels name"}
+
+	mountFields        = fieldRules{accepted: "bind consistency read_only source target tmpfs type volume"}
+	bindFields         = fieldRules{accepted: "create_host_path propagation selinux"}
+	volumeOptionFields = fieldRules{accepted: "labels nocopy subpath"}
+	tmpfsFields        = fieldRules{accepted: "mode size"}
+	healthCheckFields  = fieldRules{accepted: "disable interval retries start_interval start_period test timeout"}
+	dependencyFields   = fieldRules{accepted: "condition required"}
+	restartFields      = fieldRules{accepted: "condition max_attempts", ignored: "delay window"}
 )
 
 // advice replaces the general advice for some of the fields that are refused or ignored.
@@ -50,6 +58,7 @@ var advice = map[string]string{
 	"ipv4_address":      "call the service by its name",
 	"placement":         "use x-fairlead.nodeSelector",
 	"platform":          "hosts run the image for their own platform",
+	"restart":           "remove it: calls by name reach the new instances, so the service only has to reconnect",
 	"update_config":     "use x-fairlead.rollout",
 	"volumes_from":      "mount the same named volume in both services",
 }
@@ -89,7 +98,18 @@ func (t *translator) refuse(path, value, advice string) {
 func (t *translator) checkFields(w *workload) {
 	t.check(w.at(""), w.ServiceConfig, serviceFields)
 	t.check(w.at("build"), w.Build, buildFields)
+	t.check(w.at("healthcheck"), w.HealthCheck, healthCheckFields)
+	for name, dependency := range w.DependsOn {
+		if !slices.ContainsFunc(w.Links, func(link string) bool { return strings.HasPrefix(link+":", name+":") }) { // a link implies restart
+			t.check(w.at("depends_on."+name), dependency, dependencyFields)
+		}
+	}
+	t.checkLogging(w)
 	if d := w.Deploy; d != nil {
+		t.check(w.at("deploy.restart_policy"), d.RestartPolicy, restartFields)
+		if d.EndpointMode == "dnsrr" {
+			t.refuse(w.at("deploy.endpoint_mode"), d.EndpointMode, "remove it: a name has one address, which balances the connections")
+		}
 		t.check(w.at("deploy"), d, deployFields)
 		t.check(w.at("deploy.resources.limits"), d.Resources.Limits, resourceFields)
 		t.check(w.at("deploy.resources.reservations"), d.Resources.Reservations, resourceFields)
@@ -101,12 +121,9 @@ func (t *translator) checkFields(w *workload) {
 		t.refuse(w.at("network_mode"), w.NetworkMode, "each container has its own network, and calls services by name")
 	}
 	for _, option := range w.SecurityOpt {
-		if !strings.HasPrefix(option, "no-new-privileges") { // which always applies
+		if !hasWord("no-new-privileges no-new-privileges:true no-new-privileges=true", option) { // which always applies
 			t.refuse(w.at("security_opt"), option, "")
 		}
-	}
-	if w.StopSignal != "" && !hasWord("SIGTERM TERM 15", w.StopSignal) {
-		t.add(manifest.NoEffect, w.at("stop_signal"), "has no effect: the image's STOPSIGNAL applies")
 	}
 	if !slices.Contains([]string{"", types.PullPolicyMissing, types.PullPolicyIfNotPresent}, w.PullPolicy) && w.Build == nil {
 		t.add(manifest.NoEffect, w.at("pull_policy"), "has no effect: a tag is resolved when the service changes, or with --force")
@@ -115,6 +132,16 @@ func (t *translator) checkFields(w *workload) {
 		t.add(manifest.NoEffect, w.at("labels"), "a reverse proxy's labels have no effect")
 	}
 	t.checkNetworks(w)
+}
+
+// checkLogging refuses a driver that would send the output elsewhere, or discard it.
+func (t *translator) checkLogging(w *workload) {
+	logging := cmp.Or(w.Logging, &types.LoggingConfig{Driver: w.LogDriver, Options: w.LogOpt})
+	if logging.Driver != "" && !hasWord("json-file local", logging.Driver) {
+		t.refuse(w.at("logging.driver"), logging.Driver, "remove it: hosts keep the output, for `fairlead logs`")
+	} else if len(logging.Options) > 0 {
+		t.add(manifest.NoEffect, w.at("logging.options"), "has no effect: hosts rotate the logs")
+	}
 }
 
 func (w *workload) hasProxyLabels() bool {

@@ -56,7 +56,7 @@ func (t *translator) imageUseOf(w *workload) imageUse {
 	// A worker often shares an image whose check is meant for the web server. Compose would let it run unhealthy.
 	h := cmp.Or(w.HealthCheck, &types.HealthCheckConfig{})
 	if !h.Disable && len(h.Test) == 0 && (serves || w.kind != service.JobWorkload && t.hasDependent(w, types.ServiceConditionHealthy)) {
-		u.Check = &types.HealthCheckConfig{Interval: h.Interval, Timeout: h.Timeout, Retries: h.Retries, StartPeriod: h.StartPeriod}
+		u.Check = &types.HealthCheckConfig{Interval: h.Interval, Timeout: h.Timeout, Retries: h.Retries, StartPeriod: h.StartPeriod, StartInterval: h.StartInterval}
 	}
 	return u
 }
@@ -152,13 +152,19 @@ func (u imageUse) probe(t service.Template) (fleet.Probe, time.Duration) {
 // scratchDirs matches the directories that by convention hold nothing to keep.
 var scratchDirs = naming.LazyRegexp(`^(/var)?/(run|log)(/|$)|^(/var)?/(tmp|cache)/|/(tmp|\.?cache)$`)
 
-// UnmountedVolumes returns the VOLUME paths of an image whose files an instance of t would lose.
+// isIgnored reports whether dir is at or below one of the paths whose files may be lost.
+func isIgnored(dir string, ignored []string) bool {
+	return slices.ContainsFunc(ignored, func(above string) bool { return fsutil.IsWithin(dir, path.Join("/", above)) })
+}
+
+// UnmountedVolumes returns the VOLUME paths of an image whose files an instance of t would lose, unless t accepts that.
 func UnmountedVolumes(t service.Template, s image.Settings) (dirs []string) {
 	for dir := range s.Volumes {
 		dir = path.Join("/", dir)
 		within := func(mount string) bool { return fsutil.IsWithin(dir, mount) }
 		switch {
 		case dir == "/" || service.IsReservedPath(dir) || scratchDirs().MatchString(dir) && !t.Container.ReadOnlyRoot:
+		case isIgnored(dir, t.Container.IgnoredVolumes):
 		case slices.ContainsFunc(t.Container.EmptyDirs, func(empty string) bool { return path.Clean(empty) == dir }):
 		case slices.ContainsFunc(t.Container.ReadOnlyDirs, within):
 		case slices.ContainsFunc(t.Secrets, func(s service.SecretRef) bool { return s.Path != "" && within(s.Path) }):
@@ -177,7 +183,7 @@ func (u imageUse) wanted(t service.Template) []string {
 	if len(s.Volumes) == 0 && u.DataDir != "" && !slices.ContainsFunc(t.Volumes, below) {
 		s.Volumes = map[string]struct{}{u.DataDir: {}}
 	}
-	return slices.DeleteFunc(UnmountedVolumes(t, s), func(dir string) bool { return slices.Contains(u.Ignored, dir) })
+	return slices.DeleteFunc(UnmountedVolumes(t, s), func(dir string) bool { return isIgnored(dir, u.Ignored) })
 }
 
 // keepImage returns t with what the deployed template took from its image, as far as the file still allows that.
@@ -212,9 +218,8 @@ func UseImage(c ImageChange) (_ service.Template, notes []string, _ error) {
 		with.Mounted = append(slices.Clip(u.Mounted), dir)
 		// An existing volume stays, so that the control plane refuses the settings that conflict with it.
 		if err := c.Fits(with.addTo(c.Name, bare)); err != nil && !slices.Contains(mounted, dir) {
-			note("warning: the files in the image's VOLUME %s are lost whenever an instance exits, because it cannot have one writer "+
-				"with these settings; mount a named volume there, or list it in x-fairlead.ignoreImageVolumes", dir)
-			continue
+			return bare, nil, naming.Invalidf("mount a named volume there to share it, or list it in x-fairlead.ignoreImageVolumes if its files may be lost",
+				"the image's VOLUME %s cannot be kept, because it would have several writers with these settings; nothing was changed", dir)
 		}
 		if slices.Contains(c.OtherVolumes, volume) || slices.Contains(u.addTo(c.Name, bare).VolumeNames(), volume) {
 			return bare, nil, naming.Invalidf("mount a named volume at "+dir, "the image's VOLUME %s would become the volume %s, "+
@@ -232,9 +237,15 @@ func UseImage(c ImageChange) (_ service.Template, notes []string, _ error) {
 	t := u.addTo(c.Name, bare)
 	old, _ := storedUse(c.Deployed)
 	for _, dir := range old.Mounted {
-		if volume := volumeFor(c.Name, dir); slices.Contains(c.Deployed.VolumeNames(), volume) && !slices.Contains(t.VolumeNames(), volume) {
-			note("warning: the volume %s is no longer mounted at %s. Its data is kept; to mount it again, list %[2]s under volumes.", volume, dir)
+		volume := volumeFor(c.Name, dir)
+		if !slices.Contains(c.Deployed.VolumeNames(), volume) || slices.Contains(t.VolumeNames(), volume) {
+			continue
 		}
+		if !isIgnored(dir, u.Ignored) && len(UnmountedVolumes(bare, image.Settings{Volumes: map[string]struct{}{dir: {}}})) > 0 {
+			return bare, nil, naming.Invalidf("to keep it mounted, list "+dir+" under volumes; to start without it, in x-fairlead.ignoreImageVolumes",
+				"the new image has no VOLUME %s, so it would start without the data in the volume %s; nothing was changed", dir, volume)
+		}
+		note("the volume %s is no longer mounted at %s. Its data is kept; to mount it again, list %[2]s under volumes.", volume, dir)
 	}
 	if command := t.Probes.Readiness.Command; bare.Probes.Readiness.Type == "" &&
 		command != nil && !slices.Equal(command, c.Deployed.Probes.Readiness.Command) {

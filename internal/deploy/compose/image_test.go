@@ -71,7 +71,7 @@ func TestUseImage(t *testing.T) {
 	for name, c := range map[string]struct{ services, earlier, config, want string }{
 		"a pool":             {worker + `}`, "", data, "/data=shop-a-data"},
 		"a job":              {worker + `, x-fairlead: {kind: job}}`, "", data, "/data=shop-a-data"},
-		"replicas":           {worker + `, scale: 2}`, "", data, ""},
+		"replicas":           {worker + `, scale: 2}`, "", data, "refused"},
 		"a volume above":     {worker + `, volumes: [/srv]}`, "", `{"Volumes": {"/srv/x": {}}}`, "/srv=shop-a-srv"},
 		"a volume below":     {worker + `, volumes: [/data/x]}`, "", data, "/data/x=shop-a-data-x; /data=shop-a-data"},
 		"tmpfs":              {worker + `, tmpfs: /data}`, "", data, ""},
@@ -82,7 +82,7 @@ func TestUseImage(t *testing.T) {
 		"a taken name":       {worker + `}`, "", `{"Volumes": {"/taken": {}}}`, "refused"},
 		"similar paths":      {worker + `}`, "", `{"Volumes": {"/x/y": {}, "/x-y": {}}}`, "refused"},
 		"a later VOLUME":     {worker + `}`, "{}", data, "/data=shop-a-data"},
-		"a dropped VOLUME":   {worker + `}`, data, "{}", ""},
+		"a dropped VOLUME":   {worker + `}`, data, "{}", "refused"},
 		"Redis":              {`a: {image: redis}`, "", "{}", "/data=shop-a-data; port 6379"},
 		"own web server":     {`a: {build: ., ports: [80], scale: 2, depends_on: [db]}` + db, "", data, "/data=shop-a-data, shared; port 80"},
 		"own worker":         {`a: {build: ., command: work, depends_on: [db]}` + db, "", data, "/data=shop-a-data, shared"},

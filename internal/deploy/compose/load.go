@@ -13,7 +13,6 @@ import (
 	"sync"
 
 	"github.com/compose-spec/compose-go/v2/consts"
-	"github.com/compose-spec/compose-go/v2/dotenv"
 	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/template"
 	"github.com/compose-spec/compose-go/v2/types"
@@ -84,12 +83,11 @@ func ApplicationIn(dir string, environ []string) (string, error) {
 
 // environment returns the variables for interpolation.
 func (o Options) environment(dir string) (types.Mapping, error) {
-	env, files := types.NewMapping(o.Environ), o.EnvFiles
-	delete(env, "FAIRLEAD_TOKEN") // as in a manifest, a file cannot read the CLI's own token
+	env, files := shellVariables(o.Environ), o.EnvFiles
 	if name := firstFile(dir, ".env"); len(files) == 0 && name != "" {
 		files = []string{name}
 	}
-	values, err := dotenv.GetEnvFromFile(env, files)
+	values, err := readDotenvFiles(files, env)
 	return env.Merge(values), err
 }
 

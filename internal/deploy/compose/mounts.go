@@ -28,10 +28,14 @@ type mount struct {
 	readOnly bool
 
 	volume, subPath string
+	noCopy          bool
 	dataDir         string // the directory of the project that the volume stands for
 
-	secret string            // one that has a single value
-	files  map[string][]byte // by path below target; a single file has the path "."
+	secret string             // one that has a single value
+	files  map[string][]byte  // by path below target; a single file has the path "."
+	access service.FileAccess // of the secret
+
+	tmpfs string // the options of an empty directory that is in memory
 }
 
 // Limits on the files of one mount. They become a secret, and each is mounted separately.
@@ -45,29 +49,38 @@ func (t *translator) findMounts(w *workload) {
 	for i, v := range w.Volumes {
 		m := mount{field: fmt.Sprintf("volumes[%d]", i), target: path.Clean(v.Target), readOnly: v.ReadOnly}
 		if v.Volume != nil {
-			m.subPath = v.Volume.Subpath
+			m.subPath, m.noCopy = v.Volume.Subpath, v.Volume.NoCopy
 		}
+		t.checkMountOptions(w.at(m.field), v)
 		switch {
 		case v.Type == types.VolumeTypeBind:
-			if !t.bind(w, &m, v.Source) {
+			if !t.bind(w, &m, v.Source, v.Bind == nil || bool(v.Bind.CreateHostPath)) {
 				continue
 			}
 		case v.Type == types.VolumeTypeTmpfs:
+			m.tmpfs = tmpfsOptions(v)
 		case v.Type != types.VolumeTypeVolume:
 			t.refuse(w.at(m.field), "the type "+v.Type, "")
 		case v.Source != "":
 			m.volume = t.namedVolume(v.Source)
 		case w.GetScale() > 1:
-			t.add(manifest.Differs, w.at(m.field), "each replica gets an empty directory, which is lost when it exits; "+
-				"to keep the data, name the volume")
+			if !isIgnored(m.target, w.ext.IgnoreImageVolumes) {
+				t.add(manifest.Unsupported, w.at(m.field), "replicas cannot each keep an anonymous volume; name the volume to share it, "+
+					"or list %s in x-fairlead.ignoreImageVolumes if its files may be lost", m.target)
+			}
 		default:
 			m.volume = t.claim("volume", w.Name+m.target, w.at(m.field), w.at(m.field))
 		}
 		w.mounts = append(w.mounts, m)
 	}
 	for _, entry := range w.Tmpfs {
-		target, _, _ := strings.Cut(entry, ":")
-		w.mounts = append(w.mounts, mount{field: "tmpfs", target: path.Clean(target)})
+		target, options, _ := strings.Cut(entry, ":")
+		m := mount{field: "tmpfs", target: path.Clean(target), tmpfs: cmp.Or(options, "rw")}
+		if err := service.CheckTmpfsOptions(m.tmpfs); err != nil {
+			t.add(manifest.Unsupported, w.at("tmpfs"), "%v", err)
+			continue
+		}
+		w.mounts = append(w.mounts, m)
 	}
 	for _, s := range w.Secrets {
 		t.mountObject(w, "secrets", types.FileReferenceConfig(s), types.FileObjectConfig(t.project.Secrets[s.Source]))
@@ -75,6 +88,50 @@ func (t *translator) findMounts(w *workload) {
 	for _, c := range w.Configs {
 		t.mountObject(w, "configs", types.FileReferenceConfig(c), types.FileObjectConfig(t.project.Configs[c.Source]))
 	}
+}
+
+// tmpfsOptions converts the long syntax of a tmpfs to mount options.
+func tmpfsOptions(v types.ServiceVolumeConfig) string {
+	options, in := "rw", cmp.Or(v.Tmpfs, &types.ServiceVolumeTmpfs{})
+	if v.ReadOnly {
+		options = "ro"
+	}
+	if in.Size > 0 {
+		options += fmt.Sprint(",size=", int64(in.Size))
+	}
+	if in.Mode != 0 {
+		options += fmt.Sprintf(",mode=%04o", in.Mode)
+	}
+	return options
+}
+
+func (t *translator) checkMountOptions(at string, v types.ServiceVolumeConfig) {
+	t.check(at, v, mountFields)
+	t.check(at+".volume", v.Volume, volumeOptionFields)
+	t.check(at+".tmpfs", v.Tmpfs, tmpfsFields)
+	t.check(at+".bind", v.Bind, bindFields)
+	if v.Bind == nil {
+		return
+	}
+	if p := v.Bind.Propagation; p != "" && !hasWord("private rprivate", p) {
+		t.refuse(at+".bind.propagation", p, "")
+	}
+}
+
+// fileAccess returns the owner and mode of a secret or config.
+func (t *translator) fileAccess(at string, ref types.FileReferenceConfig) (access service.FileAccess) {
+	if ref.UID != "" || ref.GID != "" {
+		access.Owner = ref.UID + ":" + ref.GID
+	}
+	if ref.Mode == nil {
+		return access
+	}
+	if *ref.Mode <= 0 || *ref.Mode > 0o777 {
+		t.add(manifest.Invalid, at, "invalid mode %#o for %s; use an octal number such as 0440", int64(*ref.Mode), ref.Source)
+		return access
+	}
+	access.Mode = fs.FileMode(*ref.Mode)
+	return access
 }
 
 func (t *translator) namedVolume(key string) string {
@@ -85,7 +142,12 @@ func (t *translator) namedVolume(key string) string {
 	if v.External {
 		return cmp.Or(v.Name, key)
 	}
-	return t.claim("volume", key, at, at)
+	name := t.claim("volume", key, at, at)
+	if v.Name != "" && v.Name != name && v.Name != t.project.Name+"_"+key {
+		t.add(manifest.Differs, at+".name", "the volume is named %s; to use the volume %s, add external: true", name, v.Name)
+		t.claim("named volume", v.Name, at, at) // in Compose, two with one name would share their files
+	}
+	return name
 }
 
 // mountObject mounts a secret or a config. Both become secrets.
@@ -95,6 +157,7 @@ func (t *translator) mountObject(w *workload, section string, ref types.FileRefe
 		dir, suffix = "/", ".config"
 	}
 	m := mount{field: section, target: cmp.Or(ref.Target, ref.Source), readOnly: true, secret: cmp.Or(o.Name, ref.Source)}
+	m.access = t.fileAccess(w.at(section), ref)
 	if !path.IsAbs(m.target) {
 		m.target = path.Join(dir, m.target)
 	}
@@ -131,7 +194,7 @@ var configDirs = naming.LazyRegexp(`^/(etc|usr/local/etc|usr/share/nginx|docker-
 
 // bind completes m for a bind mount, and reports whether to mount it. The path is on the user's machine, so the
 // container can get a read-only copy of what it holds, or a volume in its place, but never both.
-func (t *translator) bind(w *workload, m *mount, source string) bool {
+func (t *translator) bind(w *workload, m *mount, source string, create bool) bool {
 	at, rel := w.at(m.field), t.relative(source)
 	switch {
 	case source == "/etc/localtime" || source == "/etc/timezone":
@@ -154,6 +217,8 @@ func (t *translator) bind(w *workload, m *mount, source string) bool {
 	}
 	ext := path.Ext(strings.TrimPrefix(path.Base(m.target), "."))
 	switch {
+	case absent && !create:
+		t.add(manifest.Invalid, at, "%s does not exist, and create_host_path is false", rel)
 	case absent && ext != "" && ext != ".d":
 		t.add(manifest.Invalid, at, "the file %s does not exist; if it is a directory, create it", rel)
 	case absent || err == nil && len(files) == 0:
@@ -267,7 +332,7 @@ func (t *translator) addMounts(w *workload, pod, container, settings object) {
 		volume, use := object{"name": name}, object{"name": name, "mountPath": m.target}
 		switch {
 		case m.volume != "":
-			volume["persistentVolumeClaim"] = object{"claimName": name}
+			volume["persistentVolumeClaim"] = object{"claimName": name}.set("noCopy", m.noCopy)
 			use.set("subPath", m.subPath).set("readOnly", m.readOnly)
 			if all, lasting := t.writers(name); all > 1 && !m.readOnly {
 				shared = append(shared, name)
@@ -277,7 +342,8 @@ func (t *translator) addMounts(w *workload, pod, container, settings object) {
 				}
 			}
 		case m.secret != "":
-			volume["secret"], use["subPath"] = object{"secretName": m.secret, "items": []object{{"path": "file"}}}, "file"
+			source := object{"secretName": m.secret, "items": []object{{"path": "file"}}}
+			volume["secret"], use["subPath"] = source.set("defaultMode", int(m.access.Mode)).set("owner", m.access.Owner), "file"
 		case m.files != nil:
 			var items []object
 			for _, file := range slices.Sorted(maps.Keys(m.files)) {
@@ -289,6 +355,8 @@ func (t *translator) addMounts(w *workload, pod, container, settings object) {
 			}
 			volume["secret"] = object{"secretName": w.name + ".files", "items": items}
 			t.secrets[w.name+".files"] = files
+		case m.tmpfs != "":
+			volume["emptyDir"] = object{"medium": "Memory", "mountOptions": m.tmpfs}
 		default:
 			volume["emptyDir"] = object{}
 		}

@@ -15,7 +15,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
-	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // buildOf returns how w's image is built, by w or by a service that gives its image the same name, or nil.
@@ -51,28 +50,16 @@ func (t *translator) addImage(w *workload, container, settings object) {
 		build["dockerfile"] = t.relative(filepath.Join(b.Context, name))
 	}
 	for name, value := range b.Args.ToMapping() {
-		args[name] = t.text(value, isCredential(name, value) || t.credentialIn(value) != "")
+		args[name] = t.text(value, service.IsCredential(name, value) || t.credentialIn(value) != "")
 	}
 	settings["build"] = build.set("target", b.Target).set("args", args)
-}
-
-var (
-	credentialName = naming.LazyRegexp(`(?i)PASS|(_|\w)PWD|_PW$|SECRET|TOKEN|KEY|CREDENTIAL|SALT|PEPPER|PRIVATE|AUTH$|_DSN|WEBHOOK|LICENSE|COOKIE$`)
-	// credentialValue matches a URL with a user or a query, a connection string with a password, and a private key.
-	credentialValue = naming.LazyRegexp(`(?i)://[^/\s]*@|://\S*\?\S*=|\w:\S+@tcp\(|(password|pwd|secret|token)"?\s*[=:]|PRIVATE KEY`)
-)
-
-// isCredential guesses whether a variable's value must be kept from those who may only view the service.
-func isCredential(name, value string) bool {
-	harmless := value == "" || hasWord("true false", strings.ToLower(value)) || strings.HasSuffix(name, "_FILE")
-	return !harmless && credentialName().MatchString(name) || credentialValue().MatchString(value)
 }
 
 // credentialIn returns the name of an interpolated credential that text contains, or "".
 func (t *translator) credentialIn(text string) string {
 	const minLength = 4 // a shorter value is more likely a coincidence
 	for _, name := range slices.Sorted(maps.Keys(t.interpolated)) {
-		if value := t.interpolated[name]; len(value) >= minLength && strings.Contains(text, value) && isCredential(name, value) {
+		if value := t.interpolated[name]; len(value) >= minLength && strings.Contains(text, value) && service.IsCredential(name, value) {
 			return name
 		}
 	}
@@ -102,7 +89,7 @@ func (t *translator) addCommandAndVariables(w *workload, container object) {
 			t.add(manifest.NoEffect, at, "has no effect: the name is reserved")
 		case service.CheckEnvName(name) != nil:
 			t.add(manifest.Invalid, at, "invalid name; use letters, digits, '_', '.' and '-'")
-		case isCredential(name, value) || t.credentialIn(value) != "":
+		case service.IsCredential(name, value) || t.credentialIn(value) != "":
 			secret[name] = []byte(value)
 		default:
 			plain = append(plain, object{"name": name, "value": t.text(escape(value), false)})
@@ -121,7 +108,7 @@ func (t *translator) addCommandAndVariables(w *workload, container object) {
 		} else if i > 0 || len(entrypoint) == 0 { // hosts do not expand the program's name
 			word = escape(word)
 		}
-		line = append(line, t.text(word, i == 0 && credentialValue().MatchString(word)))
+		line = append(line, t.text(word, i == 0 && service.HasCredential(word)))
 	}
 	container.set("command", line[:len(entrypoint)]).set("args", line[len(entrypoint):]).set("env", plain)
 	if len(secret) > 0 {
@@ -143,16 +130,12 @@ func (t *translator) addHealthCheck(w *workload, container, settings object) {
 	probe, patience := readinessProbe(*h, nil)
 	var command []text
 	for _, word := range probe.Command {
-		name := t.credentialIn(word)
-		if command = append(command, t.text(word, name != "")); name != "" {
-			t.add(manifest.Differs, w.at("healthcheck.test"), "contains the value of %s, which anyone who may view the service can read; "+
-				"let a shell read it from the container's environment, as in $$%[1]s", name)
-		}
+		command = append(command, t.text(word, t.credentialIn(word) != ""))
 	}
 	container["readinessProbe"] = object{
 		"exec": object{"command": command}, "periodSeconds": probe.Period.Seconds(), "timeoutSeconds": probe.Timeout.Seconds(),
 		"failureThreshold": probe.FailureThreshold,
-	}
+	}.set("startIntervalSeconds", probe.StartInterval.Seconds())
 	settings["readyTimeout"] = manifest.FormatDuration(patience)
 }
 
@@ -165,6 +148,9 @@ func readinessProbe(h types.HealthCheckConfig, shell []string) (_ fleet.Probe, p
 	p := fleet.Probe{
 		Type: fleet.ProbeExec, Command: h.Test[1:], Period: max(or(h.Interval, 30*time.Second), 100*time.Millisecond),
 		Timeout: or(h.Timeout, 30*time.Second), FailureThreshold: int(min(cmp.Or(*cmp.Or(h.Retries, new(uint64)), 3), 10_000)),
+	}
+	if interval := or(h.StartInterval, 0); interval > 0 {
+		p.StartInterval = max(interval, 100*time.Millisecond)
 	}
 	if len(shell) == 0 {
 		shell = []string{"/bin/sh", "-c"}
@@ -184,6 +170,7 @@ func (t *translator) addLimits(w *workload, container, settings object) {
 		set("limits", object{}.set("cpu", cores(cmp.Or(float32(limits.NanoCPUs), w.CPUS))).set("memory", size(cmp.Or(limits.MemoryBytes, w.MemLimit)))).
 		set("requests", object{}.set("cpu", cores(float32(reserved.NanoCPUs))).set("memory", size(cmp.Or(reserved.MemoryBytes, w.MemReservation)))))
 	settings.set("maxProcesses", max(cmp.Or(limits.Pids, w.PidsLimit), 0)).set("shmSize", size(w.ShmSize)).set("user", w.User)
+	settings.set("hostname", w.Hostname).set("stopSignal", w.StopSignal)
 	container.set("securityContext", object{}.set("readOnlyRootFilesystem", w.ReadOnly).
 		set("capabilities", object{}.set("drop", t.droppedCapabilities(w))))
 }

@@ -155,6 +155,7 @@ func (t *translator) document(w *workload) document {
 	}
 	if w.kind != service.JobWorkload {
 		t.addHealthCheck(w, container, d.Fairlead)
+		t.checkRestarts(w)
 		if w.ext.Schedule != "" {
 			t.add(manifest.Invalid, w.at("x-fairlead.schedule"), "applies only to a job")
 		}
@@ -203,9 +204,5 @@ func (t *translator) completeJob(w *workload, d *document, pod object) {
 	d.Metadata.set("annotations", object{}.set("fairlead.dev/schedule", w.ext.Schedule).set("fairlead.dev/time-zone", w.ext.TimeZone))
 	d.Fairlead.set("runOnDeploy", w.ext.Schedule == "" || t.hasDependent(w, types.ServiceConditionCompletedSuccessfully))
 	pod["timeoutSeconds"] = *cmp.Or(w.ext.Timeout, new(int(jobTimeout.Seconds())))
-	if policy, limit, _ := strings.Cut(w.Restart, ":"); policy != types.RestartPolicyOnFailure {
-		pod["maxRetries"] = 0
-	} else if n, err := strconv.Atoi(limit); err == nil {
-		pod["maxRetries"] = n
-	}
+	w.addRetries(pod)
 }

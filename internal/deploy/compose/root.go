@@ -136,7 +136,8 @@ func (t *translator) follow(field, file, dir string) {
 // readServiceFiles reads the files of variables and labels that the project's services name.
 func (t *translator) readServiceFiles() (err error) {
 	for name, s := range t.project.Services {
-		for _, f := range s.EnvFiles {
+		for i, f := range s.EnvFiles {
+			s.EnvFiles[i].Format = cmp.Or(f.Format, checkedFormat)
 			t.mayRead("services."+name+".env_file", f.Path)
 		}
 		for _, file := range s.LabelFiles {

@@ -47,7 +47,7 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 	rev := service.Revision{
 		Name: r.Record.Subject, Service: s.Service, Number: s.NextRevisionNumber(ds.op.clusterState()), Digest: s.DesiredDigest, Force: d.Force,
 		State: service.RevisionPending, UID: ds.op.uid, CreatedAt: time.Now(), Generation: d.Generation,
-		Template: d.Template, UserNumber: d.UserNumber, RestartGeneration: d.RestartGeneration,
+		Template: d.Template, UserNumber: d.UserNumber, RestartGeneration: d.RestartGeneration, CopyOf: d.CopyOf,
 		Strategy: d.RevisionStrategy(func() ([]int, time.Duration) { return ds.op.cluster.rollouts.SlowStart(s.Service) }),
 	}
 	r.SetText("created revision %s for generation %d", rev.Name, d.Generation)

@@ -3,6 +3,7 @@ package desired
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -131,11 +132,35 @@ func (w *Writer) RetryJob(ctx context.Context, r Request) error {
 	return w.updateJob(ctx, r.Service, func(j job.Job) (job.Job, error) { return j.Retry(r.Author) })
 }
 
+// RenewSecrets makes the workloads in the plan of an application's rollback keep the current values of their secrets.
+// One whose release changed nothing else is left as it is.
+func (w *Writer) RenewSecrets(ctx context.Context, application string, plan []service.Undo) (err error) {
+	var rotated []string
+	for i := range plan {
+		u := &plan[i]
+		if u.KeptReason != "" || u.Back == 0 {
+			continue
+		}
+		if u.Renewal, err = w.Secrets.Renew(ctx, u.Restored()); err != nil {
+			return fmt.Errorf("%s: %w", u.Name, err)
+		}
+		if u.Renewal.Repeats(*u.History[0].Template) {
+			u.KeptReason, rotated = service.KeptSecretsOnly, append(rotated, u.Renewal.Secrets...)
+		}
+	}
+	if len(rotated) > 0 && !slices.ContainsFunc(plan, func(u service.Undo) bool { return u.KeptReason == "" }) {
+		slices.Sort(rotated)
+		return service.OnlySecretsError(application, slices.Compact(rotated))
+	}
+	return nil
+}
+
 // Undo performs one workload's part in the rollback of its application. It returns the generation to wait for, or zero.
 func (w *Writer) Undo(ctx context.Context, u service.Undo, author service.Author) (int32, error) {
 	var target service.Version
 	if u.KeptReason == "" {
 		target = u.History[u.Back]
+		target.Template = new(u.Restored())
 	}
 	r := Request{Service: u.Name, Author: author}
 	switch {
@@ -153,6 +178,7 @@ func (w *Writer) Undo(ctx context.Context, u service.Undo, author service.Author
 	}
 	return w.updateRollout(ctx, r, "rollback of the application to "+target.Revision, func(c *change, s rolloutState) (service.Desired, error) {
 		next := service.Rollback(*c.oldState, s.catalog, service.RollbackChoice{Revision: target.Revision}, s.revisions)
+		next = next.WithRenewal(u.Renewal, *c.oldState, target.Revision, s.revisions)
 		next.Release = u.Next
 		if !slices.ContainsFunc(s.revisions, func(r service.Revision) bool { return r.Name == target.Revision }) {
 			return next, errcode.New(errcode.Conflict, "run the rollback again", "revision %s has just been deleted", target.Revision)

@@ -148,6 +148,7 @@ type RollbackOptions struct {
 	To               string // the target revision; empty means the one that served previously
 	ExpectedRevision string // if set, the rollback fails unless it picks this revision
 	DryRun           bool   // report the target revision without changing anything
+	OldSecrets       bool   // also return to the versions of secrets that the revision had
 	// Check, if set, can refuse the chosen revision.
 	Check func(revision string) error
 }
@@ -155,7 +156,8 @@ type RollbackOptions struct {
 // RollbackResult describes the rollback that was chosen.
 type RollbackResult struct {
 	service.RollbackChoice
-	Warnings alert.List
+	Warnings       alert.List
+	RenewedSecrets []string // see [service.Renewal]
 }
 
 // Rollback pins all traffic to an earlier revision until the next release, and restores its configuration.
@@ -190,7 +192,6 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 				choice.Warm = false
 			}
 		}
-		choice.Warnings = choice.RollbackChoice.Warnings(s.catalog, s.revisions)
 		next = service.Rollback(*c.oldState, s.catalog, choice.RollbackChoice, s.revisions)
 		if err := w.checkIdentity(ctx, next); err != nil {
 			return next, err
@@ -199,6 +200,15 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 			return next, errcode.New(errcode.CodeOf(err), "choose another revision with --to, or deploy again",
 				"cannot roll back to %s: %w", choice.Revision, err)
 		}
+		if !o.OldSecrets && choice.Replaces(s.catalog) {
+			renewal, err := w.Secrets.Renew(ctx, next.Template)
+			if err := cmp.Or(err, s.catalog.CheckRenewal(renewal, s.revisions)); err != nil {
+				return next, err
+			}
+			next = next.WithRenewal(renewal, *c.oldState, choice.Revision, s.revisions)
+			choice.RenewedSecrets, choice.Warm = renewal.Secrets, choice.Warm && len(renewal.Secrets) == 0
+		}
+		choice.Warnings = choice.RollbackChoice.Warnings(s.catalog, s.revisions, next.Template)
 		if o.DryRun {
 			return *c.oldState, nil
 		}

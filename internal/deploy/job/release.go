@@ -140,6 +140,9 @@ func (j Job) earlierIndex(back int) int {
 func (j Job) Undo(u service.Undo, digest string, author service.Author) Job {
 	if u.KeptReason == "" {
 		j = j.returnTo(j.earlierIndex(u.Back), digest)
+		if len(u.Renewal.Secrets) > 0 {
+			j.Spec.Template = u.Renewal.Template
+		}
 		j.Deployment.Release.Rollback = true
 		return j.WithSpec(j.Spec, author)
 	}

@@ -62,6 +62,7 @@ func convert(r *report, doc serviceDocument) Service {
 	c.limits()
 	c.probes()
 	c.extensions()
+	c.containerSettings()
 	c.application()
 	c.runtime()
 	c.rollout()
@@ -229,7 +230,7 @@ func (c converter) probe(path string, in *probe) fleet.Probe {
 	p := fleet.Probe{
 		Type:         fleet.ProbeTCP, // Knative's default
 		InitialDelay: in.InitialDelay.duration(), Period: in.Period.duration(), Timeout: in.Timeout.duration(),
-		SuccessThreshold: in.SuccessThreshold, FailureThreshold: in.FailureThreshold,
+		SuccessThreshold: in.SuccessThreshold, FailureThreshold: in.FailureThreshold, StartInterval: in.StartInterval.duration(),
 	}
 	switch {
 	case in.HTTP != nil:

@@ -13,6 +13,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/view"
@@ -66,7 +67,7 @@ func compare(name string, before, after side, showEnv bool) []Difference {
 	var out []Difference
 	for _, field := range slices.Sorted(maps.Keys(all)) {
 		from, to := current[field], desired[field]
-		if from == to {
+		if from == to || to != "" && strings.Contains(from, apikind.Hidden) { // a viewer cannot compare credentials
 			continue
 		}
 		if !showEnv && envField.MatchString(field) {
@@ -192,6 +193,10 @@ func programFields(t service.Template) [][2]string {
 		{"empty dirs", service.ShellQuote(c.EmptyDirs)},
 		{"read-only dirs", service.ShellQuote(c.ReadOnlyDirs)},
 		{"shared dirs", sharedDirsText(c.EmptyDirNames)},
+		{"tmpfs", selectorText(c.Tmpfs)},
+		{"ignored volumes", service.ShellQuote(c.IgnoredVolumes)},
+		{"hostname", c.Hostname},
+		{"stop signal", c.StopSignal},
 		{"shm size", formatMemory(c.ShmBytes)},
 		{"user", t.User},
 		{"non-root", textIfSet(c.RunAsNonRoot)},
@@ -220,6 +225,7 @@ func secretFields(refs []service.SecretRef) [][2]string {
 	for _, r := range refs {
 		target := cmp.Or(r.Path, r.Env) + emptyIf("*", !r.AllKeys)
 		text := r.Name + prefixed("/", r.Key) + prefixed(":", r.Version) + emptyIf(" (optional)", !r.Optional)
+		text += prefixed(", owner ", r.Owner) + prefixed(", mode ", r.Mode)
 		byTarget[target] = strings.TrimPrefix(byTarget[target]+", "+text, ", ")
 	}
 	return mapFields("secret", byTarget)
@@ -257,7 +263,7 @@ func probeText(p fleet.Probe) string {
 		text += ", " + header[0] + ": " + header[1]
 	}
 	return text + prefixed(", delay ", p.InitialDelay) + prefixed(", period ", p.Period) + prefixed(", timeout ", p.Timeout) +
-		prefixed(", successes ", p.SuccessThreshold) + prefixed(", failures ", p.FailureThreshold)
+		prefixed(", successes ", p.SuccessThreshold) + prefixed(", failures ", p.FailureThreshold) + prefixed(", start interval ", p.StartInterval)
 }
 
 // prefixed formats v after prefix, or returns "" if v is zero.

@@ -37,6 +37,7 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 		},
 	}
 	doc.Fairlead.applicationSpec = applicationSpec{t.Application, s.GetDependsOn(), t.ServiceAliases}
+	doc.Fairlead.containerSpec = exportContainerSettings(t.Container)
 	doc.Fairlead.runtimeSpec = exportRuntime(t)
 	exportPorts(t, &doc.Fairlead)
 	doc.Spec.Template = revisionTemplate{
@@ -127,10 +128,14 @@ func (pod *revisionSpec) exportContainer(t service.Template) container {
 	}
 	for i, dir := range slices.Concat(t.Container.EmptyDirs, t.Container.ReadOnlyDirs) {
 		m := volumeMount{Name: t.Container.EmptyDirNames[dir], MountPath: dir, ReadOnly: i >= len(t.Container.EmptyDirs)}
-		pod.mount(&c, volume{EmptyDir: &emptyDir{}}, m)
+		source := &emptyDir{}
+		if options, ok := t.Container.Tmpfs[dir]; ok {
+			source = &emptyDir{Medium: "Memory", MountOptions: options}
+		}
+		pod.mount(&c, volume{EmptyDir: source}, m)
 	}
 	for _, v := range t.Volumes {
-		pod.mount(&c, volume{Claim: &claimVolume{Name: v.Name}},
+		pod.mount(&c, volume{Claim: &claimVolume{Name: v.Name, NoCopy: v.NoCopy}},
 			volumeMount{MountPath: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly})
 	}
 	return c
@@ -170,7 +175,7 @@ func (pod *revisionSpec) addSecret(c *container, ref service.SecretRef) {
 	if _, ambiguous := keyAsVersion(ref.Key); ambiguous {
 		key.Version = &ref.Version
 	}
-	files := volumeFiles{Version: key.Version, Optional: ref.Optional}
+	files := volumeFiles{Version: key.Version, Optional: ref.Optional, Mode: int(ref.Mode), Owner: ref.Owner}
 	switch {
 	case ref.Path != "" && ref.AllKeys:
 		pod.mount(c, volume{Secret: &secretVolume{ref.Name, files}}, volumeMount{MountPath: ref.Path})
@@ -201,7 +206,7 @@ func (pod *revisionSpec) hasVolume(name string) bool {
 func exportProbe(p fleet.Probe) *probe {
 	out := &probe{
 		InitialDelay: toSeconds(p.InitialDelay), Period: toSeconds(p.Period), Timeout: toSeconds(p.Timeout),
-		SuccessThreshold: p.SuccessThreshold, FailureThreshold: p.FailureThreshold,
+		SuccessThreshold: p.SuccessThreshold, FailureThreshold: p.FailureThreshold, StartInterval: toSeconds(p.StartInterval),
 	}
 	switch p.Type {
 	case fleet.ProbeHTTP:

@@ -228,6 +228,7 @@ type nfsVolume struct {
 type claimVolume struct {
 	Name     string `yaml:"claimName" required:"true"`
 	ReadOnly bool   `yaml:"readOnly"`
+	NoCopy   bool   `yaml:"noCopy" doc:"A new volume does not get the image's files."`
 }
 
 type secretVolume struct {
@@ -244,20 +245,21 @@ type volumeFiles struct {
 	Items    []volumeItem `yaml:"items" doc:"If omitted, each key becomes a file."`
 	Version  *int         `yaml:"version" doc:"Zero means the latest."`
 	Optional bool         `yaml:"optional"`
+	Mode     int          `yaml:"defaultMode" doc:"The permissions of the files in a container, such as 0400."`
+	Owner    string       `yaml:"owner" doc:"The UID:GID of the files in a container. An empty part stands for its user."`
 }
-
-func (volumeFiles) foreign() foreignFields { return foreignFields{ignored: "defaultMode"} }
 
 type volumeItem struct {
 	Key  string `yaml:"key" doc:"Unless version is set, latest or a number is a version, as in Cloud Run."`
 	Path string `yaml:"path" required:"true"`
+	Mode int    `yaml:"mode" doc:"Overrides defaultMode."`
 }
 
-func (volumeItem) foreign() foreignFields { return foreignFields{ignored: "mode"} }
-
-type emptyDir struct{}
-
-func (emptyDir) foreign() foreignFields { return foreignFields{ignored: "medium sizeLimit"} }
+type emptyDir struct {
+	Medium       string `yaml:"medium" enum:"Memory" doc:"Memory makes it a tmpfs, whose files count toward the memory limit."`
+	SizeLimit    string `yaml:"sizeLimit" doc:"The size of a tmpfs."`
+	MountOptions string `yaml:"mountOptions" doc:"The options of a tmpfs, such as size=1m,mode=700. Default: exec."`
+}
 
 type resources struct {
 	Limits   limits   `yaml:"limits"`
@@ -300,6 +302,7 @@ type probe struct {
 	Timeout          seconds       `yaml:"timeoutSeconds"`
 	SuccessThreshold int           `yaml:"successThreshold"`
 	FailureThreshold int           `yaml:"failureThreshold"`
+	StartInterval    seconds       `yaml:"startIntervalSeconds" doc:"Time between attempts until the instance is first ready. Default: at most 1."`
 }
 
 func (probe) foreign() foreignFields { return foreignFields{ignored: "terminationGracePeriodSeconds"} }
@@ -396,6 +399,7 @@ type fairleadSpec struct {
 
 	SessionAffinity bool `yaml:"sessionAffinity" doc:"A cookie keeps the requests of a session on one instance."`
 	applicationSpec
+	containerSpec
 	runtimeSpec
 	settingsSpec
 }

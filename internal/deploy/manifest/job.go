@@ -173,7 +173,7 @@ func convertTask(r *report, doc jobDocument) Service {
 			NodeSelector: task.NodeSelector, Tolerations: task.Tolerations,
 		}}},
 		Fairlead: fairleadSpec{
-			localImageSpec:  ext.localImageSpec,
+			localImageSpec: ext.localImageSpec, containerSpec: ext.containerSpec,
 			applicationSpec: ext.applicationSpec, runtimeSpec: ext.runtimeSpec,
 			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize, SharedVolumes: ext.SharedVolumes,
 		},
@@ -248,6 +248,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 			localImageSpec{},
 			t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes),
 			pod.sharedVolumes(t),
+			exportContainerSettings(t.Container),
 			applicationSpec{t.Application, spec.GetDependsOn(), t.ServiceAliases},
 			exportRuntime(t), spec.GetRunOnDeploy(),
 		},

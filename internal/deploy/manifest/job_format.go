@@ -66,6 +66,7 @@ type taskExtensions struct {
 	ShmSize       string   `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
 	SharedVolumes []string `yaml:"sharedVolumes" doc:"Volumes that several instances and workloads may write at once. Others allow one writer."`
 
+	containerSpec
 	applicationSpec
 	runtimeSpec
 	RunOnDeploy bool `yaml:"runOnDeploy" doc:"Starts one run whenever the template changes. Workloads that depend on the job wait for its success."`

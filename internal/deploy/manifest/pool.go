@@ -50,6 +50,7 @@ type poolExtensions struct {
 	Handover      string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
 	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Volumes that several instances and workloads may write at once. Others allow one writer."`
 
+	containerSpec
 	applicationSpec
 	runtimeSpec
 }
@@ -87,7 +88,7 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 	s := convert(r, serviceDocument{
 		APIVersion: nativeAPIVersion, Metadata: doc.Metadata, Spec: serviceSpec{Template: doc.Spec.Template},
 		Fairlead: fairleadSpec{
-			localImageSpec:  ext.localImageSpec,
+			localImageSpec: ext.localImageSpec, containerSpec: ext.containerSpec,
 			applicationSpec: ext.applicationSpec, runtimeSpec: ext.runtimeSpec,
 			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize,
 			Release:      ext.Release,
@@ -222,6 +223,7 @@ func exportPool(w io.Writer, s *fairleadv1.Service, t service.Template) error {
 			t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes),
 			releaseSpec{t.ReleaseCommand, t.ReleaseTimeout},
 			t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t),
+			exportContainerSettings(t.Container),
 			applicationSpec{t.Application, s.GetDependsOn(), t.ServiceAliases},
 			exportRuntime(t),
 		},

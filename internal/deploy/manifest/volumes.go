@@ -2,6 +2,8 @@ package manifest
 
 import (
 	"cmp"
+	"fmt"
+	"io/fs"
 	"path"
 	"path/filepath"
 	"slices"
@@ -57,6 +59,7 @@ func (c converter) mounts() {
 		default:
 			mounted[dir] = true
 			c.mountEmptyDir(at, m)
+			c.limitEmptyDir(at, m, *cmp.Or(v.EmptyDir, &emptyDir{}))
 		}
 	}
 }
@@ -80,10 +83,41 @@ func (c converter) mountEmptyDir(at string, m volumeMount) {
 	out.EmptyDirNames[m.MountPath] = m.Name
 }
 
+// limitEmptyDir applies the medium and size of an emptyDir volume.
+func (c converter) limitEmptyDir(at string, m volumeMount, v emptyDir) {
+	size, err := ParseMemory(v.SizeLimit)
+	c.check(at, err)
+	switch {
+	case v == emptyDir{}:
+	case v.Medium == "" && v.MountOptions != "":
+		c.add(Invalid, at, "the mountOptions of volume %s need medium: Memory", m.Name)
+	case v.Medium == "":
+		c.add(NoEffect, at, "the sizeLimit of volume %s has no effect without medium: Memory", m.Name)
+	case c.pod.mountCount(m.Name) > 1:
+		c.add(Differs, at, "volume %s is on disk and has no size limit, because containers share it", m.Name)
+	case !m.ReadOnly:
+		options := cmp.Or(v.MountOptions, "exec")
+		if size > 0 {
+			options += fmt.Sprint(",size=", size)
+		}
+		c.check(at, service.CheckTmpfsOptions(options))
+		if c.t.Container.Tmpfs == nil {
+			c.t.Container.Tmpfs = map[string]string{}
+		}
+		c.t.Container.Tmpfs[m.MountPath] = options
+	}
+}
+
 func (c converter) mountFiles(at string, m volumeMount, v secretVolume, isConfigMap bool) {
-	mount := func(key, target string, allKeys bool) {
+	mount := func(key, target string, allKeys bool, mode int) {
 		ref := keyRef{Name: v.Name, Key: key, Version: v.Version, Optional: v.Optional}.secretRef(isConfigMap)
 		ref.Path, ref.AllKeys = target, allKeys
+		access := service.FileAccess{Owner: v.Owner, Mode: fs.FileMode(cmp.Or(mode, v.Mode))}
+		if c.t.IsContainer() {
+			ref.FileAccess = access
+		} else if access != (service.FileAccess{}) {
+			c.add(NoEffect, at, "a mode or owner has no effect without an image: only the process's user can read the file")
+		}
 		c.addSecretRef(at, isConfigMap, ref)
 	}
 	selected := slices.IndexFunc(v.Items, func(item volumeItem) bool { return item.Path == m.SubPath })
@@ -91,7 +125,7 @@ func (c converter) mountFiles(at string, m volumeMount, v secretVolume, isConfig
 	case m.MountPath == "":
 		c.add(Invalid, at+".mountPath", "is required")
 	case len(v.Items) == 0:
-		mount(m.SubPath, m.MountPath, m.SubPath == "")
+		mount(m.SubPath, m.MountPath, m.SubPath == "", 0)
 	case m.SubPath == "":
 		if c.t.IsContainer() {
 			c.t.Container.ReadOnlyDirs = append(c.t.Container.ReadOnlyDirs, m.MountPath)
@@ -100,10 +134,10 @@ func (c converter) mountFiles(at string, m volumeMount, v secretVolume, isConfig
 			if !filepath.IsLocal(item.Path) {
 				c.add(Invalid, at, "item path %q is outside volume %s", item.Path, m.Name)
 			}
-			mount(item.Key, path.Join(m.MountPath, item.Path), false)
+			mount(item.Key, path.Join(m.MountPath, item.Path), false, item.Mode)
 		}
 	case selected >= 0:
-		mount(v.Items[selected].Key, m.MountPath, false)
+		mount(v.Items[selected].Key, m.MountPath, false, v.Items[selected].Mode)
 	default:
 		c.add(Invalid, at+".subPath", "volume %s has no item with this path", m.Name)
 	}
@@ -119,7 +153,7 @@ func (c converter) mountHostVolume(at string, m volumeMount, v volume) {
 	case v.NFS != nil:
 		out.Name, out.ReadOnly = v.NFS.Server+":"+path.Clean(v.NFS.Path), v.NFS.ReadOnly
 	default:
-		out.Name, out.ReadOnly = v.Claim.Name, v.Claim.ReadOnly
+		out.Name, out.ReadOnly, out.NoCopy = v.Claim.Name, v.Claim.ReadOnly, v.Claim.NoCopy
 	}
 	if out.SubPath != "" && m.SubPath != "" { // a link at subPath could lead out of only-dir
 		c.add(Unsupported, at+".subPath", "cannot be combined with only-dir; put the whole path in one of them")

@@ -293,8 +293,9 @@ func (a Application) holdsData(m *Member) bool {
 
 // Reasons why a rollback of an application leaves a workload as it is.
 const (
-	KeptHoldsData alert.Reason = "HoldsData"
-	KeptNoEarlier alert.Reason = "NoEarlierRevision"
+	KeptHoldsData   alert.Reason = "HoldsData"
+	KeptNoEarlier   alert.Reason = "NoEarlierRevision"
+	KeptSecretsOnly alert.Reason = "OnlySecretsChanged"
 	// With these two, the workload keeps its revision, and its request for a newer one is withdrawn. Only
 	// [Undo.Outcome] returns them.
 	KeptReturned alert.Reason = "AlreadyReturned" // its deploy has failed
@@ -311,6 +312,16 @@ type Undo struct {
 	KeptReason alert.Reason
 	Back       int
 	Next       Release
+	// Renewal applies to History[Back]. It is optional.
+	Renewal Renewal
+}
+
+// Restored returns the template that the workload is to run. It must not be left as it is.
+func (u Undo) Restored() Template {
+	if len(u.Renewal.Secrets) > 0 {
+		return u.Renewal.Template
+	}
+	return *u.History[u.Back].Template
 }
 
 // Outcome says why the workload keeps running what it runs now. It is empty if the workload moves.

@@ -59,7 +59,8 @@ func (t Template) checkContainer() error {
 			return naming.Invalidf("use a name such as NET_RAW, or ALL", "unknown capability %q", capability)
 		}
 	}
-	return cmp.Or(c.checkImage(), t.checkMounts(), c.checkEmptyDirNames(), checkArguments(slices.Concat(t.Command, c.Args)))
+	return cmp.Or(c.checkImage(), t.checkMounts(), c.checkEmptyDirNames(),
+		c.checkTmpfs(), c.checkIgnoredVolumes(), c.checkProcess(), checkArguments(slices.Concat(t.Command, c.Args)))
 }
 
 func (c Container) checkImage() error {
@@ -75,6 +76,22 @@ func (c Container) checkImage() error {
 	}
 	if _, pinned, ok := strings.Cut(c.Image, "@"); ok && pinned != c.Digest {
 		return naming.Invalidf("", "image %s does not have the digest %s", c.Image, c.Digest)
+	}
+	return nil
+}
+
+var (
+	containerHostname = naming.LazyRegexp(`^\w[\w.-]{0,62}$`)
+	stopSignal        = naming.LazyRegexp(`(?i)^((SIG)?(HUP|INT|QUIT|ABRT|KILL|USR1|USR2|ALRM|TERM|WINCH|PWR)|[1-9]|[1-5][0-9]|6[0-3])$`)
+)
+
+// checkProcess validates the settings of the container's first process.
+func (c Container) checkProcess() error {
+	if c.Hostname != "" && !containerHostname().MatchString(c.Hostname) {
+		return naming.Invalidf("use up to 63 letters, digits, dots, dashes and underscores", "invalid hostname %q", c.Hostname)
+	}
+	if c.StopSignal != "" && !stopSignal().MatchString(c.StopSignal) {
+		return naming.Invalidf("use a name such as SIGINT, or a number", "invalid stop signal %q", c.StopSignal)
 	}
 	return nil
 }

@@ -269,11 +269,10 @@ type RollbackChoice struct {
 	Warm bool
 }
 
-// Warnings returns the effects of the rollback that an operator may not expect.
-func (choice RollbackChoice) Warnings(c Catalog, revs []Revision) alert.List {
+// Warnings returns the effects of the rollback that an operator may not expect. restored is the template that it requests.
+func (choice RollbackChoice) Warnings(c Catalog, revs []Revision, restored Template) alert.List {
 	current := newestRevision(revs, func(r Revision) bool { return c.Serves(r.Name) })
-	target, _ := findRevision(revs, choice.Revision)
-	return current.Template.SecretsRolledBack(target.Template, target.Service, false)
+	return current.Template.SecretsRolledBack(restored, current.Service, false)
 }
 
 // ChooseRollback selects the revision to roll back to. If target names one, it validates that choice.
@@ -301,7 +300,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (Rollb
 	}
 	for _, e := range c.PastPrimaries {
 		r, ok := findRevision(revs, e.Revision)
-		if !ok || r.Number >= current.Number || r.State == RevisionFailed || r.State == RevisionPending {
+		if !ok || r.position() >= current.position() || r.State == RevisionFailed || r.State == RevisionPending {
 			continue
 		}
 		reason := fmt.Sprintf("it served until %s, before %s", e.Ended.UTC().Format("2006-01-02 15:04:05"), current.Name)
@@ -355,7 +354,7 @@ func (r Revision) isWarm(d Desired) bool {
 // percent is zero if there is none.
 func (c Catalog) busiestOlderRevision(current Revision, revs []Revision) (older Revision, percent int) {
 	for _, p := range c.Traffic {
-		if r, ok := findRevision(revs, p.Revision); ok && r.Number < current.Number && p.Percent > percent {
+		if r, ok := findRevision(revs, p.Revision); ok && r.position() < current.position() && p.Percent > percent {
 			older, percent = r, p.Percent
 		}
 	}
@@ -401,7 +400,7 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 		}
 	}
 	if found {
-		next.Template, next.Force = target.Template.clone(), target.Force
+		next.Template, next.Force, next.CopyOf = target.Template.clone(), target.Force, target.CopyOf
 	}
 	return next
 }

@@ -74,6 +74,9 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if next.IsPool() && (request.Force != "" || !request.Template.Equal(next.Template)) {
 		next.Traffic = nil // a pool has no explicit pins
 	}
+	if request.Force != "" || !request.Template.Equal(next.Template) {
+		next.CopyOf = 0
+	}
 	next.Template = request.Template.clone()
 	next.Labels, next.Annotations = request.Labels, request.Annotations
 	next.ClusterLocal = request.Visibility.Hides(next.ClusterLocal)

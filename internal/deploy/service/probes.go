@@ -92,6 +92,8 @@ func validateProbeTiming(p fleet.Probe, maxSuccesses int) error {
 		return fmt.Errorf("the initial delay and timeout must be between 0 and %s", maxProbeDuration)
 	case p.Period < minProbePeriod || p.Period > maxProbeDuration:
 		return fmt.Errorf("the period must be between %s and %s", minProbePeriod, maxProbeDuration)
+	case p.StartInterval != 0 && (p.StartInterval < minProbePeriod || p.StartInterval > maxProbeDuration):
+		return fmt.Errorf("the start interval must be between %s and %s", minProbePeriod, maxProbeDuration)
 	case p.FailureThreshold < 1 || p.FailureThreshold > maxProbeThreshold:
 		return fmt.Errorf("the failure threshold must be between 1 and %d", maxProbeThreshold)
 	case p.SuccessThreshold < 1 || p.SuccessThreshold > maxSuccesses:

@@ -84,6 +84,8 @@ type Desired struct {
 	AbortedRollout string    `json:"abortedRollout,omitempty"`
 	// RestartGeneration identifies the last restart. Raising it restarts every instance.
 	RestartGeneration int32 `json:"restartGeneration,omitempty"`
+	// CopyOf is the number of the revision to which a rollback has returned, if Template is a copy with newer secrets.
+	CopyOf int32 `json:"copyOf,omitempty"`
 	// Force is changed to create a new revision from an unchanged template.
 	Force string `json:"force,omitempty"`
 	// Paused suspends the rollout before its next step.
@@ -168,6 +170,8 @@ type Revision struct {
 	FailedHosts map[string]time.Time `json:"failedHosts,omitempty"`
 	// DrainedFrom lists the hosts that an unfinished drain has moved exclusive instances off, and that they may return to.
 	DrainedFrom []string `json:"drainedFrom,omitempty"`
+	// CopyOf is as in [Desired].
+	CopyOf int32 `json:"copyOf,omitempty"`
 	// NextIndex is the index of the next slot. Indexes are never reused.
 	NextIndex int `json:"nextIndex,omitempty"`
 	// RestartGeneration is the last Desired.RestartGeneration applied to the instances.

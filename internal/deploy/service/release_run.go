@@ -156,9 +156,12 @@ func (s *Snapshot) NeedsReleaseStep() bool {
 	return running || due || len(s.Desired.Value.Template.ReleaseCommand) > 0
 }
 
-// ReleasedAs returns the previous revision if r only retries its deploy, which failed after the release command.
-// Otherwise it returns "".
+// ReleasedAs returns the previous revision if r only retries its deploy, which failed after the release command,
+// and the original if r is a rollback's copy. Otherwise it returns "".
 func (s *Snapshot) ReleasedAs(r Revision) string {
+	if original := RevisionName(s.Service, r.CopyOf); r.CopyOf != 0 && !s.Revision(original).Value.lacksRelease() {
+		return original
+	}
 	before := s.Revision(RevisionName(s.Service, r.Number-1)).Value
 	if before.Release.State == ReleaseSucceeded && IsReleaseFailure(saga.Code(before.Code)) && before.Digest == r.Digest && before.Force == r.Force {
 		return before.Name

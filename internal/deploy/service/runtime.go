@@ -54,6 +54,11 @@ func (t Template) CheckRuntime() error {
 	case !numericUser.MatchString(t.User):
 		return naming.Invalidf("use UID or UID:GID, or omit the user to get the image's", "Kubernetes cannot select the user %q by name", t.User)
 	default:
+		for name, c := range t.Containers() {
+			if err := c.checkFilesOnKubernetes(); err != nil {
+				return InContainer(name, err)
+			}
+		}
 		return cmp.Or(t.checkPodPorts(), t.Kubernetes.Validate())
 	}
 	return t.Kubernetes.Validate()

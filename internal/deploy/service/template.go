@@ -157,6 +157,12 @@ type Container struct {
 	// them for a Kubernetes runtime, which never downloads the image. ImageUser is empty if it could not read it.
 	ImageUser   string `json:"imageUser,omitempty"`
 	ExposedPort int    `json:"exposedPort,omitempty"`
+	// Tmpfs keeps some of EmptyDirs in memory, by path. Each value has the options that [CheckTmpfsOptions] accepts.
+	Tmpfs map[string]string `json:"tmpfs,omitempty"`
+	// IgnoredVolumes lists the image's VOLUME paths whose files may be lost.
+	IgnoredVolumes []string `json:"ignoredVolumes,omitempty"`
+	Hostname       string   `json:"hostname,omitempty"`   // empty means the instance's ID
+	StopSignal     string   `json:"stopSignal,omitempty"` // replaces the image's STOPSIGNAL
 }
 
 // SecretRef delivers a secret to instances: as a file if Path is set, and otherwise as an environment
@@ -175,6 +181,7 @@ type SecretRef struct {
 	Path            string `json:"path,omitempty"`
 	// Optional allows the deploy even if the secret or key does not exist.
 	Optional bool `json:"optional,omitempty"`
+	FileAccess
 }
 
 // Resources limits each instance. Zero fields mean no limit.
@@ -269,10 +276,14 @@ func (s Sidecar) encode() canonical.Message {
 }
 
 func (c Container) encode() canonical.Message {
-	return canonical.Message{}.Text(1, c.Image).Text(2, c.Digest).Text(3, c.PullSecret).List(4, c.Args).
+	m := canonical.Message{}.Text(1, c.Image).Text(2, c.Digest).Text(3, c.PullSecret).List(4, c.Args).
 		Int(5, int64(c.Port)).List(6, c.EmptyDirs).Bool(7, c.ReadOnlyRoot).Bool(8, c.RunAsNonRoot).
 		List(9, c.DropCapabilities).List(10, c.ReadOnlyDirs).Map(11, c.EmptyDirNames).Int(12, c.ShmBytes).List(13, c.Blobs).
 		Text(14, c.ImageUser).Int(15, int64(c.ExposedPort))
+	for _, dir := range slices.Sorted(maps.Keys(c.Tmpfs)) {
+		m = m.Nested(16, canonical.Message{}.Text(1, dir).Text(2, c.Tmpfs[dir]))
+	}
+	return m.List(17, c.IgnoredVolumes).Text(18, c.Hostname).Text(19, c.StopSignal)
 }
 
 func (r Resources) encode() canonical.Message {
@@ -282,17 +293,17 @@ func (r Resources) encode() canonical.Message {
 
 func (s SecretRef) encode() canonical.Message {
 	return canonical.Message{}.Text(1, s.Name).Text(2, s.Key).Bool(3, s.AllKeys).Int(4, int64(s.Version)).
-		Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional)
+		Int(5, int64(s.ResolvedVersion)).Text(6, s.Env).Text(7, s.Path).Bool(8, s.Optional).Text(9, s.Owner).Int(10, int64(s.Mode))
 }
 
 func (v VolumeMount) encode() canonical.Message {
-	return canonical.Message{}.Text(1, v.Name).Text(2, v.Path).Text(3, v.SubPath).Bool(4, v.ReadOnly).Bool(5, v.Shared)
+	return canonical.Message{}.Text(1, v.Name).Text(2, v.Path).Text(3, v.SubPath).Bool(4, v.ReadOnly).Bool(5, v.Shared).Bool(6, v.NoCopy)
 }
 
 func encodeProbe(p fleet.Probe) canonical.Message {
 	return canonical.Message{}.Text(1, string(p.Type)).Text(2, p.Path).Map(3, p.Headers).Text(4, p.GRPCService).
 		List(5, p.Command).Duration(6, p.InitialDelay).Duration(7, p.Period).Duration(8, p.Timeout).
-		Int(9, int64(p.SuccessThreshold)).Int(10, int64(p.FailureThreshold))
+		Int(9, int64(p.SuccessThreshold)).Int(10, int64(p.FailureThreshold)).Duration(11, p.StartInterval)
 }
 
 // clone returns a copy of t in which Command, Env and Secrets can be modified. Its other collections

@@ -157,6 +157,26 @@ func (t Template) SecretSelectors() (all []SecretSelector) {
 	return all
 }
 
+// FileAccess returns the owner and mode of the secret file at the clean path.
+func (t Template) FileAccess(file string) (access FileAccess) {
+	for _, r := range t.Secrets {
+		if target := path.Clean(r.Path); target == file || r.AllKeys && target == path.Dir(file) {
+			access = r.FileAccess
+		}
+	}
+	return access
+}
+
+// IsConfiguration reports whether r, one of t's references, is to a ConfigMap, or to the files or a config of a Compose
+// service. Those are stored as secrets, but belong to the program.
+func (t Template) IsConfiguration(r SecretRef) bool {
+	if strings.HasPrefix(r.Name, "configmap.") {
+		return true
+	}
+	ofApplication := t.Application != "" && strings.HasPrefix(r.Name, t.Application+"-")
+	return ofApplication && slices.Contains([]string{".files", ".config"}, path.Ext(r.Name))
+}
+
 // InstanceSecrets holds the secret values that an instance receives.
 type InstanceSecrets struct {
 	Env   map[string]string
@@ -224,7 +244,7 @@ func (t Template) checkSecrets() error {
 	type target struct{ env, path string }
 	taken := map[target]bool{}
 	for _, r := range t.Secrets {
-		if err := cmp.Or(r.checkSelection(), t.checkSecretTarget(r)); err != nil {
+		if err := cmp.Or(r.checkSelection(), t.checkSecretTarget(r), t.checkFileAccess(r)); err != nil {
 			return err
 		}
 		to := target{r.Env, path.Clean(r.Path)}

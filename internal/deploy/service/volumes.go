@@ -29,6 +29,8 @@ type VolumeMount struct {
 	ReadOnly bool   `json:"readOnly,omitempty"`
 	// Shared allows several writers at once. Without it, a writable mount has only one.
 	Shared bool `json:"shared,omitempty"`
+	// NoCopy keeps a new volume from getting the image's files.
+	NoCopy bool `json:"noCopy,omitempty"`
 }
 
 // Volume is the record of a volume that a workload has asked for. It outlives its workloads.
@@ -153,6 +155,9 @@ func (v VolumeMount) Source() string {
 	}
 	if v.Shared {
 		text += ", shared"
+	}
+	if v.NoCopy {
+		text += ", without the image's files"
 	}
 	return text
 }

@@ -30,12 +30,12 @@ type Summary struct {
 	Skipped     []string // sockets, pipes, devices and excluded directories
 	HostLinks   []string // symbolic links to absolute paths, which must exist on each host
 	Virtualenvs []string // Python environments, whose scripts contain their original location
-	EnvFiles    []string // .env files, which often hold credentials
+	Credentials []string // left out, because no IgnoreFile includes them
 }
 
-// Pack writes the archive of dir to w. It omits .git, the files that an [IgnoreFile] lists, and the
-// subdirectories for whose absolute path exclude returns true. It fails if a file changes while it is
-// being read.
+// Pack writes the archive of dir to w. It omits .git, the files that an [IgnoreFile] lists, the credentials
+// that none includes, and the subdirectories for whose absolute path exclude returns true. It fails if a file
+// changes while it is being read.
 func Pack(ctx context.Context, w io.Writer, dir string, exclude func(dir string) bool) (Summary, error) {
 	abs, err := filepath.Abs(dir)
 	if err != nil {
@@ -46,10 +46,10 @@ func Pack(ctx context.Context, w io.Writer, dir string, exclude func(dir string)
 		return Summary{}, err
 	}
 	p := packer{
-		root: root, alias: abs, exclude: exclude, ignore: gitignore.New(""),
+		root: root, alias: abs, exclude: exclude, ignore: gitignore.New(""), credentials: newCredentialFinder(root),
 		out: tar.NewWriter(w), index: newIndex(), buffer: make([]byte, copyBufferBytes),
 	}
-	if err := p.addContents(ctx, ""); err != nil {
+	if err := p.addContents(ctx, "", false); err != nil {
 		return Summary{}, err
 	}
 	return p.summary, p.out.Close()
@@ -59,6 +59,7 @@ type packer struct {
 	root, alias string // the directory's absolute path, with and without symbolic links resolved
 	exclude     func(dir string) bool
 	ignore      *gitignore.Matcher
+	credentials *credentialFinder
 	out         *tar.Writer
 	index       *Index
 	buffer      []byte
@@ -67,8 +68,9 @@ type packer struct {
 
 func (p *packer) abs(name string) string { return filepath.Join(p.root, name) }
 
-// addContents adds the entries of dir in order of name. An empty dir is the root.
-func (p *packer) addContents(ctx context.Context, dir string) error {
+// addContents adds the entries of dir in order of name. An empty dir is the root. In a trusted one, nothing
+// counts as a credential.
+func (p *packer) addContents(ctx context.Context, dir string, trusted bool) error {
 	entries, err := os.ReadDir(p.abs(dir))
 	if err != nil {
 		return err
@@ -76,18 +78,21 @@ func (p *packer) addContents(ctx context.Context, dir string) error {
 	if err := p.loadIgnoreFile(dir); err != nil {
 		return err
 	}
+	p.credentials.enter(dir)
 	for _, e := range entries {
 		name := path.Join(dir, e.Name())
 		if e.Name() == ".git" || p.ignore.MatchPath(name, e.IsDir()) {
 			continue
 		}
-		if e.Name() == ".env" && !e.IsDir() {
-			p.summary.EnvFiles = append(p.summary.EnvFiles, name)
+		isCredential := !trusted && p.credentials.isCredential(name, e.Type())
+		if isCredential && !includes(p.ignore, name, e.Type()) {
+			p.summary.Credentials = append(p.summary.Credentials, name)
+			continue
 		}
 		if e.Name() == "pyvenv.cfg" {
 			p.summary.Virtualenvs = append(p.summary.Virtualenvs, path.Clean(dir))
 		}
-		if err := p.add(ctx, name, e.Type()); err != nil {
+		if err := p.add(ctx, name, e.Type(), trusted || isCredential || packageDir().MatchString(e.Name())); err != nil {
 			return err
 		}
 	}
@@ -108,7 +113,7 @@ func (p *packer) loadIgnoreFile(dir string) error {
 	return nil
 }
 
-func (p *packer) add(ctx context.Context, name string, kind fs.FileMode) error {
+func (p *packer) add(ctx context.Context, name string, kind fs.FileMode, trusted bool) error {
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -123,7 +128,7 @@ func (p *packer) add(ctx context.Context, name string, kind fs.FileMode) error {
 	if err := p.writeHeader(&tar.Header{Typeflag: tar.TypeDir, Name: name}); err != nil {
 		return err
 	}
-	return p.addContents(ctx, name)
+	return p.addContents(ctx, name, trusted)
 }
 
 func (p *packer) writeHeader(h *tar.Header) error {

@@ -2,6 +2,10 @@
 package workloadpb
 
 import (
+	"io/fs"
+	"maps"
+	"slices"
+
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -51,6 +55,7 @@ func containerProto(c service.Container) *pb.Container {
 		EmptyDirs: c.EmptyDirs, EmptyDirNames: c.EmptyDirNames, ReadOnlyRoot: c.ReadOnlyRoot, RunAsNonRoot: c.RunAsNonRoot,
 		DropCapabilities: c.DropCapabilities, ReadOnlyDirs: c.ReadOnlyDirs, ShmBytes: c.ShmBytes,
 		ImageUser: c.ImageUser, ExposedPort: wire.ClampInt32(c.ExposedPort),
+		Tmpfs: tmpfsProto(c.Tmpfs), IgnoredVolumes: c.IgnoredVolumes, Hostname: c.Hostname, StopSignal: c.StopSignal,
 	})
 }
 
@@ -66,12 +71,31 @@ func secretProto(s service.SecretRef) *pb.SecretRef {
 	return &pb.SecretRef{
 		Name: s.Name, Key: s.Key, AllKeys: s.AllKeys, Env: s.Env, Path: s.Path, Optional: s.Optional,
 		Version: wire.ClampInt32(s.Version), ResolvedVersion: wire.ClampInt32(s.ResolvedVersion),
+		Owner: s.Owner, Mode: uint32(s.Mode),
 	}
 }
 
 // VolumeMountProto converts a mount to its protobuf form.
 func VolumeMountProto(v service.VolumeMount) *pb.VolumeMount {
-	return &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly, Shared: v.Shared}
+	return &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly, Shared: v.Shared, NoCopy: v.NoCopy}
+}
+
+func tmpfsProto(options map[string]string) (list []*pb.Tmpfs) {
+	for _, dir := range slices.Sorted(maps.Keys(options)) {
+		list = append(list, &pb.Tmpfs{Path: dir, Options: options[dir]})
+	}
+	return list
+}
+
+func tmpfsFromProto(list []*pb.Tmpfs) map[string]string {
+	if len(list) == 0 {
+		return nil
+	}
+	options := map[string]string{}
+	for _, t := range list {
+		options[t.GetPath()] = t.GetOptions()
+	}
+	return options
 }
 
 // omitEmpty returns m, or nil if none of its fields is set.
@@ -126,6 +150,7 @@ func containerFromProto(c *pb.Container) service.Container {
 		Port: int(c.GetPort()), EmptyDirs: c.GetEmptyDirs(), EmptyDirNames: c.GetEmptyDirNames(), ReadOnlyRoot: c.GetReadOnlyRoot(),
 		RunAsNonRoot: c.GetRunAsNonRoot(), DropCapabilities: c.GetDropCapabilities(),
 		ReadOnlyDirs: c.GetReadOnlyDirs(), ShmBytes: c.GetShmBytes(), ImageUser: c.GetImageUser(), ExposedPort: int(c.GetExposedPort()),
+		Tmpfs: tmpfsFromProto(c.GetTmpfs()), IgnoredVolumes: c.GetIgnoredVolumes(), Hostname: c.GetHostname(), StopSignal: c.GetStopSignal(),
 	}
 }
 
@@ -140,11 +165,14 @@ func secretFromProto(s *pb.SecretRef) service.SecretRef {
 	return service.SecretRef{
 		Name: s.GetName(), Key: s.GetKey(), AllKeys: s.GetAllKeys(), Env: s.GetEnv(), Path: s.GetPath(),
 		Optional: s.GetOptional(), Version: int(s.GetVersion()), ResolvedVersion: int(s.GetResolvedVersion()),
+		FileAccess: service.FileAccess{Owner: s.GetOwner(), Mode: fs.FileMode(s.GetMode())},
 	}
 }
 
 func volumeMountFromProto(v *pb.VolumeMount) service.VolumeMount {
-	return service.VolumeMount{Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(), Shared: v.GetShared()}
+	return service.VolumeMount{
+Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(), Shared: v.GetShared(), NoCopy: v.GetNoCopy(),
+}
 }
 
 // AutoscalingProto converts autoscaling settings to their protobuf form. It returns nil for a fixed count.

@@ -45,6 +45,7 @@ type bundle struct {
 	User         string     // USER[:GROUP], to look up in the image
 	RunAsNonRoot bool
 	EmptyDirs    int
+	Tmpfs        map[int]string // mount options, by index of the empty directory
 	Mounts       []driver.Mount
 	Volumes      []service.VolumeMount
 	VolumeDirs   map[string]string // by volume name
@@ -104,7 +105,7 @@ func (b *bundle) create() error {
 	}
 	owner := fileOwnerIDs{b.Block, b.Spec.Process.User}
 	for _, m := range b.Mounts {
-		if err := cmp.Or(grantFiles(m.Source, owner), b.keepNoExec(m.Source)); err != nil {
+		if err := cmp.Or(grantFiles(m.Source, owner), b.applyAccess(m), b.keepNoExec(m.Source)); err != nil {
 			return err
 		}
 	}
@@ -128,7 +129,7 @@ func (b *bundle) writeFiles() error {
 		errs = append(errs, os.WriteFile(name, []byte(content), 0o644), b.Block.Chown(name, 0, 0))
 	}
 	for i := range b.EmptyDirs {
-		errs = append(errs, fsutil.MkdirExact(emptyDirName(i), 0o777), b.Block.Chown(emptyDirName(i), 0, 0), b.keepNoExec(emptyDirName(i)))
+		errs = append(errs, fsutil.MkdirExact(emptyDirName(i), 0o777), b.Block.Chown(emptyDirName(i), 0, 0), b.mountTmpfs(i), b.keepNoExec(emptyDirName(i)))
 	}
 	return cmp.Or(errs...)
 }

@@ -142,12 +142,12 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 	return bundle{
 		ID: runtimeID(spec.Ref), Runc: runcCommand(spec.Ref), IDs: d.IDs, Block: block, Network: net,
 		Layers: img.Layers, ImplicitDirs: img.ImplicitDirs,
-		EmptyDirs: len(c.EmptyDirs), Mounts: spec.Mounts,
+		EmptyDirs: len(c.EmptyDirs), Tmpfs: tmpfsByIndex(c), Mounts: spec.Mounts,
 		Volumes: spec.Template.Volumes, VolumeDirs: d.Volumes, ManagedDir: d.ManagedDir,
 		User: cmp.Or(spec.Template.User, img.Config.User), RunAsNonRoot: c.RunAsNonRoot,
-		StopSignal: stopSignal(img.Config.StopSignal),
+		StopSignal: stopSignal(cmp.Or(c.StopSignal, img.Config.StopSignal)),
 		Spec: specs.Spec{
-			Version: specs.Version, Hostname: hostname(spec.ID), Process: main,
+			Version: specs.Version, Hostname: hostname(spec), Process: main,
 			Root:   &specs.Root{Path: dirRoot, Readonly: c.ReadOnlyRoot},
 			Mounts: mounts(spec),
 			Linux:  linuxSettings(spec, block),

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/host/driver"
 )
 
 // fileOwnerIDs identifies the user that a container runs as.
@@ -49,4 +50,26 @@ func grantFiles(root string, owner fileOwnerIDs) error {
 		}
 		return owner.Block.Chown(path, owner.User.UID, owner.User.GID)
 	})
+}
+
+// applyAccess gives a mounted file the owner and mode that its reference asks for. It must follow grantFiles.
+func (b *bundle) applyAccess(m driver.Mount) error {
+	if m.Access.Mode != 0 {
+		if err := os.Chmod(m.Source, m.Access.Mode); err != nil {
+			return err
+		}
+	}
+	if m.Access.Owner == "" {
+		return nil
+	}
+	uid, gid := m.Access.IDs(b.Spec.Process.User.UID, b.Spec.Process.User.GID)
+	return b.chown(m.Source, uid, gid)
+}
+
+// chown gives a file to a user of the container. With a single ID, every user is that one.
+func (b *bundle) chown(path string, uid, gid uint32) error {
+	if b.IDs.SingleID() {
+		return nil
+	}
+	return b.Block.Chown(path, uid, gid)
 }

@@ -28,7 +28,7 @@ const defaultShmBytes = 64 << 20
 // newProcess combines the image's defaults with the instance's settings. The user is set later, once
 // the image is mounted.
 func newProcess(spec driver.Spec, config v1.Config, net network) (*specs.Process, error) {
-	env := map[string]string{"PATH": defaultPath, "HOSTNAME": hostname(spec.ID)} // runc adds HOME
+	env := map[string]string{"PATH": defaultPath, "HOSTNAME": hostname(spec)} // runc adds HOME
 	for _, entry := range config.Env {
 		if name, value, ok := strings.Cut(entry, "="); ok && name != "" {
 			env[name] = value
@@ -93,8 +93,8 @@ func stopSignal(name string) syscall.Signal {
 	return cmp.Or(unix.SignalNum("SIG"+strings.TrimPrefix(strings.ToUpper(name), "SIG")), unix.SIGTERM)
 }
 
-func hostname(instanceID string) string {
-	return strings.ToLower(instanceID[:min(len(instanceID), 63)])
+func hostname(spec driver.Spec) string {
+	return cmp.Or(spec.Template.Container.Hostname, strings.ToLower(spec.ID[:min(len(spec.ID), 63)]))
 }
 
 // linuxSettings returns a container's namespaces and restrictions.

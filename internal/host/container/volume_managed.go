@@ -267,7 +267,8 @@ func (b *bundle) seedVolume(v service.VolumeMount) error {
 	data, seed := b.ManagedDir.Path(v.Name), filepath.Join(b.ManagedDir.home(v.Name), volumeSeed)
 	return b.ManagedDir.initialize(v, func(empty bool) (bool, error) {
 		source, err := securejoin.SecureJoin(dirRoot, v.Path)
-		if info, _ := os.Stat(source); err == nil && info != nil && info.IsDir() && empty && !exists(seed) {
+		wantsFiles := empty && !v.NoCopy && !exists(seed)
+		if info, _ := os.Stat(source); err == nil && info != nil && info.IsDir() && wantsFiles {
 			if err := b.copyImageDir(source, seed); err != nil {
 				return false, fmt.Errorf("cannot copy %s from the image: %w", v.Path, err)
 			}

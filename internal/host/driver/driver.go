@@ -122,6 +122,7 @@ type User struct {
 type Mount struct {
 	Source, Target string
 	Executable     bool
+	Access         service.FileAccess // of a single file
 }
 
 // Volume is where a process finds one of its volumes.

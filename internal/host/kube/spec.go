@@ -88,6 +88,7 @@ func (d *Driver) objects(ctx context.Context, spec driver.Spec) (*corev1.Secret,
 	b := podBuilder{
 		secret: &corev1.Secret{ObjectMeta: meta, Data: map[string][]byte{keyRecord: spec.Record}},
 		pod: &corev1.Pod{ObjectMeta: meta, Spec: corev1.PodSpec{
+			Hostname:      t.Container.Hostname,
 			RestartPolicy: corev1.RestartPolicyNever, EnableServiceLinks: new(false), NodeSelector: t.HostSelector,
 			ServiceAccountName: k.ServiceAccount, AutomountServiceAccountToken: new(k.ServiceAccount != ""),
 			TerminationGracePeriodSeconds: new(seconds(Hold(t)) + seconds(t.GracePeriodOrDefault())),
@@ -321,13 +322,25 @@ func (b podBuilder) addDirectories(c *corev1.Container, t service.Template, all 
 		} else if readOnly {
 			continue // see addFiles
 		}
-		name = b.volume(name, corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}})
+		name = b.volume(name, corev1.VolumeSource{EmptyDir: emptyDir(t.Container, dir)})
 		c.VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{Name: name, MountPath: dir, ReadOnly: readOnly})
 	}
 	if size := t.Container.ShmBytes; size > 0 {
 		memory := &corev1.EmptyDirVolumeSource{Medium: corev1.StorageMediumMemory, SizeLimit: resource.NewQuantity(size, resource.BinarySI)}
 		c.VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{Name: b.volume("", corev1.VolumeSource{EmptyDir: memory}), MountPath: "/dev/shm"})
 	}
+}
+
+func emptyDir(c service.Container, dir string) *corev1.EmptyDirVolumeSource {
+	options, inMemory := c.Tmpfs[dir]
+	if !inMemory {
+		return &corev1.EmptyDirVolumeSource{}
+	}
+	source := &corev1.EmptyDirVolumeSource{Medium: corev1.StorageMediumMemory}
+	if size := service.TmpfsBytes(options); size > 0 {
+		source.SizeLimit = resource.NewQuantity(size, resource.BinarySI)
+	}
+	return source
 }
 
 // addFiles copies files of the host into the Secret, and mounts them. A directory's files are mounted together, so
@@ -355,6 +368,9 @@ func (b podBuilder) addFiles(c *corev1.Container, t service.Template, mounts []d
 			item := corev1.KeyToPath{Key: fileKey(m.Source, strings.TrimPrefix(target, m.Target)), Mode: new(int32(0o444))}
 			if b.secret.Data[item.Key] = files[target]; m.Executable {
 				item.Mode = new(int32(0o555))
+			}
+			if m.Access.Mode != 0 {
+				item.Mode = new(int32(m.Access.Mode))
 			}
 			dir := path.Dir(target)
 			for _, own := dirs[dir]; !own && dir != "/"; _, own = dirs[dir] {

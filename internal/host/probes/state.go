@@ -168,6 +168,8 @@ func (s *state) recordProbe(t *tracker, err error, start, now time.Time) {
 		t.due = alignedAfter(now, t.Period)
 	case s.wasReady || t == &s.liveness:
 		t.due = start.Add(t.Period)
+	case t.StartInterval > 0:
+		t.due = now.Add(t.StartInterval)
 	case t.Type == fleet.ProbeExec:
 		t.due = now.Add(min(t.Period, execSlowdown*s.startingInterval(now)))
 	default:

@@ -29,6 +29,8 @@ type Probe struct {
 	Timeout          time.Duration `json:"timeout,omitempty"`
 	SuccessThreshold int           `json:"successThreshold,omitempty"`
 	FailureThreshold int           `json:"failureThreshold,omitempty"`
+	// StartInterval is the time between attempts until the instance is first ready. The default is at most a second.
+	StartInterval time.Duration `json:"startInterval,omitempty"`
 }
 
 // HTTPProbe returns a probe of path with default settings, or no probe if path is empty.

@@ -14,6 +14,7 @@ func ProbeProto(p fleet.Probe) *pb.Probe {
 		Type: string(p.Type), Path: p.Path, Headers: p.Headers, GrpcService: p.GRPCService, Command: p.Command,
 		InitialDelay: DurationProto(p.InitialDelay), Period: DurationProto(p.Period), Timeout: DurationProto(p.Timeout),
 		SuccessThreshold: ClampInt32(p.SuccessThreshold), FailureThreshold: ClampInt32(p.FailureThreshold),
+		StartInterval: DurationProto(p.StartInterval),
 	}
 }
 
@@ -24,6 +25,7 @@ func ProbeFromProto(p *pb.Probe) fleet.Probe {
 		GRPCService: p.GetGrpcService(), Command: p.GetCommand(),
 		InitialDelay: p.GetInitialDelay().AsDuration(), Period: p.GetPeriod().AsDuration(), Timeout: p.GetTimeout().AsDuration(),
 		SuccessThreshold: int(p.GetSuccessThreshold()), FailureThreshold: int(p.GetFailureThreshold()),
+		StartInterval: p.GetStartInterval().AsDuration(),
 	}
 }
 

@@ -1,0 +1,42 @@
+package api
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
+)
+
+func TestAuthorize_OnlyDeployersSeeCredentials(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	template := &pb.Template{
+		Command: []string{"serve", "postgres://app:hunter2@db"}, Env: map[string]string{"DB_PASSWORD": "hunter2", "COLOR": "mauve"},
+		ReadinessProbe: &pb.Probe{Type: "exec", Command: []string{"mysqladmin", "-phunter2"}},
+	}
+	w.mustDeploy(&pb.DeployRequest{Service: "pay-api", Template: template})
+	viewer := rbac.Grant{Role: rbac.Viewer}
+	for _, c := range []struct {
+		grants rbac.Grants
+		sees   bool
+	}{{rbac.Grants{viewer}, false}, {rbac.Grants{viewer, searchDeployer}, false}, {rbac.Grants{payDeployer}, true}} {
+		ctx := asUser(w.ctx, c.grants...)
+		req := httptest.NewRequestWithContext(ctx, http.MethodPost, fairleadv1connect.ServiceAPIServiceGetServiceProcedure, strings.NewReader(`{"service": "pay-api"}`))
+		req.Header.Set("Content-Type", "application/json")
+		resp := httptest.NewRecorder()
+		w.ServeHTTP(resp, req)
+		jobs := &pb.ListJobsResponse{Jobs: []*pb.Job{{Name: "report", Spec: &pb.JobSpec{Template: proto.CloneOf(template)}}}}
+		w.api.deps.authorizer.permissions(ctx).hideCredentials(ctx, jobs, "")
+		for _, got := range []string{resp.Body.String(), jobs.String()} {
+			if !strings.Contains(got, "mauve") || strings.Contains(got, "hunter2") != c.sees {
+				t.Errorf("as %s: %s", c.grants, got)
+			}
+		}
+	}
+}

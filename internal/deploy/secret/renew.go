@@ -1,0 +1,65 @@
+package secret
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// Renew gives t, which was resolved at an earlier deploy, the latest version of each secret. It leaves those whose
+// reference names a version, and configuration, which belongs to the program.
+func (s *Store) Renew(ctx context.Context, t service.Template) (service.Renewal, error) {
+	r := service.Renewal{Template: t}
+	err := r.Template.EditContainers(func(_ string, c *service.Template) error {
+		c.Secrets = slices.Clone(c.Secrets)
+		for i, ref := range c.Secrets {
+			if ref.Version != 0 || t.IsConfiguration(ref) {
+				continue
+			}
+			version, err := s.currentVersion(ctx, ref)
+			if err != nil {
+				return err
+			}
+			if version != ref.ResolvedVersion && !slices.Contains(r.Secrets, ref.Name) {
+				r.Secrets = append(r.Secrets, ref.Name)
+			}
+			c.Secrets[i].ResolvedVersion = version
+		}
+		return nil
+	})
+	return r, err
+}
+
+// currentVersion returns the latest version of ref's secret, provided that it still has what ref delivers.
+func (s *Store) currentVersion(ctx context.Context, ref service.SecretRef) (int, error) {
+	secret, _, err := s.load(ctx, ref.Name)
+	if err != nil {
+		return 0, err
+	}
+	version, err := secret.find(service.SecretSelector{Name: ref.Name, Key: ref.Key})
+	switch {
+	case err != nil && ref.Optional:
+		return 0, nil
+	case err == nil && version != ref.ResolvedVersion && ref.Key == "":
+		err = secret.checkDelivers(ref)
+	}
+	if err != nil {
+		return 0, errcode.New(errcode.Invalid, service.OldSecretsHint, "cannot roll back with the current secrets: %v", err)
+	}
+	return version, nil
+}
+
+// checkDelivers returns an error if the latest version does not suit ref, which selects no key.
+func (s *Secret) checkDelivers(ref service.SecretRef) error {
+	if lost := s.KeysLostSince(ref.ResolvedVersion); ref.AllKeys && len(lost) > 0 {
+		return fmt.Errorf("secret %s no longer has %s", ref.Name, strings.Join(lost, ", "))
+	}
+	if keys := s.Versions[len(s.Versions)-1].Keys; !ref.AllKeys && len(keys) != 1 {
+		return fmt.Errorf("secret %s now has %d keys instead of one", ref.Name, len(keys))
+	}
+	return nil
+}
