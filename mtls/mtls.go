@@ -71,12 +71,8 @@ func verifyClient(dir *credential.Dir, cs *tls.ConnectionState, allowed []string
 	if err != nil {
 		return err
 	}
-	now := time.Now()
-	if err := c.Verifier(now).VerifyChain(cs.PeerCertificates); err != nil {
+	if err := c.VerifyCaller(cs.PeerCertificates, time.Now()); err != nil {
 		return err
-	}
-	if leaf := cs.PeerCertificates[0]; now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
-		return &credential.ClockError{Cert: leaf, Now: now}
 	}
 	client := Client(cs)
 	role, _, _ := strings.Cut(client, "/")

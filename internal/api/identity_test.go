@@ -124,7 +124,7 @@ func TestIssueService_OnlyForAssignedServices(t *testing.T) {
 				if got.ID.String() != "spiffe://fairlead/service/"+c.service || got.Host != c.name {
 					t.Errorf("%s %s for %s: issued %s on host %q", c.role, c.name, c.service, got, got.Host)
 				}
-				if got.UID == "" || time.Until(got.NotAfter) > identity.WorkloadLifetime {
+				if got.UID == "" || time.Until(got.NotAfter) < identity.DefaultLifetime-time.Hour {
 					t.Errorf("the certificate of %s has the unique ID %q and expires at %s", c.service, got.UID, got.NotAfter)
 				}
 				if _, err := w.api.identity.Renew(identity.ContextWithPeer(w.ctx, got), &fairleadv1.RenewRequest{CsrPem: csr}); !errors.Is(err, errcode.Forbidden) {

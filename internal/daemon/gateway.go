@@ -92,14 +92,14 @@ func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained fun
 	// placeholders that are filled in below.
 	routes, views := &struct{ *routeclient.Client }{}, &struct{ *viewclient.Client }{}
 	// Creating the proxy locks the directory and opens the listeners.
-	session, guard := newSessionID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayHost, Revoked: revoked}
+	session, guard := newSessionID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayHost, Revoked: revoked, PeerAt: g.keys.DataPlanePeerAt}
 	g.gateway, err = gateway.New(gateway.Config{
 		Name: cfg.Name, Session: session, Public: o.Listen, HostListen: o.HostListen, Dir: dir, Tables: routes, Views: views,
 		Listeners: listeners, AllowTCPPort: o.Listeners.AllowTCPPort,
 		Regions: crossregion.Config{State: &g.federation, Credential: g.keys},
 		MTLS:    identity.ServiceClient{Credential: g.keys, Revoked: revoked},
-		HostTLS: g.keys.ServerTLS(identity.ServerOptions{}), Revoked: revoked,
-		ServerCreds: rpcauth.LimitIncompleteMessages(g.keys.ServerCredentials(revoked)),
+		HostTLS: g.keys.ServerTLS(identity.ServerOptions{}), Revoked: revoked, PeerAt: g.keys.DataPlanePeerAt,
+		ServerCreds: rpcauth.LimitIncompleteMessages(g.keys.DataPlaneCredentials(revoked)),
 		ServerOptions: append(guard.ServerOptions(nil),
 			grpc.ChainUnaryInterceptor(validate.Unary), grpc.ChainStreamInterceptor(validate.Stream)),
 		BodyTimeout: o.Proxy.BodyTimeout, TrustedProxies: o.Proxy.TrustedProxies,

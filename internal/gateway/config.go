@@ -78,6 +78,7 @@ type Config struct {
 	// must have GetCertificate and VerifyConnection, and ServerCreds must not perform another handshake.
 	HostTLS *tls.Config
 	Revoked *identity.RevocationList
+	PeerAt  identity.PeerFunc // tells whether a workload's certificate has expired; required with HostTLS
 	// ServerCreds secures the connections from hosts. If nil, they use plain text.
 	ServerCreds credentials.TransportCredentials
 	// ServerOptions are extra options for the host listener's gRPC server.

@@ -42,7 +42,7 @@ func (s *workloadServer) share(l net.Listener) (hosts net.Listener) {
 	shared, own := base.Clone(), base.Clone()
 	own.SessionTicketsDisabled, own.VerifyConnection = true, func(cs tls.ConnectionState) error {
 		err := base.VerifyConnection(cs)
-		if peer, _ := identity.PeerOf(cs); err == nil && peer.Expired {
+		if peer, _ := s.g.cfg.PeerAt(cs, time.Now()); err == nil && peer.Expired {
 			err = fmt.Errorf("cannot accept %s", peer)
 		}
 		if err = cmp.Or(err, s.authorize(cs)); err != nil {

@@ -43,6 +43,7 @@ func newWorkloads(t *testing.T) *workloads {
 
 func (w *workloads) configure(c *gateway.Config) {
 	c.Revoked, c.MTLS = &w.revoked, identity.ServiceClient{Credential: w.own.Load()}
+	c.PeerAt = identity.PeerAt
 	c.HostTLS = &tls.Config{
 		ClientAuth: tls.RequestClientCert, NextProtos: []string{"h2", "http/1.1"},
 		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &w.own.Load().TLS, nil },

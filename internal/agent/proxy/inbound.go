@@ -141,12 +141,12 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 			cfg.NextProtos = []string{"http/1.1"}
 		}
 		cfg.VerifyConnection = func(cs tls.ConnectionState) error {
-			if err := own.Verifier(time.Now()).VerifyChain(cs.PeerCertificates); err != nil {
+			if err := own.VerifyCaller(cs.PeerCertificates, time.Now()); err != nil {
 				return err
 			}
 			peer, err := identity.PeerOf(cs)
-			if err != nil || peer.Expired {
-				return errors.Join(err, fmt.Errorf("cannot accept %s", peer))
+			if err != nil {
+				return err
 			}
 			c.client = peer
 			if !in.allows(c) {

@@ -57,6 +57,28 @@ func (c *Credential) UntilRenewal(now time.Time) time.Duration {
 	return max(c.RenewAt().Sub(now), 0)
 }
 
+// PeerClock returns the time by which the holder of c judges whether the certificate of a peer in the data plane has
+// expired. It stops when c is due for renewal, and so for as long as the control plane is down, because peers
+// cannot renew theirs either. All that had c's lifetime and were renewed on time are then still valid.
+func (c *Credential) PeerClock(now time.Time) time.Time {
+	if due := c.RenewAt(); now.After(due) {
+		return due
+	}
+	return now
+}
+
+// VerifyCaller checks that the chain of a service's client is trusted, and that its leaf is valid at now or has
+// only expired since [Credential.PeerClock] stopped.
+func (c *Credential) VerifyCaller(chain []*x509.Certificate, now time.Time) error {
+	if err := c.Verifier(now).VerifyChain(chain); err != nil {
+		return err
+	}
+	if leaf := chain[0]; now.Before(leaf.NotBefore) || c.PeerClock(now).After(leaf.NotAfter) {
+		return &ClockError{Cert: leaf, Now: now}
+	}
+	return nil
+}
+
 // Verifier returns a verifier for peers in the credential's trust domain.
 func (c *Credential) Verifier(now time.Time) Verifier {
 	return Verifier{TrustDomain: c.Leaf.URIs[0].Host, Roots: c.Bundle, Now: now}

@@ -26,7 +26,7 @@ func ServiceTLS(s Source, service string, check func(leaf *x509.Certificate) err
 	if strings.Contains(service, ".") {
 		role = "gateway"
 	}
-	cfg := ClientTLS(s, time.Now, role)
+	cfg := DataPlaneTLS(s, time.Now, role)
 	cfg.ServerName = service
 	return WithLeafCheck(cfg, func(leaf *x509.Certificate) error {
 		if role == "service" && subjectOf(leaf).name != service {
@@ -37,6 +37,20 @@ func ServiceTLS(s Source, service string, check func(leaf *x509.Certificate) err
 		}
 		return check(leaf)
 	})
+}
+
+// DataPlaneTLS is like [ClientTLS] for the connections that requests depend on. It judges the expiry of a server's
+// certificate by [Credential.PeerClock].
+func DataPlaneTLS(s Source, now func() time.Time, role string) *tls.Config {
+	cfg := ClientTLS(s, func() time.Time {
+		own, err := s.Current()
+		if err != nil {
+			return now() // the handshake reports the error
+		}
+		return own.PeerClock(now())
+	}, role)
+	cfg.Time = now
+	return cfg
 }
 
 // OIDUniqueID is the subject attribute (UID) in which a host-issued certificate carries its workload's

@@ -20,10 +20,11 @@ func ClientCredentials(k *Keystore, expect ...Role) credentials.TransportCredent
 	return clientCreds{credentials.NewTLS(k.ClientTLS(expect...)), k}
 }
 
-// NamedClientCredentials is like [ClientCredentials], but also verifies the server's name.
+// NamedClientCredentials is like [ClientCredentials], but also verifies the server's name. It is for the data plane,
+// and so keeps working during an outage of the control plane.
 func NamedClientCredentials(k *Keystore, role Role, name string) credentials.TransportCredentials {
-	cfg := k.ClientTLS(role)
-	cfg.ClientSessionCache = nil // sessions are cached by IP address, which peers may share
+	// It has no session cache, because sessions are cached by IP address, which peers may share.
+	cfg := withValidLeaf(credential.DataPlaneTLS(k, k.now, string(role)))
 	cfg = credential.WithLeafCheck(cfg, func(leaf *x509.Certificate) error {
 		p, err := peerOfCert(leaf, time.Now())
 		if err == nil && p.ID.Name != name {
@@ -57,14 +58,19 @@ func (c clientCreds) Clone() credentials.TransportCredentials {
 // handshake. They accept only peers that pass [MayUseInternalGRPC]. Each connection is closed when
 // its certificate expires or is revoked, and at each step of a CA rotation.
 func (k *Keystore) ServerCredentials(revoked *RevocationList) credentials.TransportCredentials {
-	return serverCreds{keys: k, revoked: revoked}
+	return serverCreds{keys: k, revoked: revoked, peerAt: PeerAt}
+}
+
+// DataPlaneCredentials is like [Keystore.ServerCredentials], but identifies peers with [Keystore.DataPlanePeerAt].
+func (k *Keystore) DataPlaneCredentials(revoked *RevocationList) credentials.TransportCredentials {
+	return serverCreds{keys: k, revoked: revoked, peerAt: k.DataPlanePeerAt}
 }
 
 // TLSServerCredentials returns gRPC server credentials for a plain TCP listener. They perform the TLS
 // handshake and then check the peer as [Keystore.ServerCredentials] does.
 func (k *Keystore) TLSServerCredentials(opt ServerOptions) credentials.TransportCredentials {
 	opt.NextProtos = []string{"h2"}
-	return serverCreds{keys: k, tlsConfig: k.ServerTLS(opt), revoked: opt.Revoked, thirdParty: opt.ThirdParty}
+	return serverCreds{keys: k, tlsConfig: k.ServerTLS(opt), revoked: opt.Revoked, thirdParty: opt.ThirdParty, peerAt: PeerAt}
 }
 
 type serverCreds struct {
@@ -72,6 +78,7 @@ type serverCreds struct {
 	tlsConfig  *tls.Config     // nil if the listener performs the handshake
 	revoked    *RevocationList // may be nil
 	thirdParty bool
+	peerAt     PeerFunc
 }
 
 func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
@@ -89,7 +96,7 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		return nil, nil, errors.Join(errors.New("the TLS handshake is not complete"), raw.Close())
 	}
 	cs := conn.ConnectionState()
-	p, err := internalGRPCPeer(cs, now())
+	p, err := internalGRPCPeer(c.peerAt, cs, now())
 	if err != nil {
 		return nil, nil, errors.Join(err, raw.Close())
 	}
@@ -115,13 +122,13 @@ func (c serverCreds) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 // MayUseInternalGRPC reports whether the peer may use the internal gRPC services: it negotiated HTTP/2 and has an
 // unexpired certificate for a role other than operator or control.
 func MayUseInternalGRPC(cs tls.ConnectionState, now time.Time) bool {
-	_, err := internalGRPCPeer(cs, now)
+	_, err := internalGRPCPeer(PeerAt, cs, now)
 	return err == nil
 }
 
 // internalGRPCPeer returns the connection's peer, or an error if it may not use internal gRPC.
-func internalGRPCPeer(cs tls.ConnectionState, now time.Time) (Peer, error) {
-	p, err := PeerAt(cs, now)
+func internalGRPCPeer(peerAt PeerFunc, cs tls.ConnectionState, now time.Time) (Peer, error) {
+	p, err := peerAt(cs, now)
 	switch {
 	case err != nil:
 		return Peer{}, err

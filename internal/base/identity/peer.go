@@ -103,6 +103,25 @@ func PeerAt(cs tls.ConnectionState, now time.Time) (Peer, error) {
 	return peerOfCert(cs.PeerCertificates[0], now)
 }
 
+// PeerFunc is the type of [PeerAt].
+type PeerFunc func(cs tls.ConnectionState, now time.Time) (Peer, error)
+
+// outageExtension is how long an expired certificate counts as valid once a gateway has accepted it during an outage.
+const outageExtension = time.Hour
+
+// DataPlanePeerAt is like [PeerAt], but accepts a certificate that has expired while the control plane was down. See
+// [credential.Credential.PeerClock].
+func (k *Keystore) DataPlanePeerAt(cs tls.ConnectionState, now time.Time) (Peer, error) {
+	p, err := PeerAt(cs, now)
+	if err != nil || !p.Expired {
+		return p, err
+	}
+	if own, err := k.Current(); err == nil && own.VerifyCaller(cs.PeerCertificates, now) == nil {
+		p.Expired, p.NotAfter = false, now.Add(outageExtension)
+	}
+	return p, nil
+}
+
 func peerOfCert(leaf *x509.Certificate, now time.Time) (Peer, error) {
 	if len(leaf.URIs) != 1 {
 		return Peer{}, fmt.Errorf("certificate %q has %d URI SANs, expected 1", leaf.Subject, len(leaf.URIs))

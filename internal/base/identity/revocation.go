@@ -22,8 +22,8 @@ var ErrRevoked = credential.ErrRevoked
 const Deleted Role = "deleted"
 
 // DeletedRetention is how long the revocation of a deleted workload is kept. Its certificates expire
-// well before that.
-const DeletedRetention = 4 * WorkloadLifetime
+// before that.
+const DeletedRetention = DefaultLifetime + 48*time.Hour
 
 // DeletedID returns the entry that revokes the certificates of one workload, but not those of a later
 // one with the same name.

@@ -32,12 +32,11 @@ func ForHost(host string) SignOption {
 	return func(s *signOptions) { s.serviceHost = host }
 }
 
-// WorkloadLifetime is the validity period of a certificate that a host obtains for a workload. Renewal
-// starts after a third of it, so the certificate outlasts an outage of nearly eight hours.
-const WorkloadLifetime = 12 * time.Hour
+// AgentWorkloadLifetime is the validity period of a certificate that an agent obtains for a workload. It is short
+// because such a certificate can be revoked only with its agent.
+const AgentWorkloadLifetime = 12 * time.Hour
 
-// ForWorkload records the unique ID of a service, pool or job in its certificate, and limits that to
-// [WorkloadLifetime].
+// ForWorkload records the unique ID of a service, pool or job in its certificate, which its deletion revokes.
 func ForWorkload(uid string) SignOption {
 	return func(s *signOptions) { s.workloadUID = uid }
 }
@@ -48,7 +47,7 @@ func InApplication(name string) SignOption {
 }
 
 // ForAgentWorkload makes an agent's certificate one for [AgentWorkload] that can only be a client, and limits
-// it to [WorkloadLifetime].
+// it to [AgentWorkloadLifetime].
 func ForAgentWorkload(name string) SignOption {
 	return func(s *signOptions) { s.workload = name }
 }
@@ -114,7 +113,6 @@ func (ca *CA) certificateTemplate(roots *Roots, id ID, opts []SignOption) (*x509
 	}
 	if s.workloadUID != "" {
 		t.Subject.ExtraNames = []pkix.AttributeTypeAndValue{{Type: credential.OIDUniqueID, Value: s.workloadUID}}
-		t.NotAfter = slices.MinFunc([]time.Time{t.NotAfter, now.Add(WorkloadLifetime)}, time.Time.Compare)
 	}
 	if s.application != "" {
 		t.Subject.ExtraNames = append(t.Subject.ExtraNames, pkix.AttributeTypeAndValue{Type: credential.OIDApplication, Value: s.application})
@@ -122,7 +120,7 @@ func (ca *CA) certificateTemplate(roots *Roots, id ID, opts []SignOption) (*x509
 	if s.workload != "" {
 		t.URIs[0].Path += "/" + s.workload
 		t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
-		t.NotAfter = slices.MinFunc([]time.Time{t.NotAfter, now.Add(WorkloadLifetime)}, time.Time.Compare)
+		t.NotAfter = slices.MinFunc([]time.Time{t.NotAfter, now.Add(AgentWorkloadLifetime)}, time.Time.Compare)
 	}
 	if t.Subject.Organization = s.attestation.Fields(); s.attestation.Binding != "" {
 		t.NotAfter = slices.MinFunc([]time.Time{t.NotAfter, now.Add(AttestedLifetime)}, time.Time.Compare)

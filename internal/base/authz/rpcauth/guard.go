@@ -26,6 +26,8 @@ type Guard struct {
 	// Now defaults to time.Now. Expiry is checked per call, because a connection can outlive its
 	// certificate.
 	Now func() time.Time
+	// PeerAt identifies the peer of a gRPC call. It defaults to [identity.PeerAt].
+	PeerAt identity.PeerFunc
 	// Revoked lists the identities whose calls are always rejected. It may be nil.
 	Revoked *identity.RevocationList
 	// Authenticate, if set, verifies the bearer token of an HTTP request. The context that it returns is
@@ -242,7 +244,11 @@ func (g Guard) grpcPeer(ctx context.Context) (identity.Peer, error) {
 	if !ok {
 		return identity.Peer{}, errNoTLS
 	}
-	p, err := identity.PeerAt(info.State, g.now())
+	peerAt := g.PeerAt
+	if peerAt == nil {
+		peerAt = identity.PeerAt
+	}
+	p, err := peerAt(info.State, g.now())
 	if remote.Addr != nil {
 		p.Address = remote.Addr.String()
 	}
