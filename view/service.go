@@ -56,7 +56,8 @@ type Attributes struct {
 	// see [Endpoint.IsActivator].
 	ScaledToZero bool `json:"scaledToZero,omitempty"`
 	// Revoked lists revoked identities as sorted ROLE/NAME: the service itself, its deleted
-	// predecessors, hosts and gateways. Clients of mTLS endpoints reject the certificates that were issued to them.
+	// predecessors, hosts and gateways. Clients of mTLS endpoints reject the certificates that were issued to them,
+	// and no client accepts such a gateway's reports.
 	Revoked []string `json:"revoked,omitempty"`
 	// Failover lists the other regions that can serve the service's requests.
 	Failover Failover `json:"failover,omitzero"`

@@ -34,3 +34,16 @@ func TestPublish_MTLS(t *testing.T) {
 		}
 	}
 }
+
+func TestPublish_ListsRevokedGatewaysIfClientsAcceptTheirReports(t *testing.T) {
+	p := newPipeline(0, "a")
+	p.addInstance(registry.Instance{ID: "i", Service: "s", Zone: "a", Address: "127.0.0.1:2", Revision: "r", Source: registry.Lease})
+	p.SetRoute(routing.Route{Service: "s", Splits: []routing.Split{{Revision: "r", Percent: 100, Group: "r", Allowed: []string{"r"}}}})
+	p.SetAttributes("s", view.Attributes{Failover: view.Failover{Gateways: []string{"127.0.0.1:80"}}})
+	p.run(60, good)
+	p.Publish("s", true)
+	p.SetRevoked([]string{"gateway/stolen", "host/h1", "service/s"})
+	if got := fmt.Sprint(p.Publish("s", true).View.Revoked); got != "[gateway/stolen]" {
+		t.Errorf("the view lists %s as revoked, want only the gateway", got)
+	}
+}

@@ -543,7 +543,7 @@ func (e *Evaluator) SetMTLSPolicy(name string, enabled bool) {
 func (e *Evaluator) SetRevoked(identities []string) {
 	e.revoked = identities
 	for name, s := range e.services {
-		if s.usesMTLS() {
+		if s.usesMTLS() || s.hasGatewayReports() {
 			e.dirty[name] = true
 		}
 	}
@@ -556,14 +556,28 @@ func (s *service) usesSecureGateways() bool {
 	return s.usesActivators && view.RequireMTLS(s.activators) || view.RequireMTLS(s.policyAttrs.Failover.Gateways)
 }
 
+// hasGatewayReports reports whether the service's clients accept gateways' signed reports while their views are stale.
+func (s *service) hasGatewayReports() bool { return len(s.policyAttrs.Failover.Gateways) > 0 }
+
 // ownRevocations returns those revoked identities that may hold a certificate of the service: the service
-// itself, deleted workloads that had its name, hosts if it is deployed, and gateways that stand in for it.
+// itself, deleted workloads that had its name, hosts if it is deployed, and gateways that stand in for it or
+// report on it.
 func (s *service) ownRevocations(revoked []string) []string {
-	if !s.usesMTLS() {
+	if !s.usesMTLS() && !s.hasGatewayReports() {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(revoked), func(id string) bool {
-		return id != "service/"+s.name && !strings.HasPrefix(id, "deleted/"+s.name+".") &&
-			!(s.policyAttrs.Deployed && strings.HasPrefix(id, "host/")) && !(s.usesSecureGateways() && strings.HasPrefix(id, "gateway/"))
-	})
+	return slices.DeleteFunc(slices.Clone(revoked), func(id string) bool { return !s.isAffectedBy(id) })
+}
+
+// isAffectedBy reports whether the service's clients must know that a ROLE/NAME is revoked.
+func (s *service) isAffectedBy(revoked string) bool {
+	switch {
+	case strings.HasPrefix(revoked, "gateway/"):
+		return s.usesSecureGateways() || s.hasGatewayReports()
+	case !s.usesMTLS():
+		return false
+	case strings.HasPrefix(revoked, "host/"):
+		return s.policyAttrs.Deployed
+	}
+	return revoked == "service/"+s.name || strings.HasPrefix(revoked, "deleted/"+s.name+".")
 }

@@ -228,6 +228,18 @@ func (r *regionRouter) gateways() (addresses []string) {
 	return slices.Compact(addresses)
 }
 
+// isRevoked reports whether a view that lists gateways has a ROLE/NAME among its revoked identities.
+func (r *regionRouter) isRevoked(subject string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, v := range r.views {
+		if slices.Contains(v.from.Revoked, subject) {
+			return true
+		}
+	}
+	return false
+}
+
 func (c *Client) applySignal(s *federation.GatewayReport) {
 	for _, service := range c.regions.setSignal(s) {
 		c.deliver(service, viewdiff.Withdraws)
@@ -258,7 +270,9 @@ func (c *Client) pollWhileStale(ctx context.Context) {
 	poller.Go(func() {
 		c.Panics.RunWithRestart(pollCtx, "polling the region signal", func() {
 			apply := func(r federation.GatewayReport) { c.applySignal(&r) }
-			signalPoller{Gateways: c.regions.gateways, OnSignal: apply, Trust: c.cfg.Credential, Log: c.cfg.Log}.Run(pollCtx)
+			signalPoller{
+				Gateways: c.regions.gateways, OnSignal: apply, Trust: c.cfg.Credential, Revoked: c.regions.isRevoked, Log: c.cfg.Log,
+			}.Run(pollCtx)
 		})
 	})
 	c.awaitCurrentViews(ctx)

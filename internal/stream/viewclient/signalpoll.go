@@ -16,6 +16,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,11 +41,12 @@ const (
 	maxSignalBytes = 1 << 20
 )
 
-// signalPoller long-polls one gateway at a time. Only Dial is optional.
+// signalPoller long-polls one gateway at a time. Only Dial and Revoked are optional.
 type signalPoller struct {
 	Gateways func() []string // the listeners' addresses
 	OnSignal func(federation.GatewayReport)
-	Trust    credential.Source // supplies the roots of the gateways' certificates
+	Trust    credential.Source         // supplies the roots of the gateways' certificates
+	Revoked  func(subject string) bool // takes ROLE/NAME
 	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	Log      *slog.Logger
 }
@@ -129,8 +131,11 @@ func (p signalPoller) verify(header []string, hash []byte) error {
 	}
 	der, _ := base64.StdEncoding.DecodeString(header[1]) // verification reports the error
 	chain, _ := x509.ParseCertificates(der)
-	if err := own.Verifier(time.Now()).VerifyServer(chain, "gateway"); err != nil {
+	if err := own.Verifier(own.PeerClock(time.Now())).VerifyServer(chain, "gateway"); err != nil {
 		return err
+	}
+	if p.Revoked != nil && slices.ContainsFunc(credential.RevocationEntries(chain[0]), p.Revoked) {
+		return fmt.Errorf("%w: %s", credential.ErrRevoked, chain[0].URIs[0])
 	}
 	signature, _ := base64.StdEncoding.DecodeString(header[0])
 	if key, ok := chain[0].PublicKey.(*ecdsa.PublicKey); !ok || !ecdsa.VerifyASN1(key, hash, signature) {

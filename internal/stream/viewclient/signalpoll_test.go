@@ -33,6 +33,10 @@ func TestPoller_AcceptsOnlySignedReports(t *testing.T) {
 	ca, other := mtlstest.NewCA(t, identity.CAOptions{}), mtlstest.NewCA(t, identity.CAOptions{})
 	gateway := ca.Issue("gateway/g")
 	const body = `{"sequence": 7}`
+	router, v := regionRouter{wake: make(chan struct{}, 1), views: map[string]routedView{}}, &view.Service{}
+	v.Failover.Gateways, v.Revoked = []string{"127.0.0.1:80"}, []string{"gateway/stolen"}
+	router.route("web", v)
+	poller := signalPoller{Trust: ca.Issue("caller/c"), Revoked: router.isRevoked}
 	for name, c := range map[string]struct {
 		signer        credential.Source
 		nonce, signed string
@@ -41,6 +45,7 @@ func TestPoller_AcceptsOnlySignedReports(t *testing.T) {
 		"unsigned":        {},
 		"another cluster": {other.Issue("gateway/g"), "n", body},
 		"another role":    {ca.Issue("caller/g"), "n", body},
+		"revoked":         {ca.Issue("gateway/stolen"), "n", body},
 		"replayed":        {gateway, "earlier", body},
 		"altered":         {gateway, "n", `{"sequence": 6}`},
 	} {
@@ -50,7 +55,7 @@ func TestPoller_AcceptsOnlySignedReports(t *testing.T) {
 			}
 			fmt.Fprint(w, body)
 		}))
-		got, err := signalPoller{Trust: ca.Issue("caller/c")}.get(t.Context(), server.Client().Transport, server.URL, "n", time.Minute)
+		got, err := poller.get(t.Context(), server.Client().Transport, server.URL, "n", time.Minute)
 		if server.Close(); (err == nil) != (name == "valid") || (got.Sequence == 7) != (err == nil) {
 			t.Errorf("%s: got %+v, %v", name, got, err)
 		}
