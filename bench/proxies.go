@@ -98,7 +98,7 @@ func (t *testbed) startFairlead(ctx context.Context) (*proxy, error) {
 		return nil, err
 	}
 	c, err := t.bench.startCluster(ctx,
-		"--https", https, "--tls-cert", t.certificate, "--tls-key", t.certificate)
+		"--https", https, "--no-https-redirect", "--tls-cert", t.certificate, "--tls-key", t.certificate)
 	if err != nil {
 		return nil, err
 	}

@@ -148,7 +148,7 @@ func (w *fixture) startHTTPSGateway(hostName string) (*process, string, *tls.Con
 	if pem, err := os.ReadFile(cert); !roots.AppendCertsFromPEM(pem) {
 		w.t.Fatalf("cannot load %s: %v", cert, err)
 	}
-	gateway := w.startGateway("--token", w.token("gateway"), "--https", addr, "--tls-cert", cert, "--tls-key", key)
+	gateway := w.startGateway("--token", w.token("gateway"), "--https", addr, "--no-https-redirect", "--tls-cert", cert, "--tls-key", key)
 	return gateway, addr, &tls.Config{ServerName: hostName, RootCAs: roots}
 }
 

@@ -26,7 +26,7 @@ import (
 func TestH2spec(t *testing.T) {
 	w, secure, caddyPlain, caddySecure := newFixture(t), porttest.Free(t), porttest.Free(t), porttest.Free(t)
 	cert, key := tlstest.Files(t, time.Hour, "localhost")
-	w.up("--https", secure, "--tls-cert", cert, "--tls-key", key, "--min-ready", "100ms")
+	w.up("--https", secure, "--no-https-redirect", "--tls-cert", cert, "--tls-key", key, "--min-ready", "100ms")
 	w.must("deploy", "localhost", "--", testapp) // gateways route a service's bare name
 
 	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -31,7 +31,7 @@ func TestHTTPS_CertificateFiles(t *testing.T) {
 		}
 	}
 
-	w.up("--min-ready", "100ms", "--https", addr, "--tls-cert", cert, "--tls-key", key, "--https-redirect")
+	w.up("--min-ready", "100ms", "--https", addr, "--tls-cert", cert, "--tls-key", key)
 	url := "https://" + strings.Replace(addr, "127.0.0.1", "shop.localhost", 1) + "/"
 	if out := w.must("deploy", "shop", "--", testapp).stdout; !strings.Contains(out, url) {
 		t.Errorf("deploy did not print %s:\n%s", url, out)

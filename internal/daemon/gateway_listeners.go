@@ -56,7 +56,7 @@ func newCertificateManager(o options.Listeners, cfg https.Config, acmeCfg https.
 // g.httpsReport.
 func (g *gatewayRole) configureListeners(cfg enroll.Config, o options.Listeners, dir string) (gateway.ListenerConfig, error) {
 	out := gateway.ListenerConfig{
-		Internal: o.InternalListen, Peer: o.PeerListen, HTTPS: o.HTTPS, Redirect: o.HTTPSRedirect, ProxyProtocol: o.ProxyProtocol,
+		Internal: o.InternalListen, Peer: o.PeerListen, HTTPS: o.HTTPS, Redirect: o.RedirectsToHTTPS(), ProxyProtocol: o.ProxyProtocol,
 		LocalNetworks: o.LocalNetworks, Listen: keptSockets.listen,
 	}
 	if o.HTTPS == "" {

@@ -7,7 +7,6 @@ isolate: true
 # Serve the public, with certificates from Let's Encrypt. By default, only 127.0.0.1:8080 is served.
 #gateway: ":80"
 #https: ":443"
-#https-redirect: true
 #acme-email: ops@example.com
 
 # Accept `fairlead auth login` from other machines.

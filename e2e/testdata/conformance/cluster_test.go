@@ -55,7 +55,7 @@ func newCluster(t *testing.T, p proxy, l v1.Listener, certificate *corev1.Secret
 	case p == envoy:
 		args = append(args, "--gateway", c.at(7703))
 	case l.Protocol == v1.HTTPSProtocolType:
-		args = append(args, "--gateway", c.at(7703), "--https", c.at(l.Port), "--tls-cert", cert, "--tls-key", key)
+		args = append(args, "--gateway", c.at(7703), "--https", c.at(l.Port), "--no-https-redirect", "--tls-cert", cert, "--tls-key", key)
 	default:
 		args = append(args, "--gateway", c.at(l.Port))
 	}

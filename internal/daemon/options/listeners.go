@@ -12,7 +12,7 @@ type Listeners struct {
 	InternalListen string  `placeholder:"ADDR" help:"Listen address that also reaches cluster-local services. It is unauthenticated, so use a private network."`
 	TCPPorts       []Range `name:"tcp-ports" placeholder:"FIRST-LAST" help:"Ports or ranges that services may take with 'fairlead expose --tcp-port'. Default: none, but 1024-19999 under 'fairlead up' if the gateway listens only on loopback."`
 	HTTPS          string  `placeholder:"ADDR" help:"Listen address for HTTPS, such as :443. Requires --tls-cert or --acme-email."`
-	HTTPSRedirect  bool    `name:"https-redirect" help:"Redirect HTTP requests to HTTPS if their host name has a certificate."`
+	HTTPSRedirect  *bool   `name:"https-redirect" negatable:"" help:"Redirect HTTP requests to HTTPS if their host name has a certificate. Default: on with --https."`
 
 	TLSCerts   []string `name:"tls-cert" sep:"none" placeholder:"FILE" help:"PEM certificate chain, reloaded when it changes. May be repeated."`
 	TLSKeys    []string `name:"tls-key" sep:"none" placeholder:"FILE" help:"PEM private key for each --tls-cert, in the same order."`
@@ -47,7 +47,7 @@ func (l Listeners) Check(proxy Proxy) error {
 		return errors.New("--acme-dns-delay must be between 0s and 3m")
 	case l.HTTPS != "" && !hasCertificates:
 		return errors.New("--https requires --acme-email, or --tls-cert and --tls-key")
-	case l.HTTPS == "" && (hasCertificates || l.HTTPSRedirect):
+	case l.HTTPS == "" && (hasCertificates || l.RedirectsToHTTPS()):
 		return errors.New("--tls-cert, --acme-email and --https-redirect require --https ADDR")
 	case slices.ContainsFunc(l.TCPPorts, func(r Range) bool { return r.Last > 65535 }):
 		return errors.New("--tcp-ports must be between 1 and 65535")
@@ -57,6 +57,14 @@ func (l Listeners) Check(proxy Proxy) error {
 		return errors.New("--proxy-protocol requires --trusted-proxy CIDR")
 	}
 	return nil
+}
+
+// RedirectsToHTTPS reports whether plain HTTP is redirected for the host names that have a certificate.
+func (l Listeners) RedirectsToHTTPS() bool {
+	if l.HTTPSRedirect == nil {
+		return l.HTTPS != ""
+	}
+	return *l.HTTPSRedirect
 }
 
 // AllowTCPPort reports whether a service may take a port.
