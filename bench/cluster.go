@@ -38,7 +38,7 @@ func (b *bench) startClusterWith(ctx context.Context, prefix []string, flags ...
 		return nil, err
 	}
 	args := []string{
-		"up", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops, "--pprof",
+		"up", "--no-isolate", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops, "--pprof",
 		"--host-listen", p.hostListen,
 	}
 	args = slices.Concat(prefix, []string{program}, args, flags)

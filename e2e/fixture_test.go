@@ -330,8 +330,18 @@ func (w *fixture) env() []string {
 // noProbes is the argument of `set` for static endpoints at which nothing listens.
 const noProbes = "health.profile.outcomes=true"
 
-// up starts everything in one process and waits until it is up.
+// up starts everything in one process and waits until it is up. Unless extra has --isolate, programs run as the
+// test's user, so that they can use its files, and behave the same with and without root.
 func (w *fixture) up(extra ...string) *process {
+	w.t.Helper()
+	if !slices.Contains(extra, "--isolate") {
+		extra = append([]string{"--no-isolate", "--trust-deployers", "--ignore-limits"}, extra...)
+	}
+	return w.upWithDefaults(extra...)
+}
+
+// upWithDefaults is like up, but leaves the choice of isolation to Fairlead.
+func (w *fixture) upWithDefaults(extra ...string) *process {
 	w.t.Helper()
 	args := append([]string{"up", "--pprof", "--data", w.data, "--api", w.api, "--gateway", w.gateway, "--ops", w.ops, "--host-listen", w.hostListen}, extra...)
 	p := w.start(args...)

@@ -25,7 +25,7 @@ func TestUp_RestartRefusesNoConnection(t *testing.T) {
 	}
 	defer manager.Close()
 	start := func(stored ...*os.File) *process {
-		cmd := exec.Command("sh", "-c", `LISTEN_PID=$$ exec "$0" "$@"`, fairlead, "up", "--min-ready", "100ms", "--drain", "1h",
+		cmd := exec.Command("sh", "-c", `LISTEN_PID=$$ exec "$0" "$@"`, fairlead, "up", "--no-isolate", "--min-ready", "100ms", "--drain", "1h",
 			"--data", w.data, "--api", w.api, "--gateway", w.gateway, "--ops", w.ops, "--host-listen", w.hostListen)
 		cmd.Env = []string{"NOTIFY_SOCKET=" + manager.LocalAddr().String(), fmt.Sprint("LISTEN_FDS=", len(stored))}
 		cmd.ExtraFiles = stored

@@ -42,7 +42,7 @@ func (w *fixture) startGateway(extra ...string) *process {
 }
 
 func (w *fixture) startHost(extra ...string) *process {
-	p := w.start(append([]string{"host", "--no-isolate", "--name", "h1", "--zone", "a", "--data", w.data, "--control", w.api, "--ops", "127.0.0.1:0"}, extra...)...)
+	p := w.start(append([]string{"host", "--no-isolate", "--trust-deployers", "--ignore-limits", "--name", "h1", "--zone", "a", "--data", w.data, "--control", w.api, "--ops", "127.0.0.1:0"}, extra...)...)
 	p.waitFor("host is up")
 	return p
 }

@@ -185,7 +185,8 @@ func (a *execAPI) planExec(ctx context.Context, w execWorkload, cmd *pb.ExecComm
 	if cmd.Instance = inst.ID; len(cmd.GetArguments()) == 0 {
 		cmd.Arguments = defaultShell
 	}
-	return execPlan{host: inst.Host, template: t, object: inst.ID, start: &pb.SessionStart{Action: &pb.SessionStart_Exec{Exec: cmd}}}, nil
+	start := &pb.SessionStart{Action: &pb.SessionStart_Exec{Exec: cmd}, NeedsIsolation: isUnprivileged(ctx)}
+	return execPlan{host: inst.Host, template: t, object: inst.ID, start: start}, nil
 }
 
 // checkExecAttachments requires the permissions that deploying t would, if the workload's last deploy has fewer attachments.
@@ -286,6 +287,12 @@ func (a *execAPI) planRun(ctx context.Context, w execWorkload, cmd *pb.ExecComma
 	r := w.main
 	if err := a.checkExecAccount(ctx, r.Template); err != nil {
 		return execPlan{}, err
+	}
+	if isUnprivileged(ctx) {
+		r.UserNumber.NeedsIsolation = true
+		if err := w.cluster.CheckIsolation(r.Template); err != nil {
+			return execPlan{}, err
+		}
 	}
 	args := slices.Clone(cmd.GetArguments())
 	for i := 1; i < len(args); i++ {

@@ -31,11 +31,17 @@ const runPollInterval = 200 * time.Millisecond
 type jobAPI struct{ *deps }
 
 func authorOf(ctx context.Context) service.Author {
-	a := service.Author{By: authenticatedName(ctx), At: time.Now()}
+	a := service.Author{By: authenticatedName(ctx), At: time.Now(), Unprivileged: isUnprivileged(ctx)}
 	if !identity.PeerFromContext(ctx).Grants().Allow(rbac.DeployServices, rbac.Object{}) {
 		a.Tenant = a.By
 	}
 	return a
+}
+
+// isUnprivileged reports whether the caller is a user who may not run code under a host's own account.
+func isUnprivileged(ctx context.Context) bool {
+	peer := identity.PeerFromContext(ctx)
+	return peer.User != nil && !peer.Grants().AllowAny(rbac.RunAsRoot)
 }
 
 func (a *jobAPI) describe(ctx context.Context, name string) (*fairleadv1.Job, error) {
@@ -119,6 +125,9 @@ func (a *jobAPI) DeleteJob(ctx context.Context, req *fairleadv1.DeleteJobRequest
 
 // RunJob creates a run.
 func (a *jobAPI) RunJob(ctx context.Context, req *fairleadv1.RunJobRequest) (*fairleadv1.RunJobResponse, error) {
+	if err := a.checkRunOverrides(ctx, req); err != nil {
+		return nil, err
+	}
 	r, err := a.Jobs.Run(ctx, req.GetJob(), jobcontroller.RunRequest{ID: req.GetRequestId(), Author: authorOf(ctx), Overrides: job.Overrides{
 		Tasks: int(req.GetTasks()), Parallelism: int(req.GetParallelism()), TaskTimeout: req.GetTaskTimeout().AsDuration(), Env: req.GetEnv(),
 	}})
@@ -201,4 +210,20 @@ func (a *jobAPI) followLogs(parent context.Context, q service.LogQuery, send fun
 		return err
 	}
 	return parent.Err()
+}
+
+// checkRunOverrides refuses variables that would let the caller choose the code of a run which no host could isolate.
+func (a *jobAPI) checkRunOverrides(ctx context.Context, req *fairleadv1.RunJobRequest) error {
+	if len(req.GetEnv()) == 0 || !isUnprivileged(ctx) {
+		return nil
+	}
+	j, _, found, err := records.Get(ctx, a.Store, job.KindJob, req.GetJob())
+	if err != nil || !found {
+		return err
+	}
+	cs, err := a.state.ClusterState(ctx)
+	if err != nil {
+		return err
+	}
+	return cs.CheckIsolation(j.EffectiveSpec().Template)
 }

@@ -118,6 +118,7 @@ const anyPort = "127.0.0.1:0"
 func upRunner(edit func(*options.Up)) func(context.Context, options.Process) error {
 	return func(ctx context.Context, p options.Process) error {
 		o := options.Up{Process: p, API: anyPort, Ops: anyPort, Gateway: anyPort, HostListen: anyPort}
+		o.Isolate, o.TrustDeployers, o.IgnoreLimits = new(false), true, true
 		if edit != nil {
 			edit(&o)
 		}

@@ -70,7 +70,7 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 		Name: cfg.Name, Zone: o.Zone, Dir: dir, Control: cfg.Servers, DialControl: dialOptions(h.keys, identity.Control),
 		Identities: issuer, ViewServers: cfg.Servers,
 		Images:   host.ImageConfig{Registry: image.Client{Insecure: o.InsecureRegistries, SharedLogins: o.SharedLogins}, CacheBytes: int64(o.ImageCache)},
-		MilliCPU: int64(o.CPU), Labels: o.Labels,
+		MilliCPU: int64(o.CPU), Labels: o.Labels, TrustDeployers: o.TrustDeployers, IgnoreLimits: o.IgnoreLimits,
 		UIDFirst: o.UIDs().First, UIDLast: o.UIDs().Last, MemoryBytes: int64(o.Memory), InstanceDir: o.InstanceDir,
 		PortFirst: int(o.PortRange.First), PortLast: int(o.PortRange.Last), Volumes: o.Volumes,
 		SharedPorts: wire.MapSlice(o.SharedPorts, func(r options.Range) instancenet.PortRange {

@@ -68,7 +68,7 @@ func spawnWith(t *testing.T, wrap func(*osexec.Cmd), args ...string) *child {
 
 func spawnUp(t *testing.T, data string, extra ...string) *child {
 	t.Helper()
-	return spawn(t, append([]string{"up", "--data", data, "--api", anyPort, "--ops", anyPort, "--gateway", anyPort, "--host-listen", anyPort, "--log-level", "info"}, extra...)...)
+	return spawn(t, append([]string{"up", "--no-isolate", "--trust-deployers", "--data", data, "--api", anyPort, "--ops", anyPort, "--gateway", anyPort, "--host-listen", anyPort, "--log-level", "info"}, extra...)...)
 }
 
 func (c *child) signal(s os.Signal) {

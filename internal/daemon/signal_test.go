@@ -93,7 +93,7 @@ func TestUp_SecondInterruptForcesExit(t *testing.T) {
 func spawnUpWithService(t *testing.T, wrap func(*osexec.Cmd)) (up *child, data string) {
 	t.Helper()
 	data = tempDataDir(t)
-	up = spawnWith(t, wrap, "up", "--data", data, "--api", anyPort, "--ops", anyPort, "--gateway", anyPort, "--host-listen", anyPort, "--log-level", "info")
+	up = spawnWith(t, wrap, "up", "--no-isolate", "--data", data, "--api", anyPort, "--ops", anyPort, "--gateway", anyPort, "--host-listen", anyPort, "--log-level", "info")
 	up.waitFor(upLine)
 	mustRun(t, data, "deploy", "hello", "--", "python3", "-c", slowServer, "$(PORT)")
 	return up, data

@@ -74,6 +74,7 @@ func runLocalCluster(ctx context.Context, o options.Up, run func(*localCluster, 
 		o.Zones = []string{"default"}
 	}
 	lc := &localCluster{p: p, opts: o}
+	lc.opts.Isolate = cmp.Or(o.Isolate, new(isolatesByDefault(p.Data)))
 	// Validate the options before creating anything.
 	if err := lc.checkOptions(); err != nil {
 		return err
@@ -235,6 +236,7 @@ func (lc *localCluster) awaitLeadership(ctx context.Context) error {
 
 // open creates the gateway, hosts and probers without starting them.
 func (lc *localCluster) open() error {
+	lc.recordIsolation()
 	o := lc.opts
 	gateway := options.Gateway{Listen: o.Gateway, HostListen: o.HostListen, Drain: o.Drain, Listeners: o.Listeners, Proxy: o.Proxy}
 	isLoopback := func(address string) bool {
@@ -355,17 +357,7 @@ func (lc *localCluster) printBanner() {
 	if lc.p.Data != options.DefaultDataDir(os.Getenv, os.Geteuid()) {
 		lc.p.printLine("to use the CLI in another terminal, run:\n  export FAIRLEAD_DATA=%s", lc.p.Data)
 	}
-	switch {
-	case lc.opts.UIDs().First != 0: // services are isolated
-	case os.Geteuid() == 0:
-		lc.p.printLine("note: deployed programs run as root by default, "+
-			"so they can take control of this cluster using the admin credential and API socket in %s. "+
-			"To prevent this, start with --isolate.", lc.p.Data)
-	default:
-		lc.p.printLine("note: deployed programs run as your user, "+
-			"so they can take control of this cluster using the admin credential and API socket in %s. "+
-			"Deploy only programs that you trust.", lc.p.Data)
-	}
+	lc.printIsolation()
 	lc.control.printStoreInfo()
 	lc.p.printLine("deploy a service: fairlead deploy hello -- python3 -m http.server '$(PORT)'")
 }

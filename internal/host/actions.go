@@ -22,7 +22,7 @@ func (c *controlClient) perform(ctx context.Context, start *pb.SessionStart, str
 		cmd := &driver.Command{Env: start.GetExec().GetEnv(), Streams: commandStreams(ctx, start.GetExec(), stream)}
 		return c.supervisor.runOnce(ctx, assignmentFromProto(start.GetNewInstance()), cmd)
 	case start.GetExec() != nil:
-		return c.supervisor.exec(ctx, start.GetExec(), stream)
+		return c.supervisor.exec(ctx, start, stream)
 	case start.GetVolume() != nil:
 		return 0, c.launcher.volumes.perform(ctx, start.GetVolume(), stream, stream.notify)
 	default:

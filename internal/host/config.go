@@ -74,6 +74,10 @@ type Config struct {
 	// services by name nor use mutual TLS. NoIntercept turns off only the former.
 	AgentSocket string
 	NoIntercept bool
+	// TrustDeployers lets processes run as the host's user although no administrator chose their code.
+	TrustDeployers bool
+	// IgnoreLimits makes a host that cannot enforce resource limits accept the revisions that have some.
+	IgnoreLimits bool
 	// OnInstance, if set, is called whenever the host creates or adopts an instance. It must not block.
 	OnInstance func()
 	// Version is an optional software version, reported to the leader for display.

@@ -260,7 +260,7 @@ func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
 		Template: workloadpb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
 		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(), Sleep: fleet.SleepGeneration(a.GetSleepGeneration()),
 		Replaces: wire.MapSlice(a.GetReplaces(), stopFromProto), KeepInstance: a.GetKeepInstance(), Budget: wire.Budget(a.GetDisruptionBudget()),
-		UserNumber: service.UserNumber{Holder: a.GetUserHolder(), Index: a.GetUserNumber()},
+		UserNumber: service.UserNumber{Holder: a.GetUserHolder(), Index: a.GetUserNumber(), NeedsIsolation: a.GetNeedsIsolation()},
 		Tasks: service.TaskSource{
 			Queue: a.GetTasks().GetQueue(), QueueID: a.GetTasks().GetQueueId(), Count: int(a.GetTasks().GetCount()),
 			Timeout: a.GetTasks().GetTimeout().AsDuration(), ScheduledTime: a.GetTasks().GetScheduledTime(),

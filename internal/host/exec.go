@@ -19,13 +19,19 @@ import (
 )
 
 // exec runs a user's command in one of the host's instances, and returns its exit code.
-func (sv *supervisor) exec(ctx context.Context, cmd *pb.ExecCommand, stream *actionStream) (int, error) {
+func (sv *supervisor) exec(ctx context.Context, start *pb.SessionStart, stream *actionStream) (int, error) {
+	cmd := start.GetExec()
 	sv.table.mu.Lock()
 	inst := sv.table.instances[cmd.GetInstance()]
 	running := inst != nil && inst.running()
 	sv.table.mu.Unlock()
 	if !running {
 		return 0, errcode.New(errcode.Unavailable, "", "instance %s has exited", cmd.GetInstance()).WithReason(process.ReasonInstanceExited)
+	}
+	if start.GetNeedsIsolation() {
+		if err := sv.launcher.sandbox.checkIsolated(inst.rec); err != nil {
+			return 0, err
+		}
 	}
 	result, err := inst.proc.Exec(ctx, driver.Command{
 		Args: cmd.GetArguments(), Env: cmd.GetEnv(), Container: cmd.GetContainer(), Streams: commandStreams(ctx, cmd, stream),

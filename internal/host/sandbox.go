@@ -3,6 +3,8 @@ package host
 import (
 	"cmp"
 	"fmt"
+	"os"
+	"path/filepath"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
@@ -25,12 +27,19 @@ type sandbox struct {
 	memoryBytes    int64
 	runsContainers bool
 	oomKills       prometheus.Counter
+
+	host            string
+	trustsDeployers bool
+	adminsOnly      bool // processes run as the host's user, and deployers are not trusted
+	refusesLimits   bool
 }
 
 func newSandbox(cfg Config, usersDir string, metrics promauto.Factory) *sandbox {
 	s := &sandbox{
-		memoryBytes:    cmp.Or(cfg.MemoryBytes, physicalMemory()),
-		runsContainers: cmp.Or(container.CheckRuntime(), container.CheckNetwork()) == nil,
+		host:            cfg.Name,
+		trustsDeployers: cfg.TrustDeployers,
+		memoryBytes:     cmp.Or(cfg.MemoryBytes, physicalMemory()),
+		runsContainers:  cmp.Or(container.CheckRuntime(), container.CheckNetwork()) == nil,
 		oomKills: metrics.NewCounter(prometheus.CounterOpts{
 			Name: "fairlead_host_oom_kills_total",
 			Help: "Instances that were killed for exceeding their memory limit.",
@@ -43,12 +52,20 @@ func newSandbox(cfg Config, usersDir string, metrics promauto.Factory) *sandbox 
 	var err error
 	if s.cgroups, err = cgroup.Detect(); err != nil {
 		s.noLimitsReason = err.Error()
+		s.refusesLimits = !cfg.IgnoreLimits
 	}
 	if cfg.UIDFirst == 0 {
+		s.adminsOnly = !cfg.TrustDeployers
 		return s
 	}
 	s.users = &users.Allocator{Dir: usersDir, MachineDir: cfg.PortDir, First: cfg.UIDFirst, Last: cfg.UIDLast}
 	return s
+}
+
+// HasIsolated reports whether the host with the given directory has ever given a process its own user.
+func HasIsolated(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, dirUsers))
+	return err == nil
 }
 
 // physicalMemory returns the size of the machine's memory in bytes, or zero if it is unknown.
@@ -71,7 +88,20 @@ func (s *sandbox) confine(r *instanceRecord) (err error) {
 	default:
 		r.User, err = process.LookupUser(t.User)
 	}
+	if err == nil && r.Assignment.UserNumber.NeedsIsolation {
+		err = s.checkIsolated(*r)
+	}
 	return err
+}
+
+// checkIsolated returns an error if code that no administrator chose must not run in the instance. That depends on the
+// instance, which an earlier host process may have started with other settings.
+func (s *sandbox) checkIsolated(r instanceRecord) error {
+	runsAsHost := r.User == nil && r.Assignment.Template.HostChoosesUser()
+	if runsAsHost && !s.trustsDeployers {
+		return service.NotIsolatedError(s.host)
+	}
+	return nil
 }
 
 // assignsUser reports whether the processes of t run as their service's own user.

@@ -66,6 +66,7 @@ func (v *writtenVolumes) among(declared []string) []string {
 func (sv *supervisor) capacity() *pb.HostCapacity {
 	c, box := sv.launcher.diskCapacity(), sv.launcher.sandbox
 	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = box.memoryBytes, box.noLimitsReason, !box.runsContainers
+	c.AdminsOnly, c.RefusesLimits = box.adminsOnly, box.refusesLimits
 	if c.PausedReason = sv.launcher.paused(); sv.launcher.pods == nil {
 		c.MilliCpu, c.Labels = sv.cfg.MilliCPU, sv.cfg.Labels
 	}

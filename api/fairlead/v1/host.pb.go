@@ -393,8 +393,12 @@ type HostCapacity struct {
 	NoPortLimitsReason string `protobuf:"bytes,13,opt,name=no_port_limits_reason,json=noPortLimitsReason,proto3" json:"no_port_limits_reason,omitempty"`
 	// The namespaces that a Kubernetes runtime was not allowed to read when it started.
 	DeniedNamespaces []string `protobuf:"bytes,14,rep,name=denied_namespaces,json=deniedNamespaces,proto3" json:"denied_namespaces,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Set if processes run as the host's own user, and the host accepts only those that administrators chose.
+	AdminsOnly bool `protobuf:"varint,30,opt,name=admins_only,json=adminsOnly,proto3" json:"admins_only,omitempty"`
+	// Set if the host cannot enforce resource limits, and accepts no new revision that has any.
+	RefusesLimits bool `protobuf:"varint,31,opt,name=refuses_limits,json=refusesLimits,proto3" json:"refuses_limits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HostCapacity) Reset() {
@@ -523,6 +527,20 @@ func (x *HostCapacity) GetDeniedNamespaces() []string {
 		return x.DeniedNamespaces
 	}
 	return nil
+}
+
+func (x *HostCapacity) GetAdminsOnly() bool {
+	if x != nil {
+		return x.AdminsOnly
+	}
+	return false
+}
+
+func (x *HostCapacity) GetRefusesLimits() bool {
+	if x != nil {
+		return x.RefusesLimits
+	}
+	return false
 }
 
 // VolumeWriter is a writable mount of a slot that has a process or may start one.
@@ -2072,8 +2090,10 @@ type AssignCommand struct {
 	UserHolder string `protobuf:"bytes,71,opt,name=user_holder,json=userHolder,proto3" json:"user_holder,omitempty"`
 	// The service's disruption budget, which a Kubernetes runtime applies to evictions. Unset means the default.
 	DisruptionBudget *DisruptionBudget `protobuf:"bytes,72,opt,name=disruption_budget,json=disruptionBudget,proto3" json:"disruption_budget,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Set if someone other than an administrator has chosen the workload's code.
+	NeedsIsolation bool `protobuf:"varint,73,opt,name=needs_isolation,json=needsIsolation,proto3" json:"needs_isolation,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *AssignCommand) Reset() {
@@ -2223,6 +2243,13 @@ func (x *AssignCommand) GetDisruptionBudget() *DisruptionBudget {
 		return x.DisruptionBudget
 	}
 	return nil
+}
+
+func (x *AssignCommand) GetNeedsIsolation() bool {
+	if x != nil {
+		return x.NeedsIsolation
+	}
+	return false
 }
 
 // TaskSource describes the tasks that a job's worker runs.
@@ -2986,9 +3013,11 @@ type SessionStart struct {
 	Cancel bool `protobuf:"varint,4,opt,name=cancel,proto3" json:"cancel,omitempty"`
 	// The instance to start for an ExecCommand with new_instance. Its template has the command. The host keeps no
 	// slot for it, and does not report it.
-	NewInstance   *AssignCommand `protobuf:"bytes,5,opt,name=new_instance,json=newInstance,proto3" json:"new_instance,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NewInstance *AssignCommand `protobuf:"bytes,5,opt,name=new_instance,json=newInstance,proto3" json:"new_instance,omitempty"`
+	// Set if the user who runs a command in an existing instance is not an administrator.
+	NeedsIsolation bool `protobuf:"varint,6,opt,name=needs_isolation,json=needsIsolation,proto3" json:"needs_isolation,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *SessionStart) Reset() {
@@ -3065,6 +3094,13 @@ func (x *SessionStart) GetNewInstance() *AssignCommand {
 		return x.NewInstance
 	}
 	return nil
+}
+
+func (x *SessionStart) GetNeedsIsolation() bool {
+	if x != nil {
+		return x.NeedsIsolation
+	}
+	return false
 }
 
 type isSessionStart_Action interface {
@@ -3471,7 +3507,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x12!\n" +
 	"\frevision_uid\x18\x04 \x01(\tR\vrevisionUid\x12\x18\n" +
-	"\arunning\x18\x05 \x01(\bR\arunning\"\xa9\x05\n" +
+	"\arunning\x18\x05 \x01(\bR\arunning\"\xf1\x05\n" +
 	"\fHostCapacity\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x121\n" +
@@ -3488,7 +3524,10 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x0fmanaged_volumes\x18\v \x03(\tR\x0emanagedVolumes\x12#\n" +
 	"\rpaused_reason\x18\f \x01(\tR\fpausedReason\x121\n" +
 	"\x15no_port_limits_reason\x18\r \x01(\tR\x12noPortLimitsReason\x12+\n" +
-	"\x11denied_namespaces\x18\x0e \x03(\tR\x10deniedNamespaces\x1a9\n" +
+	"\x11denied_namespaces\x18\x0e \x03(\tR\x10deniedNamespaces\x12\x1f\n" +
+	"\vadmins_only\x18\x1e \x01(\bR\n" +
+	"adminsOnly\x12%\n" +
+	"\x0erefuses_limits\x18\x1f \x01(\bR\rrefusesLimits\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc6\x01\n" +
@@ -3620,7 +3659,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xc4\x05\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xed\x05\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -3640,7 +3679,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"userNumber\x12\x1f\n" +
 	"\vuser_holder\x18G \x01(\tR\n" +
 	"userHolder\x12J\n" +
-	"\x11disruption_budget\x18H \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\"\xaf\x01\n" +
+	"\x11disruption_budget\x18H \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\x12'\n" +
+	"\x0fneeds_isolation\x18I \x01(\bR\x0eneedsIsolation\"\xaf\x01\n" +
 	"\n" +
 	"TaskSource\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x19\n" +
@@ -3697,13 +3737,14 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
 	"\x04task\x18- \x01(\x05R\x04task\x12\x18\n" +
 	"\aattempt\x18. \x01(\x05R\aattempt\"\x11\n" +
-	"\x0fSendLogResponse\"\xe5\x01\n" +
+	"\x0fSendLogResponse\"\x8e\x02\n" +
 	"\fSessionStart\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
 	"\x04exec\x18\x02 \x01(\v2\x18.fairlead.v1.ExecCommandH\x00R\x04exec\x124\n" +
 	"\x06volume\x18\x03 \x01(\v2\x1a.fairlead.v1.VolumeCommandH\x00R\x06volume\x12\x16\n" +
 	"\x06cancel\x18\x04 \x01(\bR\x06cancel\x12=\n" +
-	"\fnew_instance\x18\x05 \x01(\v2\x1a.fairlead.v1.AssignCommandR\vnewInstanceB\b\n" +
+	"\fnew_instance\x18\x05 \x01(\v2\x1a.fairlead.v1.AssignCommandR\vnewInstance\x12'\n" +
+	"\x0fneeds_isolation\x18\x06 \x01(\bR\x0eneedsIsolationB\b\n" +
 	"\x06action\"U\n" +
 	"\rVolumeCommand\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +

@@ -120,8 +120,11 @@ func (l registryList) Validate() error {
 
 // Instances contains the options shared by `fairlead up` and `fairlead host`.
 type Instances struct {
-	Isolate  *bool `negatable:"" help:"Run each service as its own unprivileged user. Needs root. Default: on for 'fairlead host' run as root, otherwise off."`
+	Isolate  *bool `negatable:"" help:"Run each service as its own unprivileged user. Needs root. Default: on as root, otherwise off."`
 	UIDRange Range `name:"uid-range" placeholder:"FIRST-LAST" default:"1900000000-1999999999" help:"User IDs for --isolate."`
+
+	TrustDeployers bool `help:"Without --isolate, let deployers run processes too, and so read this user's files and keys. Default: only administrators may."`
+	IgnoreLimits   bool `help:"If cgroups are unavailable, run workloads without their resource limits. Default: refuse those that have any."`
 
 	SharedPorts   []Range `placeholder:"FIRST-LAST" help:"Ports or ranges that are open on the machine when a process listens on them, besides its own port. Default: none."`
 	SharedNetwork bool    `help:"Leave processes in the machine's network, on a machine that forbids namespaces. All their ports are then open, and they cannot call services by name or use mutual TLS."`

@@ -90,6 +90,7 @@ func sameCondition(a, b *fleet.HostState) bool {
 	return a.Host == b.Host && a.Connected == b.Connected && a.Reachable() == b.Reachable() && a.Reported == b.Reported &&
 		a.Leaving == b.Leaving && a.Left == b.Left && a.UnschedulableReason == b.UnschedulableReason &&
 		a.MemoryBytes == b.MemoryBytes && a.MilliCPU == b.MilliCPU && maps.Equal(a.Labels, b.Labels) &&
+		a.AdminsOnly == b.AdminsOnly && a.RefusesLimits == b.RefusesLimits &&
 		a.NoLimitsReason == b.NoLimitsReason && a.PausedReason == b.PausedReason && len(a.Rejected) == len(b.Rejected)
 }
 

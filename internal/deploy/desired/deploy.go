@@ -115,6 +115,13 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err := w.checkIdentity(ctx, c.newState); err != nil {
 		return Result{}, err
 	}
+	if c.changesTemplate() {
+		user := c.newState.UserNumber.ChosenBy(r.Author, c.newState.Template)
+		if err := w.checkConfinement(ctx, c.newState.Template, user); err != nil {
+			return Result{}, err
+		}
+		c.needsIsolation = user.NeedsIsolation
+	}
 	if err := w.Secrets.Claim(ctx, &c.Tx, c.newState.Template); err != nil {
 		return Result{}, err
 	}

@@ -79,6 +79,12 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 			return 0, false, err
 		}
 	}
+	if !found || !old.Spec.Template.Equal(spec.Template) {
+		old.UserNumber = old.UserNumber.ChosenBy(r.Author, spec.Template)
+		if err := w.checkConfinement(ctx, spec.Template, old.UserNumber); err != nil {
+			return 0, false, err
+		}
+	}
 	old.Name = r.Service
 	next := old.Deploy(spec, spec.Template.Digest(w.Store.Incarnation()), r.Author)
 	if err := w.dropSharedTemplates(ctx, &next); err != nil {

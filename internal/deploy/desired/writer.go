@@ -67,6 +67,8 @@ type change struct {
 	newState service.Desired
 	action   string // names the change in the event log, such as "scale"
 	tenant   string // see [service.Author]
+
+	needsIsolation bool // see [service.UserNumber]
 }
 
 // checkVolumeMove refuses a change that would reverse a [service.VolumeMove].
@@ -108,6 +110,9 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 		c.newState.UserNumber, c.newState.Tenant = c.oldState.UserNumber, c.oldState.Tenant
 	}
 	c.newState.Tenant = cmp.Or(c.tenant, c.newState.Tenant)
+	if c.needsIsolation {
+		c.newState.UserNumber.NeedsIsolation = true
+	}
 	records.Put(&c.Tx, service.KindDesired, name, c.version, c.newState) // first, so that its conflict is the one reported
 	c.Add(allocation.Writes...)
 	if created && c.oldState == nil {

@@ -53,7 +53,7 @@ func (s *Server) assignCommand(host fleet.Host, a service.Assignment) (*pb.Assig
 		Template: workloadpb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
 		AssignmentToken: token, ProbeHostNames: a.ProbeHostNames, SleepGeneration: uint64(a.Sleep), Tasks: taskSourceProto(a),
 		Replaces: wire.MapSlice(a.Replaces, stopProto), KeepInstance: a.KeepInstance, UserNumber: a.UserNumber.Index, UserHolder: a.UserNumber.Holder,
-		DisruptionBudget: wire.BudgetProto(a.Budget),
+		DisruptionBudget: wire.BudgetProto(a.Budget), NeedsIsolation: a.UserNumber.NeedsIsolation,
 	}, nil
 }
 

@@ -353,6 +353,7 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		Leaving: e.leaving, Left: e.left, FreeBytes: capacity.GetFreeBytes(), UnschedulableReason: capacity.GetUnschedulableReason(),
 		MilliCPU: capacity.GetMilliCpu(), Labels: capacity.GetLabels(), PausedReason: capacity.GetPausedReason(),
 		MemoryBytes: capacity.GetMemoryBytes(), NoLimitsReason: capacity.GetNoLimitsReason(),
+		RefusesLimits: capacity.GetRefusesLimits(), AdminsOnly: capacity.GetAdminsOnly(),
 		DeniedNamespaces:   capacity.GetDeniedNamespaces(),
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
 		WrittenVolumes: capacity.GetWrittenVolumes(), ManagedVolumes: capacity.GetManagedVolumes(), VolumeWriters: volumeWriters(capacity),

@@ -44,7 +44,7 @@ type Job struct {
 	Generation int32      `json:"generation"`
 	Spec       Spec       `json:"spec"`
 	Deployment Deployment `json:"deployment,omitzero"`
-	// UserNumber never changes until the job is deleted.
+	// UserNumber selects the same IDs until the job is deleted.
 	UserNumber service.UserNumber `json:"userNumber,omitzero"`
 	// Tenant is as in [service.Desired].
 	Tenant string `json:"tenant,omitempty"`

@@ -15,6 +15,8 @@ type Author struct {
 	By     string
 	At     time.Time
 	Tenant string // the same as By if the user cannot deploy every service, and otherwise empty
+	// Unprivileged is set if the user is not an administrator, and so must not get a host's own account.
+	Unprivileged bool
 }
 
 // DeployEdit is a complete deploy request, already merged with the current settings.

@@ -74,6 +74,10 @@ type UserNumber struct {
 	// Holder identifies whose number it is. A machine never gives one holder's IDs to another, which has the
 	// same index if it is in another cluster, or if a restore has lost the first.
 	Holder string `json:"holder"`
+	// NeedsIsolation is set once someone other than an administrator has chosen the code of the workload's processes.
+	// They may then run as a host's own user only if that host trusts deployers. It is never cleared, because later
+	// deploys and the workload's volumes can keep that code.
+	NeedsIsolation bool `json:"needsIsolation,omitempty"`
 }
 
 // KindUserNumber holds the holder of each [UserNumber], by its index, and the cluster's random ID under

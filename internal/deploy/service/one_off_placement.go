@@ -34,6 +34,6 @@ func (r Revision) PlaceOneOff(revisions []Revision, cs *ClusterState) (host stri
 	}
 	// An exclusive instance would be given the room of those that it replaces.
 	t := r.OneOffAssignment("", nil, r.Template.ReadOnlyMounts("", revisions)).Template
-	h, err := newPlacer(Revision{Service: r.Service, State: RevisionServing, Template: t}, cs.Avoiding(others)).next()
+	h, err := newPlacer(Revision{Service: r.Service, State: RevisionServing, Template: t, UserNumber: r.UserNumber}, cs.Avoiding(others)).next()
 	return h.Name, r.Template.ReadOnlyMounts(h.Name, revisions), err
 }

@@ -38,7 +38,7 @@ type Desired struct {
 	// record unless it has changed meanwhile.
 	Deleted  bool     `json:"deleted,omitempty"`
 	Template Template `json:"template"`
-	// UserNumber never changes until the service is deleted.
+	// UserNumber selects the same IDs until the service is deleted.
 	UserNumber UserNumber `json:"userNumber,omitzero"`
 	// Attachments are the secrets, volumes and queue that anyone who may deploy the service may keep using. A deploy sets
 	// them. A rollback or abort never adds any, even if the template that it restores has more.

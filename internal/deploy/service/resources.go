@@ -177,7 +177,8 @@ type hostFilter struct {
 	ejecting map[string]bool     // see [RunningRevision.failingHosts]
 	refuges  []string            // see [hostFilter.findRefuges]
 
-	commandHost string // see [Revision.commandHost]
+	commandHost    string // see [Revision.commandHost]
+	needsIsolation bool   // see [UserNumber]
 }
 
 func (f hostFilter) avoids(host string) bool {
@@ -188,6 +189,7 @@ func newHostFilter(r Revision, cs *ClusterState) hostFilter {
 	f := hostFilter{cluster: cs, template: r.Template, serving: r.State == RevisionServing, failing: cs.Failures.Avoided(r)}
 	f.commandHost, f.tooSmall = r.commandHost(cs), cs.Failures.tooSmall(r, cs.Hosts)
 	f.ejecting, f.reserved = r.In(cs).failingHosts(), r.reservedByOthers(cs)
+	f.needsIsolation = r.UserNumber.NeedsIsolation
 	f.refuges = f.findRefuges(r)
 	return f
 }
@@ -223,7 +225,7 @@ func (f hostFilter) rejection(host string, n int) string {
 	if unschedulable != "" && (f.cluster.volumeHolding(f.template, host) != "" || slices.Contains(f.refuges, host)) {
 		unschedulable = f.cluster.Hosts[host].UnschedulableReason // it can run nowhere else, so a drain must not keep it down
 	}
-	return cmp.Or(unschedulable, f.missingLabel(host), f.missingVolume(host), f.shortage(host, n))
+	return cmp.Or(unschedulable, f.missingLabel(host), f.missingVolume(host), f.missingConfinement(host), f.shortage(host, n))
 }
 
 func (f hostFilter) lacksRuntime(host string) bool {

@@ -51,7 +51,7 @@ func FindCommand(name, workDir, searchPath string, user *syscall.Credential) (st
 		}
 		err := checkExecutable(file)
 		if err == nil && user != nil && !mayExecute(user, file) {
-			err = fmt.Errorf("the service's user (ID %d) has no access to it", user.Uid)
+			err = fmt.Errorf("the service's user (ID %d) has no access to it: %w", user.Uid, syscall.EACCES)
 		}
 		if err == nil && filepath.IsAbs(file) {
 			return file, nil

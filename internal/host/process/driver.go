@@ -22,6 +22,11 @@ import (
 
 var errEmptyCommand = errcode.New(errcode.Invalid, "", "cannot run an empty command")
 
+// isolationAdvice follows the error of an isolated process that cannot use its program or directory. It is part of the
+// message, because an instance's status has no hint.
+const isolationAdvice = "each service runs as its own user, so move it where all users can read it, " +
+	"upload it with --source, or start the host with --no-isolate"
+
 // Driver runs instances that share the host's file system.
 type Driver struct {
 	// Path is the default value of $PATH.
@@ -70,8 +75,9 @@ func (d *Driver) Prepare(ctx context.Context, t service.Template) (err error) {
 	return nil
 }
 
+// checkWorkDir looks inside dir, which needs the permission to enter it.
 func checkWorkDir(dir string) error {
-	if st, err := os.Stat(dir); errors.Is(err, syscall.EACCES) {
+	if st, err := os.Stat(dir + "/."); errors.Is(err, syscall.EACCES) {
 		return errcode.New(errcode.Invalid, "", "cannot enter the working directory %s: %w", dir, syscall.EACCES)
 	} else if err != nil || !st.IsDir() || !filepath.IsAbs(dir) {
 		return errcode.New(errcode.Invalid, "", "working directory %s does not exist", dir)
@@ -85,6 +91,9 @@ func (d *Driver) Start(ctx context.Context, spec driver.Spec) (driver.Instance, 
 		return nil, err
 	}
 	cmd, err := d.command(ctx, spec)
+	if errors.Is(err, syscall.EACCES) && d.Isolated && spec.Template.User == "" {
+		return nil, fmt.Errorf("%w; %s", err, isolationAdvice)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -70,6 +70,9 @@ func forkExec(cmd Command, attr *syscall.ProcAttr) (int, error) {
 			time.Sleep(wait)
 		case errors.Is(err, syscall.EPERM) && attr.Sys.Ptrace:
 			return 0, fmt.Errorf("cannot start %s with resource limits, which need ptrace: %w", cmd.name(), err)
+		case errors.Is(err, syscall.EACCES) && cmd.Credential != nil:
+			const cause = "the service runs as its own user (ID %d), which must be able to run this file and its interpreter"
+			return 0, &Failure{Message: fmt.Sprintf("cannot start %s: %v; "+cause, cmd.name(), err, cmd.Credential.Uid), BadCommand: true}
 		default:
 			shortage := errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.ENOMEM)
 			return 0, &Failure{Message: fmt.Sprintf("cannot start %s: %v", cmd.name(), err), BadCommand: !shortage}

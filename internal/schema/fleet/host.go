@@ -90,6 +90,10 @@ type HostState struct {
 	Labels map[string]string
 	// NoLimitsReason is set if the host cannot enforce resource limits.
 	NoLimitsReason string
+	// RefusesLimits is true if the host therefore accepts no new revision that has any.
+	RefusesLimits bool
+	// AdminsOnly is true if processes run as the host's own user, and it accepts only those that administrators chose.
+	AdminsOnly bool
 	// DeniedNamespaces lists those that a Kubernetes runtime was not allowed to read when it started.
 	DeniedNamespaces []string
 	// NoContainerRuntime is true if the host cannot run container images.

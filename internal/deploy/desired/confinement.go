@@ -1,0 +1,29 @@
+package desired
+
+import (
+	"context"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+// changesTemplate reports whether c creates the service, or gives it another template.
+func (c *change) changesTemplate() bool {
+	return c.oldState == nil || c.oldState.Deleted || !c.oldState.Template.Equal(c.newState.Template)
+}
+
+// checkConfinement refuses a new template that would wait forever for a host that isolates it or enforces its limits.
+func (w *Writer) checkConfinement(ctx context.Context, t service.Template, user service.UserNumber) error {
+	if !user.NeedsIsolation && !t.Limited() {
+		return nil
+	}
+	cs, err := w.State.ClusterState(ctx)
+	if err != nil {
+		return err
+	}
+	if user.NeedsIsolation {
+		if err := cs.CheckIsolation(t); err != nil {
+			return err
+		}
+	}
+	return cs.CheckLimits(t)
+}

@@ -1,0 +1,99 @@
+package service
+
+import (
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+// This file keeps workloads off the hosts that cannot confine them: those that would run a deployer's process as their
+// own user, and those that would ignore resource limits.
+
+const (
+	reasonLimitsUnavailable = "LimitsUnavailable"
+
+	isolationHint = "run the host as root without --no-isolate, deploy an image, " +
+		"or start the host with --trust-deployers to give every deployer its files and keys"
+	limitsHint = "run the host as root or with `systemd-run --user --scope`, remove the limits, " +
+		"or start the host with --ignore-limits to run workloads without them"
+)
+
+// NotIsolatedError is the refusal to run code that no administrator chose as the user of the named host.
+func NotIsolatedError(host string) error {
+	return errcode.New(errcode.Forbidden, isolationHint,
+		"the process would run as the user of host %s, and could read its keys, so only an administrator may choose its code", host).
+		WithReason("NotIsolated")
+}
+
+// HostChoosesUser reports whether t's instances are processes that run as the host's own user unless it isolates them.
+func (t Template) HostChoosesUser() bool { return !t.IsContainer() && t.User == "" }
+
+// ChosenBy returns n for a workload whose code author has replaced with t.
+func (n UserNumber) ChosenBy(author Author, t Template) UserNumber {
+	if author.Unprivileged && t.HostChoosesUser() {
+		n.NeedsIsolation = true
+	}
+	return n
+}
+
+// CheckIsolation returns an error if all hosts that could run t accept it only from an administrator.
+func (cs *ClusterState) CheckIsolation(t Template) error {
+	if !t.HostChoosesUser() {
+		return nil
+	}
+	if host, all := cs.allCandidates(t, func(h fleet.HostState) bool { return h.AdminsOnly }); all {
+		return NotIsolatedError(host.Name)
+	}
+	return nil
+}
+
+// CheckLimits returns an error if all hosts that could run t refuse its resource limits.
+func (cs *ClusterState) CheckLimits(t Template) error {
+	if !t.Limited() {
+		return nil
+	}
+	if t.KubernetesRuntime() != "" && t.limitsProcesses() {
+		return errcode.New(errcode.Invalid, "remove it with --max-processes 0, and set the kubelet's podPidsLimit",
+			"a Kubernetes runtime cannot enforce a limit on processes").WithReason(reasonLimitsUnavailable)
+	}
+	if host, all := cs.allCandidates(t, func(h fleet.HostState) bool { return h.RefusesLimits }); all {
+		return errcode.New(errcode.Invalid, limitsHint, "host %s cannot enforce resource limits: %s", host.Name, host.NoLimitsReason).
+			WithReason(reasonLimitsUnavailable)
+	}
+	return nil
+}
+
+func (t Template) limitsProcesses() bool {
+	return t.Resources.MaxProcesses > 0 || slices.ContainsFunc(t.Sidecars, func(s Sidecar) bool { return s.Resources.MaxProcesses > 0 })
+}
+
+// allCandidates reports whether some hosts have t's labels and volumes, and all of them match. It returns the first by name.
+func (cs *ClusterState) allCandidates(t Template, match func(fleet.HostState) bool) (first fleet.HostState, all bool) {
+	if t.KubernetesRuntime() != "" {
+		return first, false
+	}
+	f := hostFilter{cluster: cs, template: t}
+	for name, h := range cs.Hosts {
+		switch {
+		case h.Kubernetes, cs.IsRetired(name), f.missingLabel(name) != "", f.missingVolume(name) != "":
+		case !match(h):
+			return first, false
+		case !all || name < first.Name:
+			first, all = h, true
+		}
+	}
+	return first, all
+}
+
+// missingConfinement describes how a host would fail to confine the revision, or returns "". A revision that already
+// serves may lose its limits rather than its instances.
+func (f hostFilter) missingConfinement(host string) string {
+	switch h := f.cluster.Hosts[host]; {
+	case h.AdminsOnly && f.needsIsolation && f.template.HostChoosesUser():
+		return "no isolation: " + isolationHint
+	case h.RefusesLimits && f.template.Limited() && !f.serving:
+		return "no resource limits: " + limitsHint
+	}
+	return ""
+}

@@ -1,0 +1,55 @@
+package service
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+)
+
+func TestPlacement_AvoidsHostsThatCannotConfine(t *testing.T) {
+	process, container := Template{Command: []string{"web"}}, Template{Container: Container{Image: "web"}}
+	limited := Template{Command: []string{"web"}, Resources: Resources{MaxProcesses: 9}}
+	deployer := UserNumber{NeedsIsolation: true}
+	for name, tc := range map[string]struct {
+		revision Revision
+		accepted bool // by the weak host
+	}{
+		"administrator's process": {Revision{Template: process}, true},
+		"deployer's process":      {Revision{Template: process, UserNumber: deployer}, false},
+		"deployer's serving one":  {Revision{Template: process, UserNumber: deployer, State: RevisionServing}, false},
+		"deployer's container":    {Revision{Template: container, UserNumber: deployer}, true},
+		"limits":                  {Revision{Template: limited}, false},
+		"limits of a serving one": {Revision{Template: limited, State: RevisionServing}, true},
+	} {
+		weak := fleet.HostState{Host: fleet.Host{Name: "weak"}, Connected: true, AdminsOnly: true, RefusesLimits: true}
+		hosts := map[string]fleet.HostState{"weak": weak}
+		cs := &ClusterState{Observer: NewReportsOnly(hosts), Hosts: hosts}
+		if _, err := tc.revision.Grow(1, cs); errors.Is(err, ErrNoCapacity) == tc.accepted {
+			t.Errorf("%s, with only the weak host: %v", name, err)
+		}
+		if tc.accepted {
+			continue
+		}
+		hosts = map[string]fleet.HostState{"weak": weak, "strong": {Host: fleet.Host{Name: "strong"}, Connected: true}}
+		cs = &ClusterState{Observer: NewReportsOnly(hosts), Hosts: hosts}
+		if err := errors.Join(cs.CheckIsolation(tc.revision.Template), cs.CheckLimits(tc.revision.Template)); err != nil {
+			t.Errorf("%s is refused although a host can confine it: %v", name, err)
+		}
+		placed, err := tc.revision.Grow(4, cs)
+		if err != nil || placed.AssignedTo("weak") {
+			t.Errorf("%s: slots = %v, %v; want all on the strong host", name, placed.Slots, err)
+		}
+	}
+}
+
+func TestCheckLimits_RefusesAProcessLimitOnKubernetes(t *testing.T) {
+	pod := Template{Runtime: "cluster", Container: Container{Image: "web"}, Resources: Resources{MemoryBytes: 1 << 30}}
+	if err := new(ClusterState).CheckLimits(pod); err != nil {
+		t.Errorf("a memory limit: %v", err)
+	}
+	pod.Resources.MaxProcesses = 9
+	if new(ClusterState).CheckLimits(pod) == nil {
+		t.Error("a limit on processes was accepted")
+	}
+}
