@@ -152,7 +152,6 @@ func (d *kubernetesDemo) moveToHosts() {
 	})
 	host.waitFor(`msg="connected to the control plane"`)
 	d.fairlead("", "deploy web --runtime hosts")
-	d.fairlead("", "traffic web LATEST=100") // the rollback has pinned it
 	d.fairlead("vm-1", "status web")
 	d.show("web-00003")
 }

@@ -73,7 +73,7 @@ func TestRollout_PruneWaitsForTheRelease(t *testing.T) {
 	t.Parallel()
 	w, dir := newFixture(t), t.TempDir()
 	w.up("--min-ready", "500ms")
-	apply := func(version int, others string) {
+	apply := func(version int, others string, code int) {
 		t.Helper()
 		text := fmt.Sprintf(`apiVersion: fairlead.dev/v1
 kind: Service
@@ -84,7 +84,9 @@ fairlead: {rollout: {canary: [50], pauseAt: [50], stepDuration: 5s, stepTimeout:
 		if err := os.WriteFile(filepath.Join(dir, "all.yaml"), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		w.must("apply", "-f", dir, "--prune")
+		if r := w.run("apply", "-f", dir, "--prune"); r.code != code {
+			t.Fatalf("apply exited with %d, want %d: %s", r.code, code, r.all())
+		}
 	}
 	wantQueue := func(exists bool, when string) {
 		t.Helper()
@@ -92,17 +94,16 @@ fairlead: {rollout: {canary: [50], pauseAt: [50], stepDuration: 5s, stepTimeout:
 			t.Fatalf("%s, the queue exists = %t, want %t: %s", when, !exists, exists, r.all())
 		}
 	}
-	apply(1, "---\n{apiVersion: fairlead.dev/v1, kind: Queue, metadata: {name: legacy}, spec: {}}")
+	apply(1, "---\n{apiVersion: fairlead.dev/v1, kind: Queue, metadata: {name: legacy}, spec: {}}", 0)
 	w.startLoad("web", "/", 4)
-	apply(2, "")
+	apply(2, "", 4)
 	wantQueue(true, "while the canary waits for approval")
 	w.must("promote", "web")
 	w.must("rollback", "web")
-	apply(2, "")
-	wantQueue(true, "while a rollback pins the traffic")
-	w.must("traffic", "web", "LATEST=100")
-	w.run("promote", "web", "--full") // refused if the revision needs no canary
-	apply(2, "")
+	apply(2, "", 4)
+	wantQueue(true, "while the release that follows a rollback waits for approval")
+	w.must("promote", "web", "--full")
+	apply(2, "", 0)
 	wantQueue(false, "after the release")
 }
 

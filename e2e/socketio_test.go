@@ -45,7 +45,6 @@ func TestSessionAffinity_SocketIO(t *testing.T) {
 	clients.kill()
 
 	w.must("deploy", "chat", "--no-session-affinity")
-	w.must("traffic", "chat", "LATEST=100") // the rollback pinned it
 	eventually(t, "responses have no cookie", func() bool {
 		_, _, header := w.get("chat", "/socket.io/")
 		return header.Get("Set-Cookie") == ""

@@ -87,7 +87,7 @@ var operations = []action{
 
 func deploy(b behavior) func(call) {
 	return func(c call) {
-		if c.pinned { // the documented way to let deploys receive traffic again
+		if c.pinned { // a deploy is refused under an explicit pin
 			c.try("traffic", c.name, "LATEST=100", "--no-wait") // refused if an uncertain rollback had no effect
 			c.allow(c.fallbacks...)
 			c.pinned = false
