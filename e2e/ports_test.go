@@ -93,6 +93,7 @@ func TestCompose_ServicesAreCalledOnAnyPort(t *testing.T) {
 	if r := call("shop-client", "http://silent:3000"); !strings.HasPrefix(r.stdout, "shop-silent-00002") {
 		t.Errorf("after a deploy: %s", r.all())
 	}
+	eventually(t, "the old revision, which may be a worker, has stopped", func() bool { return len(w.status("shop-silent").Instances) == 1 })
 }
 
 // The drain time and the grace period outlast the test, and the program exits only once its connections have ended.

@@ -85,9 +85,10 @@ func (s *Snapshot) UsesQueue(queue string) bool {
 }
 
 // CollectDelay returns how long a revision must be unused before it is stopped. A pool's is stopped at
-// once, because its workers may do work for as long as they run. So is that of a stopped service.
+// once, because its workers may do work for as long as they run. So is that of a stopped service, and
+// that of one without a main port, which may be a worker.
 func (s *Snapshot) CollectDelay() time.Duration {
-	if s.IsPool() || s.Stopped() {
+	if s.IsPool() || s.Stopped() || s.Desired.Value.Template.onlyTunnel() {
 		return 0
 	}
 	return CollectAfter
