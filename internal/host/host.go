@@ -147,6 +147,7 @@ func (h *Host) assemble(cfg Config) error {
 	if err != nil {
 		return err
 	}
+	l.gateways = sv.credits.GatewayAddresses
 	sv.table.strandedCredits, sv.table.setUnready = sv.credits.StrandedCredits, sv.credits.SetUnready
 	if sv.taskLogs, err = logs.OpenTaskArchive(h.dir.Path(dirTaskLogs)); err != nil {
 		return err

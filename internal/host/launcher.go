@@ -61,6 +61,7 @@ type launcher struct {
 	instanceAPI *instanceapi.Server
 	queues      *instanceapi.QueueProxy
 	relays      *relayList
+	gateways    func() []string // returns their addresses
 	volumes     *managedVolumes
 }
 

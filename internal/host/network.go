@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -48,9 +49,10 @@ func (l *launcher) network(r instanceRecord) (n instancenet.Config, err error) {
 	return n, err
 }
 
-// fairleadPorts returns the ports on the machine's loopback address that the host tells an instance to use.
+// fairleadPorts returns the ports on the machine's loopback address that an instance needs: those in its variables, and
+// those through which a resolver wakes a service. All of them authenticate their clients.
 func (l *launcher) fairleadPorts(r instanceRecord) (ports []uint16) {
-	for _, server := range append([]string{l.instanceAPI.Addr()}, l.relays.viewServers(r.ID)...) {
+	for _, server := range slices.Concat([]string{l.instanceAPI.Addr()}, l.relays.viewServers(r.ID), l.gateways()) {
 		host, text, _ := net.SplitHostPort(server)
 		port, err := strconv.ParseUint(text, 10, 16)
 		if err == nil && (host == "127.0.0.1" || host == "localhost") {

@@ -21,6 +21,14 @@ type knownGateway struct {
 	Unlisted time.Time `json:"unlisted,omitzero"` // when it left the list, or zero
 }
 
+// GatewayAddresses returns the addresses of the gateways that the host knows.
+func (b *Broker) GatewayAddresses() (addresses []string) {
+	for _, g := range b.unexpiredGateways() {
+		addresses = append(addresses, g.Address)
+	}
+	return addresses
+}
+
 // SetGateways saves and applies the leader's list of gateway addresses, by name.
 func (b *Broker) SetGateways(addresses map[string]string) error {
 	b.listMu.Lock()
