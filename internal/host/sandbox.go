@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"golang.org/x/sys/unix"
 
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
@@ -99,7 +100,7 @@ func (s *sandbox) confine(r *instanceRecord) (err error) {
 func (s *sandbox) checkIsolated(r instanceRecord) error {
 	runsAsHost := r.User == nil && r.Assignment.Template.HostChoosesUser()
 	if runsAsHost && !s.trustsDeployers {
-		return service.NotIsolatedError(s.host)
+		return errcode.Wrap(errcode.Forbidden, service.IsolationHint, service.NotIsolatedError(s.host))
 	}
 	return nil
 }

@@ -3,17 +3,16 @@ package service
 import (
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // This file keeps workloads off the hosts that cannot confine them: those that would run a deployer's process as their
 // own user, and those that would ignore resource limits.
 
 const (
-	reasonLimitsUnavailable = "LimitsUnavailable"
-
-	isolationHint = "run the host as root without --no-isolate, deploy an image, " +
+	// IsolationHint lists the remedies for [NotIsolatedError].
+	IsolationHint = "run the host as root without --no-isolate, deploy an image, " +
 		"or start the host with --trust-deployers to give every deployer its files and keys"
 	limitsHint = "run the host as root or with `systemd-run --user --scope`, remove the limits, " +
 		"or start the host with --ignore-limits to run workloads without them"
@@ -21,9 +20,8 @@ const (
 
 // NotIsolatedError is the refusal to run code that no administrator chose as the user of the named host.
 func NotIsolatedError(host string) error {
-	return errcode.New(errcode.Forbidden, isolationHint,
-		"the process would run as the user of host %s, and could read its keys, so only an administrator may choose its code", host).
-		WithReason("NotIsolated")
+	return naming.Invalidf(IsolationHint,
+		"the process would run as the user of host %s, and could read its keys, so only an administrator may choose its code", host)
 }
 
 // HostChoosesUser reports whether t's instances are processes that run as the host's own user unless it isolates them.
@@ -54,12 +52,11 @@ func (cs *ClusterState) CheckLimits(t Template) error {
 		return nil
 	}
 	if t.KubernetesRuntime() != "" && t.limitsProcesses() {
-		return errcode.New(errcode.Invalid, "remove it with --max-processes 0, and set the kubelet's podPidsLimit",
-			"a Kubernetes runtime cannot enforce a limit on processes").WithReason(reasonLimitsUnavailable)
+		return naming.Invalidf("remove it with --max-processes 0, and set the kubelet's podPidsLimit",
+			"a Kubernetes runtime cannot enforce a limit on processes")
 	}
 	if host, all := cs.allCandidates(t, func(h fleet.HostState) bool { return h.RefusesLimits }); all {
-		return errcode.New(errcode.Invalid, limitsHint, "host %s cannot enforce resource limits: %s", host.Name, host.NoLimitsReason).
-			WithReason(reasonLimitsUnavailable)
+		return naming.Invalidf(limitsHint, "host %s cannot enforce resource limits: %s", host.Name, host.NoLimitsReason)
 	}
 	return nil
 }
@@ -91,7 +88,7 @@ func (cs *ClusterState) allCandidates(t Template, match func(fleet.HostState) bo
 func (f hostFilter) missingConfinement(host string) string {
 	switch h := f.cluster.Hosts[host]; {
 	case h.AdminsOnly && f.needsIsolation && f.template.HostChoosesUser():
-		return "no isolation: " + isolationHint
+		return "no isolation: " + IsolationHint
 	case h.RefusesLimits && f.template.Limited() && !f.serving:
 		return "no resource limits: " + limitsHint
 	}
