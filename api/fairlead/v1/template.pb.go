@@ -76,7 +76,7 @@ type Template struct {
 	// If set, only these of the application's workloads can use all_ports. Sorted.
 	AllPortsCallers []string `protobuf:"bytes,40,rep,name=all_ports_callers,json=allPortsCallers,proto3" json:"all_ports_callers,omitempty"`
 	// What the instances may reach on their host's behalf: "loopback", "metadata" or both.
-	HostAccess    []string `protobuf:"bytes,45,rep,name=host_access,json=hostAccess,proto3" json:"host_access,omitempty"`
+	HostAccess    []string `protobuf:"bytes,41,rep,name=host_access,json=hostAccess,proto3" json:"host_access,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1541,7 +1541,7 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\rfurther_ports\x18& \x03(\rR\ffurtherPorts\x12\x1b\n" +
 	"\tall_ports\x18' \x01(\bR\ballPorts\x12*\n" +
 	"\x11all_ports_callers\x18( \x03(\tR\x0fallPortsCallers\x12\x1f\n" +
-	"\vhost_access\x18- \x03(\tR\n" +
+	"\vhost_access\x18) \x03(\tR\n" +
 	"hostAccess\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -259,7 +259,7 @@ func (t Template) encode() canonical.Message {
 		m = m.Nested(33, s.encode())
 	}
 	m = m.Map(34, t.HostSelector).List(35, t.SourceParts).Text(36, t.KubernetesRuntime()).Optional(37, t.Kubernetes.encode())
-	return m.Packed(38, t.FurtherPorts).Bool(39, t.AllPorts).List(40, t.AllPortsCallers).List(45, t.HostAccess)
+	return m.Packed(38, t.FurtherPorts).Bool(39, t.AllPorts).List(40, t.AllPortsCallers).List(41, t.HostAccess)
 }
 
 func (s Sidecar) encode() canonical.Message {
