@@ -418,7 +418,7 @@ func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
 // printRemoteCommand prints a curl command for a gateway that does not serve NAME.localhost to this client, or else
 // why there is none. prefix selects a tag.
 func printRemoteCommand(inv *invocation, access *fairleadv1.Condition, prefix, gateway string) {
-	first, _, _ := strings.Cut(access.GetDetails()["hosts"], ",")
+	first, _, _ := strings.Cut(access.GetDetails()["public"], ",")
 	if first == "" {
 		inv.out.line("%s", access.GetMessage())
 		return

@@ -165,11 +165,15 @@ func (a Access) gatewaySummary() string {
 // Condition describes the decision for operators. The details "visibility" and "summary" are always set.
 func (a Access) Condition() alert.Alert {
 	c := alert.Alert{Reason: a.Reason, Details: map[string]string{"visibility": a.Visibility.String(), "summary": a.Summary()}}
-	switch {
-	case a.Reason == ReasonTCP:
+	if a.Reason == ReasonTCP {
 		return a.describeTCP(c)
+	}
+	if a.Visibility == routing.Public {
+		c.Details["hosts"] = strings.Join(a.HostNames, ", ")
+	}
+	switch {
 	case a.Visibility == routing.Public && len(a.PublicNames()) > 0:
-		c = c.Append("Reachable on all gateway listeners as {hosts}, and by local clients as {local}.", a.PublicNames(), naming.LocalHost(a.Service))
+		c = c.Append("Reachable on all gateway listeners as {public}, and by local clients as {local}.", a.PublicNames(), naming.LocalHost(a.Service))
 	case a.Visibility == routing.Public:
 		c = c.Append("Reachable by the gateways' local clients as {local}. Other clients need a host name or a route.", naming.LocalHost(a.Service))
 	case a.Visibility == routing.Internal:
