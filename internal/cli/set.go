@@ -51,7 +51,8 @@ func (cmd *setCmd) Run(c *invocation, cl *client) error {
 	if bare && !create && errors.Is(err, errcode.NotFound) {
 		return errcode.New(errcode.NotFound, "to declare it before it has instances, use service/"+r.name, "service %q not found", r.name)
 	}
-	if waits := !cmd.DryRun && !cmd.NoWait; err != nil || !waits || !connectsElsewhere(r.kind.GetName()) {
+	waits := !cmd.DryRun && !cmd.NoWait
+	if err != nil || !waits || !connectsElsewhere(r.kind.GetName()) {
 		return err
 	}
 	return awaitReady(c, cl, r, cmp.Or(cmd.Wait.limit, defaultReadyWait))

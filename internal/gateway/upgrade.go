@@ -69,7 +69,7 @@ func (a *attempt) switchProtocols(resp *http.Response) error {
 	}
 	defer closeBoth()
 	defer context.AfterFunc(x.g.aborted, closeBoth)() // http.Server ignores hijacked connections
-	if a.backend != nil { // a request to another region has none
+	if a.backend != nil {                             // a request to another region has none
 		defer a.backend.openEnded.add(a.start, closeBoth)()
 	}
 	fromClient := io.MultiReader(io.LimitReader(buffered, int64(buffered.Reader.Buffered())), client)

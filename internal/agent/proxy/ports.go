@@ -28,7 +28,9 @@ func SelectPort(v *view.Service, number int) (name string, protocol view.Protoco
 	} else if i == 0 {
 		return "", v.Protocol, true
 	}
-	return "", v.Protocol, number == v.ServicePort || number == 80 && v.Protocol != view.TCP || v.ServicePort == 0 && len(v.Ports) == 0
+	isDefaultHTTP := number == 80 && v.Protocol != view.TCP
+	declaresNoPort := v.ServicePort == 0 && len(v.Ports) == 0
+	return "", v.Protocol, number == v.ServicePort || isDefaultHTTP || declaresNoPort
 }
 
 // viewOfPort returns the view for a result of SelectPort, or nil if the service has no such port.

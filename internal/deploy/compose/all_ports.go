@@ -66,7 +66,8 @@ func (a *Application) FitPorts(s *manifest.Service, deployed service.Template) (
 	s.EditTemplate(func(t *service.Template) {
 		hasDependents, mayBeWorker := a.workers[s.Name]
 		onPods := t.KubernetesRuntime() != ""
-		usedChosenPort := deployed.IsContainer() && deployed.HasPort() && !deployed.AllPorts && deployed.Container.Port == 0
+		servedOnePort := deployed.IsContainer() && deployed.HasPort() && !deployed.AllPorts
+		usedChosenPort := servedOnePort && deployed.Container.Port == 0
 		switch {
 		case mayBeWorker && deployed.Kind == service.PoolWorkload: // a workload keeps its kind
 			isPool = true

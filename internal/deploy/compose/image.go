@@ -55,7 +55,9 @@ func (t *translator) imageUseOf(w *workload) imageUse {
 	})
 	// A worker often shares an image whose check is meant for the web server. Compose would let it run unhealthy.
 	h := cmp.Or(w.HealthCheck, &types.HealthCheckConfig{})
-	if !h.Disable && len(h.Test) == 0 && (serves || w.kind != service.JobWorkload && t.hasDependent(w, types.ServiceConditionHealthy)) {
+	inheritsCheck := !h.Disable && len(h.Test) == 0
+	isAwaited := w.kind != service.JobWorkload && t.hasDependent(w, types.ServiceConditionHealthy)
+	if inheritsCheck && (serves || isAwaited) {
 		u.Check = &types.HealthCheckConfig{Interval: h.Interval, Timeout: h.Timeout, Retries: h.Retries, StartPeriod: h.StartPeriod, StartInterval: h.StartInterval}
 	}
 	return u
@@ -140,7 +142,8 @@ func (u imageUse) probe(t service.Template) (fleet.Probe, time.Duration) {
 	}
 	in, h := u.Image.Healthcheck, *u.Check
 	m := localPort().FindStringSubmatch(strings.Join(in.Test, " "))
-	if m != nil && m[1] != strconv.Itoa(t.Container.Port) && t.HasMainPort() && len(t.Command)+len(t.Container.Args) > 0 {
+	checksOtherPort := m != nil && t.HasMainPort() && m[1] != strconv.Itoa(t.Container.Port)
+	if checksOtherPort && len(t.Command)+len(t.Container.Args) > 0 {
 		return fleet.Probe{}, 0 // it checks another of the image's programs
 	}
 	h.Test, h.Retries = in.Test, cmp.Or(h.Retries, new(uint64(max(in.Retries, 0))))

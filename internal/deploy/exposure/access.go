@@ -69,7 +69,8 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		Callers: p.Value.AllowedCallers, Restricted: authz.Restricts(p.Value.AllowedCallers),
 		HostNames: append([]string{naming.LocalHost(s.Service)}, hosts...),
 	}
-	a.Opening = s.Desired.Exists() && s.ClusterLocal() && !s.Desired.Value.ClusterLocal && !e.Value.ClusterLocal
+	wantsPublic := s.Desired.Exists() && !s.Desired.Value.ClusterLocal && !e.Value.ClusterLocal
+	a.Opening = wantsPublic && s.ClusterLocal()
 	corrupt := e.corrupt || p.corrupt && !e.Exists()
 	notExposed := !s.Deployed() && !e.Value.External && !(others && e.Exists()) || ix.ListsSources(s.Service) && !e.Exists()
 	a.Routed = !s.IsPool() && !corrupt && !notExposed

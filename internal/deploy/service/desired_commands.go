@@ -300,7 +300,8 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (Rollb
 	}
 	for _, e := range c.PastPrimaries {
 		r, ok := findRevision(revs, e.Revision)
-		if !ok || r.position() >= current.position() || r.State == RevisionFailed || r.State == RevisionPending {
+		unproven := r.State == RevisionFailed || r.State == RevisionPending
+		if !ok || unproven || r.position() >= current.position() {
 			continue
 		}
 		reason := fmt.Sprintf("it served until %s, before %s", e.Ended.UTC().Format("2006-01-02 15:04:05"), current.Name)

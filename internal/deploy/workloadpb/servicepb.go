@@ -171,8 +171,8 @@ func secretFromProto(s *pb.SecretRef) service.SecretRef {
 
 func volumeMountFromProto(v *pb.VolumeMount) service.VolumeMount {
 	return service.VolumeMount{
-Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(), Shared: v.GetShared(), NoCopy: v.GetNoCopy(),
-}
+		Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(), Shared: v.GetShared(), NoCopy: v.GetNoCopy(),
+	}
 }
 
 // AutoscalingProto converts autoscaling settings to their protobuf form. It returns nil for a fixed count.

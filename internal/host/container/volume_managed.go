@@ -268,7 +268,9 @@ func (b *bundle) seedVolume(v service.VolumeMount) error {
 	return b.ManagedDir.initialize(v, func(empty bool) (bool, error) {
 		source, err := securejoin.SecureJoin(dirRoot, v.Path)
 		wantsFiles := empty && !v.NoCopy && !exists(seed)
-		if info, _ := os.Stat(source); err == nil && info != nil && info.IsDir() && wantsFiles {
+		info, _ := os.Stat(source)
+		imageHasDir := err == nil && info != nil && info.IsDir()
+		if imageHasDir && wantsFiles {
 			if err := b.copyImageDir(source, seed); err != nil {
 				return false, fmt.Errorf("cannot copy %s from the image: %w", v.Path, err)
 			}

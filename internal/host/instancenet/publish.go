@@ -129,7 +129,9 @@ func wantedPorts(cfg Config, listeners []netip.AddrPort) map[netip.AddrPort]neti
 // accepts reports whether one of the listeners may take a connection to address.
 func accepts(listeners []netip.AddrPort, address netip.AddrPort) bool {
 	return slices.ContainsFunc(listeners, func(l netip.AddrPort) bool {
-		return l == address || l.Port() == address.Port() && l.Addr().IsUnspecified()
+		coversFamily := l.Addr().Is6() || address.Addr().Is4() // a listener on [::] usually takes IPv4 too
+		isWildcard := l.Addr().IsUnspecified() && coversFamily
+		return l == address || isWildcard && l.Port() == address.Port()
 	})
 }
 

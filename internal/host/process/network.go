@@ -101,9 +101,9 @@ func (inst *Instance) ListensOnMachine(addr netip.AddrPort) bool {
 	return !inst.HasNetwork() && inst.CheckSocket(addr, false).Listening
 }
 
-// DialPort connects to a port of an instance that has a network. Port 0 stands for its main port.
+// DialPort connects the host to a port of an instance that has a network. Port 0 stands for its main port.
 func (inst *Instance) DialPort(ctx context.Context, port uint16) (net.Conn, error) {
-	return instancenet.Dial(ctx, NetworkSocket(inst.ref.StateDir), port)
+	return instancenet.Probe(ctx, NetworkSocket(inst.ref.StateDir), port)
 }
 
 // Disconnect resets the connections of the clients of an instance that has a network.
