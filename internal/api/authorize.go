@@ -55,6 +55,9 @@ func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		if err := user.authorize(ctx, rule, req.Any()); err != nil {
 			return nil, err
 		}
+		if err := checkNothingHidden(req.Any().(proto.Message)); err != nil {
+			return nil, err
+		}
 		resp, err := next(a.scopeArtifacts(ctx), req)
 		if err == nil && !user.deploysAnything() {
 			user.hideCredentials(ctx, resp.Any().(proto.Message), "")

@@ -4,20 +4,67 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
 
 // hideCredentials edits the templates in a response that belong to workloads that the caller may not deploy. workload
 // names the one that m is about, if that is known.
 func (p *permissions) hideCredentials(ctx context.Context, m proto.Message, workload string) {
+	eachTemplate(m, workload, func(t *pb.Template, workload string) {
+		if allowed, _ := p.allows(ctx, rbac.DeployServices, workload); !allowed { // it is not after an error
+			hideInTemplate(t)
+		}
+	})
+}
+
+// checkNothingHidden refuses a request with a template that hideCredentials has edited, because the program would get
+// the placeholder instead of its credential.
+func checkNothingHidden(request proto.Message) (err error) {
+	eachTemplate(request, "", func(t *pb.Template, _ string) {
+		if hasHiddenText(t.ProtoReflect()) {
+			err = errcode.New(errcode.Invalid, "export it as a user who may deploy the workload, or write the real value",
+				"an argument, variable or probe is %s, as in what a viewer exports", service.HiddenText)
+		}
+	})
+	return err
+}
+
+func hasHiddenText(m protoreflect.Message) (found bool) {
+	check := func(v protoreflect.Value) bool {
+		switch v := v.Interface().(type) {
+		case string:
+			found = found || strings.HasSuffix(v, service.HiddenText)
+		case protoreflect.Message:
+			found = found || hasHiddenText(v)
+		}
+		return !found
+	}
+	m.Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		switch {
+		case field.IsMap():
+			v.Map().Range(func(_ protoreflect.MapKey, v protoreflect.Value) bool { return check(v) })
+		case field.IsList():
+			for i := range v.List().Len() {
+				check(v.List().Get(i))
+			}
+		default:
+			check(v)
+		}
+		return !found
+	})
+	return found
+}
+
+// eachTemplate calls visit for each template in m, with the name of its workload if that is known.
+func eachTemplate(m proto.Message, workload string, visit func(t *pb.Template, workload string)) {
 	switch m := m.(type) {
 	case *pb.GetServiceResponse:
 		workload = m.GetService().GetService()
@@ -28,9 +75,7 @@ func (p *permissions) hideCredentials(ctx context.Context, m proto.Message, work
 	case *pb.Run:
 		workload = cmp.Or(m.GetJob(), workload)
 	case *pb.Template:
-		if allowed, _ := p.allows(ctx, rbac.DeployServices, workload); !allowed { // it is not after an error
-			hideInTemplate(m)
-		}
+		visit(m, workload)
 		return
 	}
 	m.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
@@ -38,10 +83,10 @@ func (p *permissions) hideCredentials(ctx context.Context, m proto.Message, work
 		case field.Message() == nil, field.IsMap():
 		case field.IsList():
 			for i := range v.List().Len() {
-				p.hideCredentials(ctx, v.List().Get(i).Message().Interface(), workload)
+				eachTemplate(v.List().Get(i).Message().Interface(), workload, visit)
 			}
 		default:
-			p.hideCredentials(ctx, v.Message().Interface(), workload)
+			eachTemplate(v.Message().Interface(), workload, visit)
 		}
 		return true
 	})
@@ -49,17 +94,17 @@ func (p *permissions) hideCredentials(ctx context.Context, m proto.Message, work
 
 // hideInTemplate replaces the maps and lists that it changes, because the stored records share them.
 func hideInTemplate(t *pb.Template) {
-	t.Env, t.Command, t.ReleaseCommand = hiddenValues(t.GetEnv()), hiddenWords(t.GetCommand()), hiddenWords(t.GetReleaseCommand())
+	t.Env, t.Command, t.ReleaseCommand = hiddenValues(t.GetEnv()), service.HideCredentials(t.GetCommand()), service.HideCredentials(t.GetReleaseCommand())
 	containers := []*pb.Container{t.GetContainer()}
 	probes := []*pb.Probe{t.GetStartupProbe(), t.GetReadinessProbe(), t.GetLivenessProbe()}
 	for _, s := range t.GetSidecars() {
-		s.Env, s.Command = hiddenValues(s.GetEnv()), hiddenWords(s.GetCommand())
+		s.Env, s.Command = hiddenValues(s.GetEnv()), service.HideCredentials(s.GetCommand())
 		containers = append(containers, s.GetContainer())
 		probes = append(probes, s.GetStartupProbe(), s.GetLivenessProbe())
 	}
 	for _, c := range containers {
 		if c != nil {
-			c.Args = hiddenWords(c.GetArgs())
+			c.Args = service.HideCredentials(c.GetArgs())
 		}
 	}
 	for _, probe := range probes {
@@ -72,7 +117,10 @@ func hideInTemplate(t *pb.Template) {
 // hideInProbe hides all arguments, because a database's check often has the password in a form such as -pVALUE.
 func hideInProbe(p *pb.Probe) {
 	if command := p.GetCommand(); len(command) > 1 {
-		p.Command = []string{command[0], apikind.Hidden}
+		p.Command = []string{command[0], service.HiddenText}
+	}
+	if path, _, hasQuery := strings.Cut(p.GetPath(), "?"); hasQuery && service.HasCredential(p.GetPath()) {
+		p.Path = path + "?" + service.HiddenText
 	}
 	p.Headers = hiddenValues(p.GetHeaders())
 }
@@ -81,17 +129,7 @@ func hiddenValues(values map[string]string) map[string]string {
 	out := maps.Clone(values)
 	for name, value := range values {
 		if service.IsCredential(name, value) {
-			out[name] = apikind.Hidden
-		}
-	}
-	return out
-}
-
-func hiddenWords(words []string) []string {
-	out := slices.Clone(words)
-	for i, word := range words {
-		if service.HasCredential(word) {
-			out[i] = apikind.Hidden
+			out[name] = service.HiddenText
 		}
 	}
 	return out

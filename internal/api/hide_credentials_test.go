@@ -40,3 +40,19 @@ func TestAuthorize_OnlyDeployersSeeCredentials(t *testing.T) {
 		}
 	}
 }
+
+func TestAuthorize_RefusesATemplateWithHiddenCredentials(t *testing.T) {
+	for _, template := range []*pb.Template{
+		{Command: []string{"serve", "--password", "hunter2"}},
+		{Env: map[string]string{"DB_PASSWORD": "hunter2"}},
+		{Sidecars: []*pb.Sidecar{{LivenessProbe: &pb.Probe{Path: "/?token=hunter2"}}}},
+	} {
+		request := &pb.ApplyResourcesRequest{Deploys: []*pb.DeployRequest{{Template: template}}}
+		if err := checkNothingHidden(request); err != nil {
+			t.Errorf("%v: %v", template, err)
+		}
+		if hideInTemplate(template); strings.Contains(template.String(), "hunter2") || checkNothingHidden(request) == nil {
+			t.Errorf("%v shows the credential, or is accepted", template)
+		}
+	}
+}

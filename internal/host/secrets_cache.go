@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
@@ -52,13 +53,16 @@ func (c *secretCache) Load(ctx context.Context, t service.Template) (service.Ins
 	})
 }
 
-// Redactor returns a redactor for the credentials among t's variables, and for those of its secrets that are cached.
+// Redactor returns a redactor for the credentials among t's variables and arguments, and for those of its secrets that are cached.
 func (c *secretCache) Redactor(t service.Template) (r redactor) {
 	for _, container := range t.Containers() {
 		for name, value := range container.Env {
 			if service.IsCredential(name, value) {
 				r.add(value)
 			}
+		}
+		for _, value := range service.CredentialsIn(slices.Concat(container.Command, container.Container.Args, container.ReleaseCommand)) {
+			r.add(value)
 		}
 	}
 	for _, ref := range t.ResolvedSecrets() {

@@ -57,9 +57,12 @@ func (r *redactor) register(text string) {
 // assignment matches a line such as `NAME=VALUE`, `"name": "value",` or `name value;`.
 var assignment = naming.LazyRegexp(`(?m)^[ \t]*(?:export )?"?([\w.-]+)"?(?:[ \t]*[=:][ \t]*|[ \t]+)["']?([^\s"']+?)["']?[,;]?[ \t\r]*$`)
 
+// jsonField matches a field with a string anywhere in a line.
+var jsonField = naming.LazyRegexp(`"([\w.-]+)"\s*:\s*"([^"]+)"`)
+
 // addAssignedCredentials registers the credentials within a file of settings, which a program prints without their lines.
 func (r *redactor) addAssignedCredentials(file string) {
-	for _, m := range assignment().FindAllStringSubmatch(file, -1) {
+	for _, m := range append(assignment().FindAllStringSubmatch(file, -1), jsonField().FindAllStringSubmatch(file, -1)...) {
 		if service.IsCredential(m[1], m[2]) {
 			r.add(m[2])
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -101,5 +102,14 @@ func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestRedactor_FindsCredentialsInArgumentsAndCompactJSON(t *testing.T) {
+	template := service.Template{Command: []string{"serve", "--token=medlar", "--password", "damson", "amqp://u:quince@mq", "--color", "mauve"}}
+	r := new(secretCache).Redactor(template)
+	r.addAssignedCredentials(`{"user":"walnut","password":"almond"}`)
+	if got, want := r.Redact("medlar damson quince almond mauve walnut"), strings.Repeat("[redacted] ", 4)+"mauve walnut"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -40,7 +40,7 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 	}
 	if t := d.Template; len(t.ReleaseCommand) > 0 {
 		out.Add("ReleaseCommand", "Each new revision first runs `{command}`, for at most {timeout}.",
-			service.ShellQuote(t.ReleaseCommand), t.EffectiveReleaseTimeout())
+			service.DescribeCommand(t.ReleaseCommand), t.EffectiveReleaseTimeout())
 	}
 	if d.Template.Handover != "" {
 		out.Add("Handover", "The handover mode is {mode}: the old revision stops before the new one starts.", d.Template.Handover)
@@ -58,7 +58,7 @@ func describeCount(d service.Desired) string {
 
 // describeProgram returns the template's pinned image, if any, followed by its command.
 func describeProgram(t service.Template) string {
-	return strings.TrimSpace(t.Container.PinnedImage() + " " + service.ShellQuote(slices.Concat(t.Command, t.Container.Args)))
+	return strings.TrimSpace(t.Container.PinnedImage() + " " + service.DescribeCommand(slices.Concat(t.Command, t.Container.Args)))
 }
 
 func (e *explainer) corruptRecordAlerts(kind string) (out alert.List) {

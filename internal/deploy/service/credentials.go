@@ -11,6 +11,9 @@ var (
 	credentialName = naming.LazyRegexp(`(?i)PASS|(_|\w)PWD|_PW$|SECRET|TOKEN|KEY|CREDENTIAL|SALT|PEPPER|PRIVATE|AUTH(ORIZATION)?$|_DSN|WEBHOOK|LICENSE|COOKIE$`)
 	// credentialValue matches a URL with a user or a query, a connection string with a password, and a private key.
 	credentialValue = naming.LazyRegexp(`(?i)://[^/\s]*@|://\S*\?\S*=|\w:\S+@tcp\(|(password|pwd|secret|token)"?\s*[=:]|PRIVATE KEY`)
+	// credentialOption matches an option that takes a credential, and captures that. It also finds one in a shell's script.
+	credentialOption = naming.LazyRegexp(`(?i)(?:^|\s)--?(?:[\w.-]*(?:password|passwd|passphrase|secret|token|(?:api|access|secret)[_-]?key)|` +
+		`(?:[\w.-]*[_.-]|require)?pass|masterauth)(?:=|\s+)["']?([^\s"'-][^\s"']*)`)
 )
 
 // IsCredential guesses whether a variable's value must be kept from those who may only view the service.
@@ -21,3 +24,47 @@ func IsCredential(name, value string) bool {
 
 // HasCredential guesses whether text, such as an argument or a line of a configuration file, contains a credential.
 func HasCredential(text string) bool { return credentialValue().MatchString(text) }
+
+// HiddenText stands for a credential that a reader may not see.
+const HiddenText = "(hidden)"
+
+// HideCredentials returns a command without the arguments that may contain a credential.
+func HideCredentials(command []string) []string {
+	out := slices.Clone(command)
+	for i, word := range command {
+		if HasCredential(word) || len(optionCredentials(command, i)) > 0 {
+			out[i] = HiddenText
+		}
+	}
+	return out
+}
+
+// DescribeCommand returns a command as any user may see it.
+func DescribeCommand(command []string) string { return ShellQuote(HideCredentials(command)) }
+
+// CredentialsIn returns the credentials that a command has as the values of options, or as URLs.
+func CredentialsIn(command []string) (values []string) {
+	for i, word := range command {
+		values = append(values, optionCredentials(command, i)...)
+		if _, rest, isURL := strings.Cut(word, "://"); isURL && strings.Contains(rest, "@") {
+			values = append(values, word)
+		}
+	}
+	return values
+}
+
+// optionCredentials returns the credentials in an argument that an option in it, or the argument before it, introduces.
+func optionCredentials(command []string, i int) (values []string) {
+	word := command[i]
+	if i > 0 && !strings.HasPrefix(word, "-") && takesCredential(command[i-1]) {
+		return []string{word}
+	}
+	for _, m := range credentialOption().FindAllStringSubmatch(word, -1) {
+		values = append(values, m[1])
+	}
+	return values
+}
+
+func takesCredential(option string) bool {
+	return !strings.ContainsAny(option, "= \t\n") && credentialOption().MatchString(option+" VALUE")
+}

@@ -119,7 +119,7 @@ func (a Assignment) RunsRelease() bool { return a.Tasks.QueueID == ReleaseQueueI
 
 // ReleaseText describes r's release command, and where it runs.
 func (r Revision) ReleaseText() string {
-	text := fmt.Sprintf("`%s` on host %s", ShellQuote(r.Template.ReleaseCommand), r.Release.Slot.Host)
+	text := fmt.Sprintf("`%s` on host %s", DescribeCommand(r.Template.ReleaseCommand), r.Release.Slot.Host)
 	if names := r.Release.ReadOnly; len(names) > 0 {
 		text += ", with " + ReadOnlyText(names)
 	}
