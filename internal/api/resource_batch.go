@@ -338,6 +338,8 @@ func (b *batch) applySecrets(req *pb.ApplyResourcesRequest) (results []*pb.Resou
 				result.Action = pb.ResourceResult_ACTION_UNCHANGED
 			} else if errors.Is(absent, errcode.NotFound) {
 				result.Action = pb.ResourceResult_ACTION_CREATED
+			} else if err == nil {
+				err = checkPreviewMayChange(req, s.GetName())
 			}
 			return cmp.Or(err, b.join(resource.SecretMember, s.GetName(), req.GetSet(), errors.Is(absent, errcode.NotFound)))
 		})

@@ -60,6 +60,11 @@ func (a *serviceAPI) GetService(ctx context.Context, req *fairleadv1.GetServiceR
 	if staged && !d.Deleted {
 		out.ServingTemplate = workloadpb.TemplateProto(serving.Template)
 	}
+	if tag := req.GetPreviewTag(); tag != "" && !d.Deleted {
+		if r, found := service.PreviewBase(catalog, revisions, tag); found {
+			out.PreviewTemplate = workloadpb.TemplateProto(r.Template)
+		}
+	}
 	return out, nil
 }
 

@@ -226,13 +226,15 @@ func absoluteHostDir(dir string) (string, error) {
 // baseSettings returns the settings that omitted deploy flags inherit, or nil for a new service. It sets --no-traffic if
 // the command asks for no release, and the latest one has no traffic.
 func (cmd *deployCmd) baseSettings(inv *invocation, cl *client, notice io.Writer) (*fairleadv1.Service, error) {
-	resp, err := inv.findService(cl, cmd.Name)
+	resp, err := cl.GetService(inv.ctx, &fairleadv1.GetServiceRequest{Service: cmd.Name, PreviewTag: cmd.Tag})
 	if resp.GetLastSuccessful() != nil {
 		fmt.Fprintf(notice, "The previous rollout of %s has not succeeded. "+
 			"Starting from the settings of the last successful deploy.\n", cmd.Name)
 	}
 	base := cmp.Or(resp.GetLastSuccessful(), resp.GetService())
 	switch {
+	case cmd.NoTraffic && resp.GetPreviewTemplate() != nil:
+		base.Template = resp.GetPreviewTemplate()
 	case cmd.NoTraffic || base.GetDeleted():
 	case cmd.changesOnlySettings():
 		cmd.NoTraffic = isPinned(base.GetTraffic())
@@ -240,7 +242,7 @@ func (cmd *deployCmd) baseSettings(inv *invocation, cl *client, notice io.Writer
 		fmt.Fprintf(notice, "The latest revision of %s was deployed without traffic. Starting from the one that serves.\n", cmd.Name)
 		base.Template = resp.GetServingTemplate()
 	}
-	return base, err
+	return base, ignoreNotFound(err)
 }
 
 // changesOnlySettings reports whether the command has flags, and all of them are settings that belong to no revision.

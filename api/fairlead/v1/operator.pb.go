@@ -966,8 +966,10 @@ func (x *DeploymentResult) GetRollout() *Rollout {
 }
 
 type GetServiceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Service string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	// Asks for preview_template.
+	PreviewTag    string `protobuf:"bytes,2,opt,name=preview_tag,json=previewTag,proto3" json:"preview_tag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1009,6 +1011,13 @@ func (x *GetServiceRequest) GetService() string {
 	return ""
 }
 
+func (x *GetServiceRequest) GetPreviewTag() string {
+	if x != nil {
+		return x.PreviewTag
+	}
+	return ""
+}
+
 type GetServiceResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Service *Service               `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -1018,6 +1027,8 @@ type GetServiceResponse struct {
 	// The template that has the traffic, while the latest revision was deployed with no_traffic. A deploy that is
 	// to get traffic inherits this one.
 	ServingTemplate *Template `protobuf:"bytes,11,opt,name=serving_template,json=servingTemplate,proto3" json:"serving_template,omitempty"`
+	// The template that a deploy with no_traffic and the tag preview_tag inherits, unless it inherits as any other.
+	PreviewTemplate *Template `protobuf:"bytes,12,opt,name=preview_template,json=previewTemplate,proto3" json:"preview_template,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1069,6 +1080,13 @@ func (x *GetServiceResponse) GetLastSuccessful() *Service {
 func (x *GetServiceResponse) GetServingTemplate() *Template {
 	if x != nil {
 		return x.ServingTemplate
+	}
+	return nil
+}
+
+func (x *GetServiceResponse) GetPreviewTemplate() *Template {
+	if x != nil {
+		return x.PreviewTemplate
 	}
 	return nil
 }
@@ -6659,13 +6677,16 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"reasonCode\x123\n" +
 	"\atraffic\x18\v \x03(\v2\x19.fairlead.v1.TrafficShareR\atraffic\x12.\n" +
 	"\x06access\x18\x14 \x01(\v2\x16.fairlead.v1.ConditionR\x06access\x12/\n" +
-	"\arollout\x18\x84\x02 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"-\n" +
+	"\arollout\x18\x84\x02 \x01(\v2\x14.fairlead.v1.RolloutR\arollout\"N\n" +
 	"\x11GetServiceRequest\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xc5\x01\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1f\n" +
+	"\vpreview_tag\x18\x02 \x01(\tR\n" +
+	"previewTag\"\x87\x02\n" +
 	"\x12GetServiceResponse\x12.\n" +
 	"\aservice\x18\x01 \x01(\v2\x14.fairlead.v1.ServiceR\aservice\x12=\n" +
 	"\x0flast_successful\x18\x02 \x01(\v2\x14.fairlead.v1.ServiceR\x0elastSuccessful\x12@\n" +
-	"\x10serving_template\x18\v \x01(\v2\x15.fairlead.v1.TemplateR\x0fservingTemplate\"6\n" +
+	"\x10serving_template\x18\v \x01(\v2\x15.fairlead.v1.TemplateR\x0fservingTemplate\x12@\n" +
+	"\x10preview_template\x18\f \x01(\v2\x15.fairlead.v1.TemplateR\x0fpreviewTemplate\"6\n" +
 	"\x13ListServicesRequest\x12\x1f\n" +
 	"\vallow_stale\x18\x01 \x01(\bR\n" +
 	"allowStale\"|\n" +
@@ -7380,157 +7401,158 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	17,  // 20: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
 	17,  // 21: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
 	98,  // 22: fairlead.v1.GetServiceResponse.serving_template:type_name -> fairlead.v1.Template
-	15,  // 23: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	100, // 24: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
-	0,   // 25: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
-	14,  // 26: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	91,  // 27: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
-	1,   // 28: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
-	16,  // 29: fairlead.v1.ServiceSummary.requests:type_name -> fairlead.v1.RequestRates
-	102, // 30: fairlead.v1.ServiceSummary.volumes:type_name -> fairlead.v1.VolumeMount
-	103, // 31: fairlead.v1.ServiceSummary.usage:type_name -> fairlead.v1.ResourceUsage
-	104, // 32: fairlead.v1.ServiceSummary.resources:type_name -> fairlead.v1.Resources
-	100, // 33: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
-	100, // 34: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
-	98,  // 35: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	33,  // 36: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
-	33,  // 37: fairlead.v1.Service.previous_autoscaling:type_name -> fairlead.v1.Autoscaling
-	18,  // 38: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	97,  // 39: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	92,  // 40: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
-	93,  // 41: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
-	99,  // 42: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
-	1,   // 43: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
-	23,  // 44: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
-	24,  // 45: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
-	27,  // 46: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	28,  // 47: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
-	29,  // 48: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
-	29,  // 49: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
-	1,   // 50: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
-	18,  // 51: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	97,  // 52: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
-	22,  // 53: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
-	1,   // 54: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
-	21,  // 55: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	3,   // 56: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
-	14,  // 57: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
-	1,   // 58: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
-	33,  // 59: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
-	1,   // 60: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
-	105, // 61: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
-	1,   // 62: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
-	101, // 63: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
-	1,   // 64: fairlead.v1.GetStatusResponse.named_by:type_name -> fairlead.v1.Condition
-	103, // 65: fairlead.v1.GetStatusResponse.usage:type_name -> fairlead.v1.ResourceUsage
-	100, // 66: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
-	26,  // 67: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
-	25,  // 68: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	97,  // 69: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	100, // 70: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	97,  // 71: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	103, // 72: fairlead.v1.InstanceStatus.usage:type_name -> fairlead.v1.ResourceUsage
-	97,  // 73: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
-	27,  // 74: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
-	33,  // 75: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	100, // 76: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
-	18,  // 77: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	94,  // 78: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	99,  // 79: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
-	1,   // 80: fairlead.v1.RollbackServiceResponse.warnings:type_name -> fairlead.v1.Condition
-	1,   // 81: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	56,  // 82: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	14,  // 83: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	55,  // 84: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
-	55,  // 85: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
-	1,   // 86: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	59,  // 87: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	97,  // 88: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	95,  // 89: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	97,  // 90: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	64,  // 91: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	97,  // 92: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	66,  // 93: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	100, // 94: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	97,  // 95: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	74,  // 96: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	100, // 97: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 98: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	85,  // 99: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 100: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	100, // 101: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 102: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	96,  // 103: fairlead.v1.HostStatus.labels:type_name -> fairlead.v1.HostStatus.LabelsEntry
-	1,   // 104: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	4,   // 105: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	6,   // 106: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	10,  // 107: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	12,  // 108: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	19,  // 109: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	30,  // 110: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	32,  // 111: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	35,  // 112: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	37,  // 113: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	39,  // 114: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	41,  // 115: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	43,  // 116: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	106, // 117: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
-	107, // 118: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
-	45,  // 119: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	47,  // 120: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	49,  // 121: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	51,  // 122: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	53,  // 123: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	57,  // 124: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	62,  // 125: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	60,  // 126: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
-	65,  // 127: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	68,  // 128: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	70,  // 129: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	72,  // 130: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	75,  // 131: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	83,  // 132: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	77,  // 133: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	79,  // 134: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	81,  // 135: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	86,  // 136: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	5,   // 137: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	7,   // 138: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	11,  // 139: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	13,  // 140: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	20,  // 141: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	31,  // 142: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	34,  // 143: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	36,  // 144: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	38,  // 145: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	40,  // 146: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	42,  // 147: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	44,  // 148: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	108, // 149: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
-	109, // 150: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
-	46,  // 151: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	48,  // 152: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	50,  // 153: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	52,  // 154: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	54,  // 155: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	58,  // 156: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	63,  // 157: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	61,  // 158: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
-	67,  // 159: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	69,  // 160: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	71,  // 161: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	73,  // 162: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	76,  // 163: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	84,  // 164: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	78,  // 165: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	80,  // 166: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	82,  // 167: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	87,  // 168: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	137, // [137:169] is the sub-list for method output_type
-	105, // [105:137] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	98,  // 23: fairlead.v1.GetServiceResponse.preview_template:type_name -> fairlead.v1.Template
+	15,  // 24: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
+	100, // 25: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
+	0,   // 26: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
+	14,  // 27: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
+	91,  // 28: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
+	1,   // 29: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
+	16,  // 30: fairlead.v1.ServiceSummary.requests:type_name -> fairlead.v1.RequestRates
+	102, // 31: fairlead.v1.ServiceSummary.volumes:type_name -> fairlead.v1.VolumeMount
+	103, // 32: fairlead.v1.ServiceSummary.usage:type_name -> fairlead.v1.ResourceUsage
+	104, // 33: fairlead.v1.ServiceSummary.resources:type_name -> fairlead.v1.Resources
+	100, // 34: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
+	100, // 35: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
+	98,  // 36: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	33,  // 37: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
+	33,  // 38: fairlead.v1.Service.previous_autoscaling:type_name -> fairlead.v1.Autoscaling
+	18,  // 39: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
+	97,  // 40: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	92,  // 41: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	93,  // 42: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	99,  // 43: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 44: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
+	23,  // 45: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
+	24,  // 46: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
+	27,  // 47: fairlead.v1.GetStatusResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	28,  // 48: fairlead.v1.GetStatusResponse.instances:type_name -> fairlead.v1.InstanceStatus
+	29,  // 49: fairlead.v1.GetStatusResponse.deployment:type_name -> fairlead.v1.DeploymentStatus
+	29,  // 50: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
+	1,   // 51: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
+	18,  // 52: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
+	97,  // 53: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	22,  // 54: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
+	1,   // 55: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
+	21,  // 56: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	3,   // 57: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
+	14,  // 58: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
+	1,   // 59: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
+	33,  // 60: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
+	1,   // 61: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
+	105, // 62: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	1,   // 63: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
+	101, // 64: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
+	1,   // 65: fairlead.v1.GetStatusResponse.named_by:type_name -> fairlead.v1.Condition
+	103, // 66: fairlead.v1.GetStatusResponse.usage:type_name -> fairlead.v1.ResourceUsage
+	100, // 67: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	26,  // 68: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
+	25,  // 69: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
+	97,  // 70: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	100, // 71: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	97,  // 72: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	103, // 73: fairlead.v1.InstanceStatus.usage:type_name -> fairlead.v1.ResourceUsage
+	97,  // 74: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	27,  // 75: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
+	33,  // 76: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	100, // 77: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	18,  // 78: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	94,  // 79: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	99,  // 80: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 81: fairlead.v1.RollbackServiceResponse.warnings:type_name -> fairlead.v1.Condition
+	1,   // 82: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	56,  // 83: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	14,  // 84: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	55,  // 85: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
+	55,  // 86: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
+	1,   // 87: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	59,  // 88: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	97,  // 89: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	95,  // 90: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	97,  // 91: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	64,  // 92: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	97,  // 93: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	66,  // 94: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	100, // 95: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	97,  // 96: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	74,  // 97: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	100, // 98: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 99: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	85,  // 100: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 101: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	100, // 102: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 103: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	96,  // 104: fairlead.v1.HostStatus.labels:type_name -> fairlead.v1.HostStatus.LabelsEntry
+	1,   // 105: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	4,   // 106: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	6,   // 107: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	10,  // 108: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	12,  // 109: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	19,  // 110: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	30,  // 111: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	32,  // 112: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	35,  // 113: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	37,  // 114: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	39,  // 115: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	41,  // 116: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	43,  // 117: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	106, // 118: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	107, // 119: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	45,  // 120: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	47,  // 121: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	49,  // 122: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	51,  // 123: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	53,  // 124: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	57,  // 125: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	62,  // 126: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	60,  // 127: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
+	65,  // 128: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	68,  // 129: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	70,  // 130: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	72,  // 131: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	75,  // 132: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	83,  // 133: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	77,  // 134: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	79,  // 135: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	81,  // 136: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	86,  // 137: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	5,   // 138: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	7,   // 139: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	11,  // 140: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	13,  // 141: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	20,  // 142: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	31,  // 143: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	34,  // 144: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	36,  // 145: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	38,  // 146: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	40,  // 147: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	42,  // 148: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	44,  // 149: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	108, // 150: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	109, // 151: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	46,  // 152: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	48,  // 153: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	50,  // 154: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	52,  // 155: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	54,  // 156: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	58,  // 157: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	63,  // 158: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	61,  // 159: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
+	67,  // 160: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	69,  // 161: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	71,  // 162: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	73,  // 163: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	76,  // 164: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	84,  // 165: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	78,  // 166: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	80,  // 167: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	82,  // 168: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	87,  // 169: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	138, // [138:170] is the sub-list for method output_type
+	106, // [106:138] is the sub-list for method input_type
+	106, // [106:106] is the sub-list for extension type_name
+	106, // [106:106] is the sub-list for extension extendee
+	0,   // [0:106] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }

@@ -94,6 +94,9 @@ func (s *Store) resolveContainer(ctx context.Context, c *service.Template, secre
 			secrets[ref.Name] = secret
 		}
 		requested := service.SecretSelector{Name: ref.Name, Version: ref.Version, Key: ref.Key}
+		if c.HoldsMountedFiles(ref.Name) {
+			requested.Version = cmp.Or(ref.Version, ref.ResolvedVersion)
+		}
 		if c.Secrets[i].ResolvedVersion, err = secret.find(requested); err != nil && !ref.Optional {
 			return err
 		}

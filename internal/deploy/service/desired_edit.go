@@ -79,6 +79,7 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if request.Force != "" || !request.Template.Equal(next.Template) {
 		next.CopyOf = 0
 	}
+	serving := next
 	next.Template = request.Template.clone()
 	next.Labels, next.Annotations = request.Labels, request.Annotations
 	next.ClusterLocal = request.Visibility.Hides(next.ClusterLocal)
@@ -100,6 +101,11 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	}
 	if next.PinnedTrafficText() != "" && !next.rolloutPending(catalog, revs) {
 		request.NoTraffic = false // there is no new revision, and the latest one's share is already fixed
+	}
+	if request.NoTraffic && current != nil && !request.Template.Equal(serving.Template) {
+		if err := checkPreview(serving, next); err != nil {
+			return Desired{}, err
+		}
 	}
 	if err := next.applyTrafficFlags(request, catalog); err != nil {
 		return Desired{}, err

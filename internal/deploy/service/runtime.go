@@ -92,11 +92,8 @@ func (k KubernetesSettings) Validate() (err error) {
 
 // RuntimeWarning describes the settings that t's runtime ignores, or returns "".
 func (t Template) RuntimeWarning() string {
-	switch pods := t.KubernetesRuntime() != ""; {
-	case !pods && len(t.Kubernetes.encode()) > 0:
+	if t.KubernetesRuntime() == "" && len(t.Kubernetes.encode()) > 0 {
 		return "serviceAccountName, tolerations and kubernetesNamespace have no effect on hosts"
-	case pods && t.Resources.MaxProcesses > 0:
-		return "the limit on processes is not enforced on Kubernetes, where the kubelet's podPidsLimit applies"
 	}
 	return ""
 }

@@ -170,11 +170,14 @@ func (t Template) FileAccess(file string) (access FileAccess) {
 // IsConfiguration reports whether r, one of t's references, is to a ConfigMap, or to the files or a config of a Compose
 // service. Those are stored as secrets, but belong to the program.
 func (t Template) IsConfiguration(r SecretRef) bool {
-	if strings.HasPrefix(r.Name, "configmap.") {
-		return true
-	}
-	ofApplication := t.Application != "" && strings.HasPrefix(r.Name, t.Application+"-")
-	return ofApplication && slices.Contains([]string{".files", ".config"}, path.Ext(r.Name))
+	return strings.HasPrefix(r.Name, "configmap.") || t.HoldsMountedFiles(r.Name)
+}
+
+// HoldsMountedFiles reports whether a secret has the files or a config that a Compose service mounts. They may be its
+// code, so only an apply changes them: any other deploy keeps the version that it inherits.
+func (t Template) HoldsMountedFiles(secret string) bool {
+	ofApplication := t.Application != "" && strings.HasPrefix(secret, t.Application+"-")
+	return ofApplication && slices.Contains([]string{".files", ".config"}, path.Ext(secret))
 }
 
 // InstanceSecrets holds the secret values that an instance receives.

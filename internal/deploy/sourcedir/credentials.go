@@ -16,7 +16,8 @@ import (
 var (
 	// credentialFile matches the conventional names of files that hold passwords and keys.
 	credentialFile = naming.LazyRegexp(`(?i)^(\.env([._-].*|rc|~)?|.*\.(env|key|p12|pfx|p8|ppk|jks|keystore|kdbx|tfvars|tfstate(\.backup)?)|` +
-		`\.(netrc|npmrc|pypirc|pgpass|my\.cnf|git-credentials|dockercfg|s3cfg|vault-token|dev\.vars|secrets?)|` +
+		`\.(netrc|npmrc|pypirc|pgpass|my\.cnf|git-credentials|dockercfg|s3cfg|vault-token|dev\.vars|secrets?|htpasswd|htdigest)|` +
+		`env\.(prod|production|staging|dev|development|local)|(credentials|secrets?|client_secret.*|service.?account.*)\.(json|ya?ml|toml|ini|txt)|` +
 		`id_(rsa|dsa|ecdsa|ed25519)|kubeconfig)$`)
 	credentialDir = naming.LazyRegexp(`^\.(ssh|aws|azure|gnupg|kube|docker|terraform|secrets?)$`)
 	sampleFile    = naming.LazyRegexp(`(?i)(^|[._-])(example|sample|template|dist|defaults)(\.env)?$`)

@@ -16,6 +16,7 @@ func TestPack_LeavesOutCredentialsUnlessIncluded(t *testing.T) {
 		".env": "A=1", ".env.production": "A=1", "prod.env": "A=1", "deploy.key": "x", "public/.env": "A=1", ".ssh/config": "x",
 		"tls.txt": testKey, "account.json": `{"k": "` + strings.ReplaceAll(testKey, "\n", `\n`) + `"}`,
 		"secrets/a": "x", "token.txt": "x", "local_settings.py": "x", "app.sqlite3": "x", "dist/.env": "A=1",
+		".htpasswd": "x", "credentials.json": "x", "secrets.yaml": "x", "env.production": "A=1",
 	}
 	public := tree{
 		".gitignore": "dist/\n*.js\n/auth\nsecrets/\nlocal_settings.py\n*.sqlite3\nnode_modules\n", IgnoreFile: "!public/**\n!wanted.key\n!.aws/\n",
