@@ -64,6 +64,7 @@ type cluster struct {
 	restartDelay time.Duration // from a crash until the next controller starts
 	starts       int
 	discovery    bool            // run the discovery engine with the controller
+	staged       string          // the revision that was deployed without traffic, if any
 	pool         bool            // the workload is a worker pool
 	partitioned  bool            // gateway g2 is unreachable
 	misreported  map[string]bool // gateways whose reports have injected faults

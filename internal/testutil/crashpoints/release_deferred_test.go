@@ -23,6 +23,7 @@ func (w *cluster) deployMigrating(release, args string, e service.DeployEdit) {
 
 // stage deploys "one", and then "two" without traffic.
 func (w *cluster) stage(args string) {
+	w.staged = "hello-00002"
 	deployOne(w)
 	w.deployMigrating("two", args, service.DeployEdit{NoTraffic: true})
 	w.must("the deploy without traffic", w.converge(time.Minute, func() string {
@@ -34,6 +35,19 @@ func (w *cluster) stage(args string) {
 	if len(w.hosts.TaskRuns()) > 0 {
 		w.t.Fatal("a revision without traffic has run its release command")
 	}
+}
+
+// hasTraffic reports whether a gateway sends a share of the requests to a revision.
+func (w *cluster) hasTraffic(revision string) bool {
+	for _, g := range []string{"g1", "g2"} {
+		route, _ := w.gateways.Gateway(g).Table().Route(name)
+		for _, s := range route.Splits {
+			if s.Revision == revision && s.Percent > 0 {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func sendTrafficToLatest(w *cluster) {

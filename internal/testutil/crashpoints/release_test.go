@@ -70,6 +70,12 @@ func (w *cluster) checkReleaseCommands(running []fleet.Instance) string {
 		case slices.ContainsFunc(runs[:i], func(o hosttest.TaskRun) bool { return o.Assignment.RevisionUID == a.RevisionUID }):
 			return "the release command of " + a.Revision + " ran twice"
 		}
+		if a.Revision == w.staged { // its instances come first, so only its traffic waits
+			if unfinished := r.Failure != "" || time.Now().Before(r.End); unfinished && w.hasTraffic(a.Revision) {
+				return a.Revision + " has traffic before the release command has succeeded"
+			}
+			continue
+		}
 		for _, in := range running {
 			if in.RevisionUID == a.RevisionUID && r.Failure != "" || in.RevisionUID >= a.RevisionUID && time.Now().Before(r.End) {
 				return in.Revision + " has an instance before the release command has succeeded"
