@@ -37,6 +37,7 @@ spec:
         {{- end }}
         {{- if $values.tlsSecret }}
         - --https=:8443
+        - --no-https-redirect
         - --tls-cert=/etc/fairlead/tls/tls.crt
         - --tls-key=/etc/fairlead/tls/tls.key
         {{- end }}
