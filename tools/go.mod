@@ -1,6 +1,6 @@
 module github.com/fairlead-platform/fairlead/tools
 
-go 1.26.7
+go 1.27.0
 
 tool (
 	connectrpc.com/connect/cmd/protoc-gen-connect-go

@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 90
     # scripts/deps.sh installs Debian's packages, and the tests create namespaces.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
@@ -35,7 +35,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
       - run: go build -o bin/ ./cmd/fairlead
       - name: Run the client
         run: |

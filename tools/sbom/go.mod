@@ -1,6 +1,6 @@
 module github.com/fairlead-platform/fairlead/tools/sbom
 
-go 1.26.4
+go 1.27.0
 
 tool github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod
 

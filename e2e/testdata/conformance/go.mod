@@ -1,6 +1,6 @@
 module github.com/fairlead-platform/fairlead/e2e/testdata/conformance
 
-go 1.26.0
+go 1.27.0
 
 require (
 	golang.org/x/sync v0.25.0

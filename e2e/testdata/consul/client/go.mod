@@ -1,6 +1,6 @@
 module github.com/fairlead-platform/fairlead/e2e/testdata/consul/client
 
-go 1.26.7
+go 1.27.0
 
 require github.com/hashicorp/consul/api v1.34.5
 
