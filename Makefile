@@ -6,8 +6,10 @@ TOOL := go tool -modfile=tools/go.mod
 BENCH_PKGS := . ./backend ./grpcbackend ./queueworker ./runner
 # scripts/deps.sh installs programs in these directories.
 export PATH := $(PATH):/usr/sbin:/sbin:$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/fairlead-dev/bin
-# -trimpath lets several checkouts share the build cache.
-export GOFLAGS := -buildvcs=false -trimpath
+# Every target compiles as scripts/build.sh does, so that each package is compiled once. -trimpath lets
+# several checkouts share the build cache too.
+export CGO_ENABLED := 0
+export GOFLAGS := -buildvcs=false -trimpath -gcflags=all=-dwarf=false -ldflags=-s
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 
 # CONTRIBUTING.md describes the test tiers. Tests mostly wait, so run two for each CPU.
@@ -21,7 +23,7 @@ RACE := -race -cpu 1
 # SQLite is C translated to Go, and is many times slower when instrumented. Do not widen the pattern:
 # the linker shares instances of generic code between packages, so uninstrumented copies of sync.Map
 # would cause false reports. GOFLAGS also applies to the programs that tests build.
-RACE_ENV := GOFLAGS='$(GOFLAGS) -gcflags=modernc.org/sqlite/lib=-race=false' GORACE=atexit_sleep_ms=0
+RACE_ENV := CGO_ENABLED=1 GOFLAGS='$(GOFLAGS) -gcflags=modernc.org/sqlite/lib=-race=false' GORACE=atexit_sleep_ms=0
 # The whole race tier is too slow for every change, so CI covers the packages with the most concurrency.
 CORE_RACE_PKGS := ./resolver/... $(addprefix ./internal/,agent/proxy control/leader control/table deploy/hostrpc \
   gateway/dispatch gateway/upstream host/credits stream/acks stream/viewclient stream/viewstream)
