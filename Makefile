@@ -126,6 +126,13 @@ lint: ## gofumpt, go vet, staticcheck (bench too), buf lint, buf breaking
 	$(TOOL) buf lint
 	$(TOOL) buf breaking --against api/image.binpb
 
+.PHONY: lint-scripts
+lint: lint-scripts
+lint-scripts: ## ShellCheck on scripts, and ESLint and a JSDoc type check on the console, except for the files in tools/lint/exempt.txt
+	@scripts/deps.sh lint
+	scripts/lint-scripts.sh
+	scripts/lint-scripts-test.sh
+
 .PHONY: format
 format: ## format Go files with gofumpt
 	$(TOOL) gofumpt -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$' | grep -v connect/)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Copies the console's JavaScript libraries from npm into the repository, so that building needs no Node.
-# To update one, change its version here, run this script and run the console's browser tests.
+# To update one, change its version here and in tools/lint/package.json, run this script and run the console's browser tests.
 set -euo pipefail
 lib=$(cd "$(dirname "$0")/.." && pwd)/internal/console/assets/lib
 work=$(mktemp -d)

@@ -2,7 +2,7 @@
 # Installs the programs that a test tier or the benchmarks need, unless they are on PATH. Programs that
 # do not come from Debian go into a cache directory, which the Makefile adds to PATH. Without root, apt
 # or micromamba, it prints instructions instead.
-# Usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|release|docs
+# Usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|release|docs|lint
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -28,14 +28,15 @@ case "${1:-}" in
   upgrade) need=(postgres python3) ;;
   release) need=(zip jq) ;;
   docs) need=(python3) ;;
-  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|release|docs" >&2; exit 2 ;;
+  lint) need=(shellcheck node npm) ;;
+  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|release|docs|lint" >&2; exit 2 ;;
 esac
 
 [[ $1 != all && $1 != bench ]] || need+=(buildah skopeo umoci mmdebstrap docker-registry)
 
 # These are installed last, because they need package managers from Debian.
 installed_last=(envoy)
-[ "$1" != docs ] || installed_last=()
+[[ $1 != docs && $1 != lint ]] || installed_last=()
 [[ $1 != bench && $1 != region ]] || installed_last+=(browser-node)
 if [ "$1" = all ]; then
   need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java spring-java oidc-node socketio-node browser-node psycopg)
@@ -54,6 +55,7 @@ declare -A conda_package=(
   [kubectl]=kubernetes-client==1.34.3 [helm]=kubernetes-helm==4.2.0 [weed]=seaweedfs==4.18
   [kube-scheduler]=kubernetes-server==1.34.3 [kubelet]=kubernetes-server==1.34.3 [kube-proxy]=kubernetes-server==1.34.3
   [moto_server]=moto==5.1.22 [cluster-dns]=coredns==1.8.4 [consul]=consul==1.7.3 [consul-prometheus]=prometheus==2.34.0
+  [shellcheck]=shellcheck==0.11.0
   [nomad]=nomad==1.6.3 # later versions are under the BUSL
   # The emulator in Debian 12 lacks PR_SET_CHILD_SUBREAPER.
   [qemu-execve-aarch64]=qemu-execve-aarch64==10.2.2
@@ -198,6 +200,15 @@ install_mkdocs() {
     write_launcher fairlead-mkdocs "'$dir/bin/python' -B -m mkdocs" && cp "$pinned" "$dir"
 }
 
+# install_linters installs the console's linters. Like install_mkdocs, it notices a change of version.
+install_linters() {
+  local dir=$cache/lint pinned=tools/lint/package-lock.json
+  cmp -s "$pinned" "$dir/installed.json" && return
+  echo "installing: eslint and typescript"
+  mkdir -p "$dir" && cp tools/lint/package.json "$pinned" "$dir" &&
+    quietly npm ci --prefix "$dir" --ignore-scripts --no-audit --engine-strict && cp "$pinned" "$dir/installed.json"
+}
+
 status=0 packages=()
 for program in "${need[@]}"; do
   if have "$program"; then
@@ -219,4 +230,5 @@ done
 [ "$1" != all ] || quietly scripts/machine-image.sh "$cache/machine" || status=1
 [[ $1 != all && $1 != bench ]] || quietly scripts/app-images.sh "$cache/images" || status=1
 [ "$1" != docs ] || install_mkdocs || status=1
+[ "$1" != lint ] || install_linters || status=1
 exit "$status"

@@ -5,6 +5,10 @@ runs:
   steps:
     - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       shell: bash
+    # Debian's Node.js is too old for the linters.
+    - uses: actions/setup-node@v7
+      with:
+        node-version: 26
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none

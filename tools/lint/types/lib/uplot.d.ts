@@ -1,0 +1,2 @@
+// The page loads uPlot as a classic script, which defines a global.
+declare const uPlot: typeof import("uplot");
