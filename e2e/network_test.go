@@ -159,3 +159,24 @@ func TestNetwork_InstancesReachOnlyWhatTheyMay(t *testing.T) {
 		})
 	}
 }
+
+func TestNetwork_AdvertisedAddressIsOnNoInterface(t *testing.T) {
+	if !netns.Enter(t) {
+		return
+	}
+	app := filepath.Join(hosttest.InstanceDir(t), "testapp")
+	mustRun(t, "cp", testapp, app)
+	w := newFixtureIn(t, hosttest.InstanceDir(t))
+	w.up("--advertise", machineIP, "--instance-dir", hosttest.InstanceDir(t), "--min-ready", "100ms") // only a route makes it local
+	w.must("deploy", "web", "--ready-path", "/", "--", app, "-listen", ":$(PORT)")
+
+	url := "http://" + w.status("web").Instances[0].Address
+	response, err := http.Get(url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if response.Body.Close(); response.StatusCode != http.StatusOK {
+		t.Errorf("%s answers %s", url, response.Status)
+	}
+	w.must("exec", "web", "--", app, "-get", url)
+}

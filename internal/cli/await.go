@@ -29,7 +29,9 @@ func (inv *invocation) settle(wait waitFlag, change pendingChange) error {
 	limit, start := cmp.Or(wait.limit, change.limit), time.Now()
 	err := inv.poll(change.activity, change.status, func() (bool, error) {
 		done, err := change.inEffect()
-		if pending := !done && err == nil; (pending || isRetryable(err)) && time.Since(start) > limit {
+		pending := !done && err == nil
+		wouldAskAgain := pending || isRetryable(err)
+		if wouldAskAgain && time.Since(start) > limit {
 			return false, errcode.New(errcode.Timeout, "it continues in the background; run `"+change.status+"`",
 				"%s did not finish within %s", change.activity, shortDuration(limit))
 		}

@@ -95,6 +95,7 @@ func planStack(cfg Config, f *family, own netip.Addr, machine []netip.Addr) stac
 	}
 	if cfg.Advertised.IsGlobalUnicast() && familyOf(cfg.Advertised) == f { // a program may tell others where it is
 		s.own = cfg.Advertised.WithZone("")
+		addLocal(s.own) // a floating address, or one from a local route, may be on no interface
 	}
 	return s
 }

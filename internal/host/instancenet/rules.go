@@ -31,8 +31,9 @@ func (s stack) rules(cfg Config) (rules []clause) {
 	tcp, udp := hasProtocol(unix.IPPROTO_TCP), hasProtocol(unix.IPPROTO_UDP)
 
 	add(tcp, opensNoConnection(), accept())
-	add(tcp, isInjected(), s.divert())
-	add(isInjected(), accept())
+	add(hasMark(clientMark), accept()) // relaying a client back to the machine would make a loop
+	add(tcp, hasMark(injectedMark), s.divert())
+	add(hasMark(injectedMark), accept())
 	if cfg.Names && s.family == ipv4 {
 		add(tcp, s.isFor(ServiceNetwork), s.divert())
 		add(tcp, s.isFor(netip.PrefixFrom(NameServer.Addr(), 32)), isForPort(NameServer.Port()), s.divert())
@@ -91,8 +92,8 @@ func hasProtocol(number byte) clause {
 	return clause{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: first}, equals(number)}
 }
 
-func isInjected() clause {
-	return clause{&expr.Meta{Key: expr.MetaKeyMARK, Register: first}, equals(binary.NativeEndian.AppendUint32(nil, injectedMark)...)}
+func hasMark(mark uint32) clause {
+	return clause{&expr.Meta{Key: expr.MetaKeyMARK, Register: first}, equals(binary.NativeEndian.AppendUint32(nil, mark)...)}
 }
 
 func opensNoConnection() clause {
