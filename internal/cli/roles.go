@@ -28,7 +28,7 @@ type Roles interface {
 
 // processOptions completes the flags in p.
 func processOptions(inv *invocation, p options.Process) options.Process {
-	p.Data, p.Stdout, p.Stderr, p.Version = inv.opts.Data, inv.env.Stdout, inv.env.Stderr, version
+	p.Data, p.Stdout, p.Stderr, p.Version = inv.opts.Data, inv.env.Stdout, inv.env.Stderr, binaryVersion()
 	return p
 }
 
