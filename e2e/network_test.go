@@ -167,6 +167,8 @@ func TestNetwork_AdvertisedAddressIsOnNoInterface(t *testing.T) {
 	app := filepath.Join(hosttest.InstanceDir(t), "testapp")
 	mustRun(t, "cp", testapp, app)
 	w := newFixtureIn(t, hosttest.InstanceDir(t))
+	w.api = strings.Replace(w.api, "127.0.0.1", machineIP, 1)
+	w.hostListen = strings.Replace(w.hostListen, "127.0.0.1", machineIP, 1)
 	w.up("--advertise", machineIP, "--instance-dir", hosttest.InstanceDir(t), "--min-ready", "100ms") // only a route makes it local
 	w.must("deploy", "web", "--ready-path", "/", "--", app, "-listen", ":$(PORT)")
 

@@ -183,7 +183,7 @@ func (d *deps) awaitRules(ctx context.Context, onGateways bool, note func(...ale
 	next := max(d.Store.Written(), d.Store.Snapshot().Sequence()) + 1 // the commit is no older
 	d.Store.OnCommit(ctx, func() {
 		if pending, _ := d.state.AwaitGateways(d.Store.At(ctx, d.Store.Snapshot()), next, routeAckTimeout); len(pending) > 0 {
-			note(alert.New("GatewaysPending", "These gateways may still use the previous routes: {gateways}.", pending))
+			note(alert.New(apikind.ReasonGatewaysPending, "These gateways may still use the previous routes: {gateways}.", pending))
 		}
 	})
 }

@@ -34,7 +34,8 @@ import (
 
 // Limits on how long a change of exposure waits to take effect. The change is stored regardless.
 const (
-	routeAckTimeout = 2 * time.Second
+	routeAckTimeout = 5 * time.Second
+	portAckTimeout  = 2 * time.Second
 	viewAckTimeout  = 2 * time.Second
 )
 
@@ -405,7 +406,7 @@ func (h *serviceSettings) awaitGateways(ctx context.Context, c *settingsChange, 
 	s := h.Store.Snapshot()
 	sequence := table.Get(s, ownership.KindSettings, c.Name).Version // that of the commit
 	if pending, _ := h.state.AwaitGateways(h.Store.At(ctx, s), sequence, routeAckTimeout); len(pending) > 0 {
-		c.Note("GatewaysPending", "These gateways may still use the previous routes: {gateways}.", pending)
+		c.Note(apikind.ReasonGatewaysPending, "These gateways may still use the previous routes: {gateways}.", pending)
 	}
 	if needsView {
 		h.awaitView(ctx, c.Name)
@@ -414,7 +415,7 @@ func (h *serviceSettings) awaitGateways(ctx context.Context, c *settingsChange, 
 
 // awaitTCPPort waits briefly until the connected gateways have tried to listen on port, and notes their failures.
 func (h *serviceSettings) awaitTCPPort(ctx context.Context, c *settingsChange, port routing.TCPPort) {
-	ctx, cancel := context.WithTimeout(ctx, routeAckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, portAckTimeout)
 	defer cancel()
 	pending := func(g routing.GatewayState) bool { return g.Connected && g.TCPPorts[c.Name].TCPPort != port }
 	for port.Number != 0 && slices.ContainsFunc(h.Gateways.States(), pending) && retry.Sleep(ctx, 20*time.Millisecond) {

@@ -35,7 +35,20 @@ func (cmd *applyCmd) settleResults(c *invocation, cl *client, results []*pb.Reso
 			failed = cmp.Or(failed, awaitReady(c, cl, r, cmp.Or(cmd.Wait.limit, defaultReadyWait)))
 		}
 	}
-	return failed
+	return cmp.Or(failed, requireGateways(results...))
+}
+
+// requireGateways ends a command with [ExitInconclusive] if a gateway may still serve what its changes have replaced.
+// The notes of the results, which name the gateways, must have been printed.
+func requireGateways(results ...*pb.ResourceResult) error {
+	for _, result := range results {
+		for _, note := range result.GetNotes() {
+			if note.GetReason() == apikind.ReasonGatewaysPending {
+				return exitError{ExitInconclusive}
+			}
+		}
+	}
+	return nil
 }
 
 func (inv *invocation) awaitDeletion(wait waitFlag, name string, gone func() (bool, error)) error {

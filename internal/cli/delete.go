@@ -99,5 +99,9 @@ func (cmd *deleteCmd) deleteResource(c *invocation, cl *client, r ref) error {
 	if err != nil {
 		return err
 	}
-	return printMessage(c.out, resp, func(m *pb.DeleteResourceResponse) { printResult(c.out, m.GetResult(), cmd.DryRun) })
+	err = printMessage(c.out, resp, func(m *pb.DeleteResourceResponse) { printResult(c.out, m.GetResult(), cmd.DryRun) })
+	if err != nil || !waits {
+		return err
+	}
+	return requireGateways(resp.GetResult())
 }

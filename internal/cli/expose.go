@@ -25,7 +25,7 @@ type exposeCmd struct {
 }
 
 func (cmd *exposeCmd) Run(c *invocation, cl *client) error {
-	_, err := changeFlags{}.edit(c, cl, ref{serviceKind, cmd.Name}, false, func(spec proto.Message) error {
+	result, err := changeFlags{}.edit(c, cl, ref{serviceKind, cmd.Name}, false, func(spec proto.Message) error {
 		s := spec.(*fairleadv1.ServiceSettings)
 		e := cmp.Or(s.Exposure, &fairleadv1.Exposure{})
 		if s.Exposure = e; cmd.HostName != nil {
@@ -42,13 +42,13 @@ func (cmd *exposeCmd) Run(c *invocation, cl *client) error {
 		return nil
 	})
 	if err != nil || !c.out.isTable() {
-		return err
+		return cmp.Or(err, requireGateways(result))
 	}
 	r, err := c.getResource(cl, ref{serviceKind, cmd.Name})
 	if status := r.GetServiceStatus(); status.GetUrl() != "" {
 		c.printURL(cl, operation{service: cmd.Name}, status)
 	}
-	return err
+	return cmp.Or(err, requireGateways(result))
 }
 
 // serviceAccess is a message that describes how a service can be reached.

@@ -103,23 +103,23 @@ type changeFlags struct {
 
 // edit changes a resource with change, and prints the result. If someone else writes the resource meanwhile,
 // it starts again.
-func (f changeFlags) edit(c *invocation, cl *client, r ref, create bool, change func(spec proto.Message) error) (changed bool, _ error) {
+func (f changeFlags) edit(c *invocation, cl *client, r ref, create bool, change func(spec proto.Message) error) (*pb.ResourceResult, error) {
 	for attempt := 1; ; attempt++ {
 		next, err := c.resourceToEdit(cl, r, create)
 		if err != nil {
-			return false, err
+			return nil, err
 		}
 		_, spec := apikind.SpecOf(next)
 		if err := change(spec); err != nil {
-			return false, err
+			return nil, err
 		}
 		resp, err := cl.ApplyResources(c.ctx, &pb.ApplyResourcesRequest{Resources: []*pb.Resource{next}, DryRun: f.DryRun, Force: f.Force})
 		if err = apiError(err); errcode.HasReason(err, apikind.ReasonStaleVersion) && attempt < 5 {
 			continue
 		} else if err != nil {
-			return false, err
+			return nil, err
 		}
-		return resp.GetResults()[0].GetAction() != pb.ResourceResult_ACTION_UNCHANGED, f.print(c, resp.GetResults()[0])
+		return resp.GetResults()[0], f.print(c, resp.GetResults()[0])
 	}
 }
 

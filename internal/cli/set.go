@@ -42,7 +42,7 @@ func (cmd *setCmd) Run(c *invocation, cl *client) error {
 	create := !bare || slices.ContainsFunc(assignments, func(a manifest.Assignment) bool {
 		return a.Path == "endpoints" || a.Path == "sources" || strings.HasPrefix(a.Path, "policy.failover")
 	})
-	_, err = cmd.edit(c, cl, r, create, func(spec proto.Message) (err error) {
+	result, err := cmd.edit(c, cl, r, create, func(spec proto.Message) (err error) {
 		for _, a := range assignments {
 			err = cmp.Or(err, a.Apply(spec))
 		}
@@ -52,10 +52,13 @@ func (cmd *setCmd) Run(c *invocation, cl *client) error {
 		return errcode.New(errcode.NotFound, "to declare it before it has instances, use service/"+r.name, "service %q not found", r.name)
 	}
 	waits := !cmd.DryRun && !cmd.NoWait
-	if err != nil || !waits || !connectsElsewhere(r.kind.GetName()) {
+	switch {
+	case err != nil || !waits:
 		return err
+	case connectsElsewhere(r.kind.GetName()):
+		return awaitReady(c, cl, r, cmp.Or(cmd.Wait.limit, defaultReadyWait))
 	}
-	return awaitReady(c, cl, r, cmp.Or(cmd.Wait.limit, defaultReadyWait))
+	return requireGateways(result)
 }
 
 // parse parses the assignments, and reads the files that they name.

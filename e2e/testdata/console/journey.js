@@ -97,7 +97,7 @@ async function healthyCluster(page) {
     fairlead("set", "billing", "endpoints=127.0.0.1:9", "health.profile.outcomes=true"),
     fairlead("job", "deploy", "report", "--tasks", "3", "--max-retries", "0", "--schedule", "0 0 29 2 *", "--", "sh", "-c", "echo done; test $FAIRLEAD_TASK_INDEX != 1"),
   ]);
-  await fairlead("job", "run", "report");
+  await fairlead("job", "run", "report", "--no-wait");
   await page.getByText(/^\d\d+\/s$/).waitFor();
   await visit(page, "", "services", "mailer", "billing");
   await visit(page, "services/shop", "service", "Requests per second", "eligible", "used by all instances; no limit", "service/mailer");

@@ -31,6 +31,9 @@ const ReasonStaleVersion = "StaleVersion"
 // ReasonSetReapplied is the reason of the conflict for a deferred prune that a later apply has canceled.
 const ReasonSetReapplied = "SetReapplied"
 
+// ReasonGatewaysPending is the reason of the note on a change that is stored, but that some gateways have not confirmed.
+const ReasonGatewaysPending = "GatewaysPending"
+
 // Kind is one kind of resource.
 type Kind struct {
 	*pb.KindRule

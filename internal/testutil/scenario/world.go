@@ -274,12 +274,14 @@ func (w *world) try(args ...string) (r result) {
 			r.output, err = w.cluster.CLI(ctx, args...)
 		})
 		command := strings.ReplaceAll(strings.Join(args, " "), w.Dir+"/", "")
-		if r.accepted = err == nil; r.accepted {
+		exit, _ := errors.AsType[*exec.ExitError](err)
+		// The change is stored, and the judge decides whether that gateway has a reason to lag.
+		awaitsGateway := exit != nil && exit.ExitCode() == 4 && strings.Contains(r.output, "may still use the previous routes")
+		if r.accepted = err == nil || awaitsGateway; r.accepted {
 			w.logf("$ fairlead %s", command)
 			return r
 		}
 		_, r.output, _ = strings.Cut(strings.TrimSpace(err.Error()), "\n")
-		exit, _ := errors.AsType[*exec.ExitError](err)
 		outage := w.during(span{start, w.now()}, recoveryTime, stale, control)
 		if exit != nil && exit.ExitCode() == 2 || !outage || w.now() > deadline {
 			w.logf("$ fairlead %s\n           %s", command, strings.ReplaceAll(r.output, "\n", "\n           "))
