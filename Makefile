@@ -153,9 +153,9 @@ api-accept: ## use the current API as the baseline for the breaking-change check
 	$(TOOL) buf build -o api/image.binpb
 
 .PHONY: bench
-bench: ## compare with peers and print ratios (not part of CI; see bench/RESULTS.md)
+bench: ## compare with peers, or with the commit BASE, and print ratios (BENCH=-h lists the benchmarks; see bench/RESULTS.md)
 	@scripts/deps.sh bench
-	cd bench && go run . $(BENCH)
+	cd bench && go run . $(if $(BASE),-base '$(BASE)') $(BENCH)
 
 .PHONY: bench-region
 bench-region: ## measure a whole region at 600, 6,000 and 60,000 instances (30 minutes, 6 cores and 12 GiB; BENCH='-quick -sizes 6000' is shorter)

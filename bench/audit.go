@@ -121,10 +121,12 @@ func benchAudit(ctx context.Context, b *bench) (*section, error) {
 
 // buildAuditBaseline builds the baseline from the repository's history, and returns its path.
 func (b *bench) buildAuditBaseline(ctx context.Context) (string, error) {
-	dir := filepath.Join(b.dir, "audit-baseline")
-	const script = `mkdir -p "$1" && git archive "$2" | tar -xC "$1" && go build -C "$1" -o fairlead ./cmd/fairlead`
-	_, err := runCommand(ctx, "..", "sh", "-c", script, "sh", dir, auditBaseline)
-	return filepath.Join(dir, "fairlead"), err
+	dir := filepath.Join(b.tools, "audit-baseline")
+	baseline, err := checkOut(ctx, "..", auditBaseline, dir)
+	if err != nil {
+		return "", err
+	}
+	return baseline.buildFromSource(ctx, ".", "./cmd/fairlead")
 }
 
 func (b *bench) startMutationTarget(ctx context.Context, program string, asUser bool) (_ *mutationTarget, err error) {

@@ -57,7 +57,7 @@ func benchAutoscale(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	t := newTargetTable()
-	t.addResult(fmt.Sprintf("failed requests, of %d", len(latencies)), fmt.Sprint(failures), "0", failures == 0)
+	t.addResult("failed requests", fmt.Sprintf("%d of %d", failures, len(latencies)), "0", failures == 0)
 	t.addRow("time until a second instance is live", formatMillis(firstScaleUp), "", "")
 	t.addRow(fmt.Sprintf("time until %d or more instances are live", fullScaleInstances), formatMillis(fullScale), "", "")
 	t.addRow("latency: median, p99, maximum", fmt.Sprintf("%s, %s, %s",

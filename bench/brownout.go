@@ -64,8 +64,8 @@ func benchBrownout(ctx context.Context, b *bench) (*section, error) {
 			}
 		}
 	}
-	recovery := table{head: []string{"one of four is slow", "control plane", "normal p99", "p99 with the fault", "p99 is back after", "target", "met"}}
-	avoidance := table{head: []string{"three of ten are bad", "control plane", "requests", "failed", "slow", "ratio to the better peer", "target", "met"}}
+	recovery := table{labels: 2, head: []string{"one of four is slow", "control plane", "normal p99", "p99 with the fault", "p99 is back after", "target", "met"}}
+	avoidance := table{labels: 2, head: []string{"three of ten are bad", "control plane", "requests", "failed", "slow", "ratio to the better peer", "target", "met"}}
 	for _, state := range states {
 		if state == "stopped" {
 			bed.fleet.process.kill()

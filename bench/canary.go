@@ -187,7 +187,10 @@ successes come from one more workload, at 10,000 requests/s.
 An added endpoint gets 60% of the requests (a rare one 5%) and takes 4 times longer; the baseline answers it
 with 404. A changed mix makes 30% of the requests 30 times more expensive in both revisions. A warm-up makes
 new instances 11 times slower. A dependency fails 60% of the requests, or those to the new endpoint, for
-2 minutes. Checks follow errors, including those of outages; "404s" counts the baseline's answers during them.`
+2 minutes. Checks follow errors, including those of outages; "404s" counts the baseline's answers during them.
+
+Doubled latency waits for the warm-up, and so gets more requests at high rates. The hardest healthy release has a new
+endpoint that fails 5% of all requests while both revisions answer another 5% with 404. By status class, it looks much like 5% errors.`
 
 // formatHolds returns the share of steps that were held, and the quantiles of their waits.
 func formatHolds(runs sim.Runs) (share, seconds string) {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -37,10 +36,8 @@ func (b *bench) startClusterWith(ctx context.Context, prefix []string, flags ...
 	if p.data, err = os.MkdirTemp(b.dir, "data"); err != nil {
 		return nil, err
 	}
-	args := []string{
-		"up", "--no-isolate", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops, "--pprof",
-		"--host-listen", p.hostListen,
-	}
+	args := b.withFlag(flagNoIsolate,
+		"up", "--data", p.data, "--api", p.api, "--gateway", p.gateway, "--ops", p.ops, "--pprof", "--host-listen", p.hostListen)
 	args = slices.Concat(prefix, []string{program}, args, flags)
 	p.process, err = startProcess(p.env(), args[0], args[1:]...)
 	if err != nil {
@@ -88,14 +85,6 @@ func (c *cluster) runCLI(ctx context.Context, args ...string) (string, error) {
 // Changing variant forces a new revision.
 func (c *cluster) deploy(ctx context.Context, backendPath string, variant int) (string, error) {
 	return c.runCLI(ctx, "deploy", "bench", "--env", fmt.Sprintf("N=%d", variant), "--concurrency", "1024", "--", backendPath)
-}
-
-// buildFairlead returns the absolute path of the binary under test, building it unless one was given.
-func (b *bench) buildFairlead(ctx context.Context) (string, error) {
-	if b.fairlead != "" {
-		return filepath.Abs(b.fairlead)
-	}
-	return b.build(ctx, "..", "./cmd/fairlead")
 }
 
 // buildBackend builds the HTTP backend, statically linked, and returns its path.

@@ -15,7 +15,7 @@ const minCasesPerMinute = 2000
 func benchCrashpoints(ctx context.Context, b *bench) (*section, error) {
 	const pkg = "./internal/testutil/crashpoints"
 	// Compile first, to exclude build time.
-	if _, err := runCommand(ctx, "..", "go", "test", "-tags=integration", "-count=1", "-run", "^$", pkg); err != nil {
+	if _, err := runCommand(ctx, b.source, "go", "test", "-tags=integration", "-count=1", "-run", "^$", pkg); err != nil {
 		return nil, err
 	}
 	args := []string{"test", "-tags=integration", "-count=1", "-run", "^TestCrashpoints$", "-v", "-timeout", "30m"}
@@ -25,7 +25,7 @@ func benchCrashpoints(ctx context.Context, b *bench) (*section, error) {
 		args = append(args, pkg, "-sample=50", "-seed=1")
 	}
 	startedAt := time.Now()
-	out, err := runCommand(ctx, "..", "go", args...)
+	out, err := runCommand(ctx, b.source, "go", args...)
 	elapsed := time.Since(startedAt)
 	if err != nil {
 		return nil, err

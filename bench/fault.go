@@ -12,6 +12,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/regionsim"
 )
 
+const faultMethod = "Real servers run under simulated hosts and clients, and a seeded schedule injects the faults. " +
+	"[ADR 0086](../docs/adr/0086-fault-run.md) gives the rules. A run of this length does not show where the heaps level off."
+
 // faultSettings holds the flags of the fault run.
 type faultSettings struct {
 	seed      uint64
@@ -56,7 +59,9 @@ func benchFault(ctx context.Context, b *bench) (*section, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w\nthe seed was %d, and the logs are in %s", err, cfg.Seed, cfg.Dir)
 	}
-	return faultSection(cfg, report), os.RemoveAll(cfg.Dir)
+	s := faultSection(cfg, report)
+	s.flags = fmt.Sprintf("-fault-seed %d -fault-duration %s -fault-instances %d", cfg.Seed, b.fault.duration, cfg.Instances)
+	return s, os.RemoveAll(cfg.Dir)
 }
 
 func faultSection(cfg faultrun.Config, report *faultrun.Report) *section {
@@ -80,7 +85,7 @@ func faultSection(cfg faultrun.Config, report *faultrun.Report) *section {
 		memory.addRow(m.Role, change(m.Early.Heap/(1<<20), m.Late.Heap/(1<<20)),
 			change(m.Early.Resident/(1<<20), m.Late.Resident/(1<<20)), change(m.Early.Goroutines, m.Late.Goroutines))
 	}
-	return &section{tables: []table{checks, faults, memory}, notes: []string{fmt.Sprintf(
+	return &section{tables: []table{checks, faults, memory}, notes: []string{faultMethod, fmt.Sprintf(
 		"Seed %d, for %s, with %s. There were %d instance changes and %d finished deploys; %d more deploys returned an error.",
 		cfg.Seed, cfg.Duration.Round(time.Second), regionsim.SizeFor(cfg.Instances), report.Load.Changes, report.Load.Deploys, report.Load.FailedDeploys)}}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"slices"
+	"strings"
 )
 
 func (c *proxyComparison) report() *section {
@@ -19,6 +20,7 @@ func (c *proxyComparison) report() *section {
 			"Unrelated processes used a median of %.0f%% of CPU time (maximum %.0f%%).",
 			c.bench.runs, c.bench.sampleDuration, median(noise), slices.Max(noise)),
 	}}
+	s.flags = fmt.Sprintf("-protocols %s -proxies %s", strings.Join(c.bench.protocols, ","), strings.Join(c.bench.proxies, ","))
 	if len(c.proxies) > 1 && slices.Contains(c.bench.proxies, "fairlead") {
 		s.tables = append(s.tables, c.ratioTable())
 	}
@@ -26,7 +28,7 @@ func (c *proxyComparison) report() *section {
 }
 
 func (c *proxyComparison) measurementTable() table {
-	t := table{head: []string{"load", "proxy", "requests/s", "p50", "p99", "CPU per request", "errors"}}
+	t := table{labels: 2, head: []string{"load", "proxy", "requests/s", "p50", "p99", "CPU per request", "errors"}}
 	for _, l := range c.loads {
 		for _, p := range c.proxies {
 			key := series{p.name, l}
@@ -47,7 +49,7 @@ func (c *proxyComparison) measurementTable() table {
 
 // ratioTable divides Fairlead's results by each peer's from the same round.
 func (c *proxyComparison) ratioTable() table {
-	t := table{head: []string{
+	t := table{labels: 2, head: []string{
 		"load", "fairlead relative to",
 		fmt.Sprintf("requests/s (≥ %.1f)", minThroughputRatio), fmt.Sprintf("p99 (≤ %.1f)", maxP99Ratio),
 		"met",

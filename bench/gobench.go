@@ -15,7 +15,7 @@ const maxReconcileTime = 200 * time.Millisecond
 // goBench runs the Go benchmarks in pkg that match pattern. It returns one value per run, keyed by
 // benchmark name. unit selects the metric, such as "ns/op".
 func (b *bench) goBench(ctx context.Context, pkg, pattern, unit, benchtime string) (map[string][]float64, error) {
-	out, err := runCommand(ctx, "..", "go", "test", "-run", "^$", "-bench", pattern,
+	out, err := runCommand(ctx, b.source, "go", "test", "-run", "^$", "-bench", pattern,
 		"-benchtime", benchtime, "-count", strconv.Itoa(b.runs), "-timeout", "9m", pkg)
 	if err != nil {
 		return nil, err

@@ -51,7 +51,7 @@ func (b *bench) measureLargeRun(ctx context.Context, window time.Duration) (acce
 		return 0, 0, err
 	}
 	start := time.Now()
-	if _, err := c.runCLI(ctx, "job", "run", "large", "--no-wait"); err != nil {
+	if _, err := c.runCLI(ctx, b.withFlag(flagJobNoWait, "job", "run", "large")...); err != nil {
 		return 0, 0, err
 	}
 	for accepted = time.Since(start); time.Since(start) < window; {

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -47,14 +46,17 @@ func (b *bench) inNamespace(ctx context.Context, name string, measure func(*kube
 	if err != nil {
 		return nil, err
 	}
-	file := filepath.Join(b.dir, name+".md")
+	file := filepath.Join(b.dir, name+".json")
 	cmd := netns.Command("-fairlead", program, fmt.Sprint("-quick=", b.quick), fmt.Sprint("-runs=", b.runs), name)
 	cmd.Env, cmd.Stderr = append(cmd.Env, reportFileEnv+"="+file), os.Stderr
 	if err := cmd.Run(); err != nil {
 		return nil, fmt.Errorf("the run in a network namespace failed: %w", err)
 	}
 	report, err := os.ReadFile(file)
-	return &section{notes: []string{strings.TrimSpace(string(report))}}, err
+	if err != nil {
+		return nil, err
+	}
+	return decodeSection(report)
 }
 
 func (b *bench) measureKube(measure func(*kubeCluster) (*section, error)) (s *section, _ error) {
@@ -80,7 +82,11 @@ func (b *bench) measureKube(measure func(*kubeCluster) (*section, error)) (s *se
 	if k.failure != nil {
 		return nil, k.failure
 	}
-	return s, os.WriteFile(os.Getenv(reportFileEnv), []byte(s.markdown()), 0o644)
+	report, err := encodeSection(s)
+	if err != nil {
+		return nil, err
+	}
+	return s, os.WriteFile(os.Getenv(reportFileEnv), report, 0o644)
 }
 
 // kubeCluster is a Kubernetes cluster whose EndpointSlices the benchmark writes. It implements

@@ -1,18 +1,21 @@
 // Command bench measures Fairlead against its performance targets and comparable software. Absolute
 // numbers depend on the machine, so compare ratios within one run.
 //
-//	make bench BENCH='[-quick] [-write] [NAME]...'
+//	make bench [BASE=COMMIT] BENCH='[-quick] [-write] [NAME]...'
 //
 // It runs the load generators, peers and container tools from PATH (see scripts/deps.sh) and builds
-// everything else in a temporary directory. With -write, it updates the measured sections of RESULTS.md.
+// everything else in a temporary directory. With -write, it updates the measured sections of RESULTS.md. With
+// BASE, it measures that commit and the working tree in turn, and prints their ratios.
 package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -26,13 +29,19 @@ type benchmark struct {
 	run         func(context.Context, *bench) (*section, error)
 }
 
+// benchmarks is in the order of RESULTS.md.
 var benchmarks = []benchmark{
 	{"region", "a whole region of real servers and simulated clients", benchRegion},
 	{"fault", "a region under faults", benchFault},
+	{"soak", "consecutive deploys while processes are killed", benchSoak},
 	{"platforms", "deploys and failures compared with Nomad and Consul, and with Kubernetes", benchPlatforms},
 	{"gateway", "gateway compared with Caddy, Traefik and HAProxy", benchGateway},
 	{"names", "calls by name compared with Envoy and HAProxy", benchNames},
+	{"network", "traffic into, between and out of instances", benchNetwork},
+	{"h2spec", "HTTP/2 conformance compared with Caddy", benchH2spec},
 	{"brownout", "avoidance of slow and failing instances compared with Envoy and HAProxy", benchBrownout},
+	{"badpod", "a bad pod with one Envoy in each zone", benchBadPod},
+	{"outliers", "detecting failing instances, in simulation", benchOutliers},
 	{"blackhole", "removal of a black-holed static endpoint from every client", benchBlackHole},
 	{"deploy", "deploy time for a program that starts instantly", benchDeploy},
 	{"image", "deploy time for a cached container image", benchImage},
@@ -70,15 +79,20 @@ var benchmarks = []benchmark{
 	{"queue", "durable no-op tasks per second compared with River", benchQueue},
 	{"audit", "cost of authorization and audit records for a mutation", benchAudit},
 	{"commits", "store commit throughput", benchStoreCommits},
+	{"firstrun", "from a fresh clone to the demo", benchFirstRun},
 }
+
+// longRuns take half an hour each, so they run only if they are named or all of RESULTS.md is written.
+var longRuns = []string{"fault", "soak"}
 
 // bench contains the settings shared by all benchmarks.
 type bench struct {
-	dir            string        // temporary directory, removed on exit
+	*subject
+	dir            string        // temporary directory of one run of one benchmark
+	tools          string        // directory for the benchmarks' own programs, which is removed on exit
 	quick          bool          // take fewer and shorter samples
 	runs           int           // repetitions of each measurement
 	sampleDuration time.Duration // length of each load run
-	fairlead       string        // path of the binary under test; empty to build it
 
 	profileDir string // empty to save no profiles
 
@@ -98,9 +112,11 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	b := &bench{}
+	b := &bench{subject: &subject{name: "working tree", source: ".."}}
 	quick := flag.Bool("quick", false, "take fewer and shorter samples")
 	write := flag.Bool("write", false, "replace the measured sections of RESULTS.md")
+	base := flag.String("base", "", "measure this `commit` and the working tree in turn, once in each of -runs rounds, and print ratios")
+	baseBinary := flag.String("base-fairlead", "", "with -base, measure this `binary` instead of building the commit's")
 	flag.IntVar(&b.runs, "runs", 0, "runs per measurement (default 5, 3 with -quick)")
 	flag.DurationVar(&b.sampleDuration, "sample", 0, "duration of each load sample, in whole seconds (default 2s, 1s with -quick)")
 	flag.StringVar(&b.fairlead, "fairlead", "", "measure this `binary` instead of building one")
@@ -113,18 +129,39 @@ func run(ctx context.Context) error {
 	flag.Parse()
 	b.quick = *quick
 	b.setDefaults()
-	chosen, err := benchmarksByName(flag.Args())
+	if *base != "" && *write {
+		return errors.New("cannot write RESULTS.md from a comparison; omit -write or BASE")
+	}
+	if *base == "" && *baseBinary != "" {
+		return errors.New("-base-fairlead needs BASE, the commit from which the binary was built")
+	}
+	chosen, err := chooseBenchmarks(flag.Args(), *base != "", *write)
 	if err != nil {
 		return err
 	}
-	if b.dir, err = os.MkdirTemp("", "fairlead-bench"); err != nil {
+	if b.tools, err = makeReadableDir("fairlead-bench"); err != nil {
 		return err
 	}
-	defer os.RemoveAll(b.dir)
-	if err := os.Chmod(b.dir, 0o755); err != nil {
+	defer os.RemoveAll(b.tools)
+	b.programs = b.tools
+	if *base == "" {
+		return b.measureAll(ctx, chosen, *write)
+	}
+	earlier, err := checkOut(ctx, b.source, *base, filepath.Join(b.tools, "base"))
+	if err != nil {
 		return err
 	}
-	return b.runAll(ctx, chosen, *write)
+	earlier.fairlead = *baseBinary
+	return runEach(ctx, chosen, func(one benchmark) (*section, error) { return b.compare(ctx, one, earlier) })
+}
+
+// makeReadableDir creates a temporary directory that hosts and instances of other users can read.
+func makeReadableDir(prefix string) (string, error) {
+	dir, err := os.MkdirTemp("", prefix)
+	if err != nil {
+		return "", err
+	}
+	return dir, os.Chmod(dir, 0o755)
 }
 
 // subsetFlag defines a flag of the gateway benchmark that selects some of the choices, by default all.
@@ -158,31 +195,55 @@ func (b *bench) setDefaults() {
 	}
 }
 
-// runAll runs the chosen benchmarks, continuing after failures. saveResults updates RESULTS.md.
-func (b *bench) runAll(ctx context.Context, chosen []benchmark, saveResults bool) error {
-	m, at := thisMachine(), describeCommit() // before -write modifies the tree
-	fmt.Println(m)
+// runEach prints the report of each benchmark, continuing after failures.
+func runEach(ctx context.Context, chosen []benchmark, run func(benchmark) (*section, error)) error {
+	fmt.Println(thisMachine())
 	var failed []string
 	for _, one := range chosen {
 		fmt.Printf("\n== %s: %s\n", one.name, one.description)
-		s, err := one.run(ctx, b)
+		s, err := run(one)
+		if s != nil {
+			fmt.Print(s.markdown())
+		}
+		if ctx.Err() != nil {
+			return errors.New("interrupted")
+		}
 		if err != nil {
 			fmt.Fprintf(os.Stderr, "%s: %v\n", one.name, err)
 			failed = append(failed, one.name)
-			continue
-		}
-		s.name, s.description, s.command = one.name, one.description, b.commandToReproduce(strings.TrimSpace(s.flags+" "+one.name))
-		fmt.Print(s.markdown())
-		if saveResults {
-			if err := writeSection("RESULTS.md", s, m, at); err != nil {
-				return err
-			}
 		}
 	}
 	if len(failed) > 0 {
 		return fmt.Errorf("benchmarks failed: %s", strings.Join(failed, ", "))
 	}
 	return nil
+}
+
+// measureAll runs the chosen benchmarks on the working tree. saveResults updates RESULTS.md.
+func (b *bench) measureAll(ctx context.Context, chosen []benchmark, saveResults bool) error {
+	at := describeCommit() // before -write modifies the tree
+	return runEach(ctx, chosen, func(one benchmark) (*section, error) {
+		s, err := b.measure(ctx, one)
+		if err != nil || !saveResults {
+			return s, err
+		}
+		command := b.commandToReproduce(strings.TrimSpace(s.flags + " " + one.name))
+		return s, writeSection("RESULTS.md", one.name, fmt.Sprintf("`%s` at %s; %s.", command, at, thisMachine()), s)
+	})
+}
+
+// measure runs a benchmark in a new directory.
+func (b *bench) measure(ctx context.Context, one benchmark) (_ *section, err error) {
+	own := *b
+	if own.dir, err = makeReadableDir("fairlead-run"); err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(own.dir)
+	s, err := one.run(ctx, &own)
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
 }
 
 func (b *bench) commandToReproduce(name string) string {
@@ -193,29 +254,35 @@ func (b *bench) commandToReproduce(name string) string {
 	return fmt.Sprintf("make bench BENCH='%s -runs %d -sample %s %s'", c, b.runs, b.sampleDuration, name)
 }
 
-func benchmarksByName(args []string) ([]benchmark, error) {
-	if len(args) == 0 {
-		return slices.DeleteFunc(slices.Clone(benchmarks), func(b benchmark) bool { return b.name == "fault" }), nil
+// chooseBenchmarks returns the named benchmarks, or else the default ones.
+func chooseBenchmarks(names []string, comparing, writing bool) (chosen []benchmark, _ error) {
+	switch {
+	case comparing && slices.Contains(names, whollyLinked):
+		return nil, fmt.Errorf("cannot compare %s, which runs only the working tree's code; run it in a checkout of each commit", whollyLinked)
+	case len(names) > 0:
+	case comparing:
+		names = comparedByDefault
+	case writing:
+		return benchmarks, nil
+	default:
+		return slices.DeleteFunc(slices.Clone(benchmarks), func(one benchmark) bool { return slices.Contains(longRuns, one.name) }), nil
 	}
-	var chosen []benchmark
-	for _, a := range args {
-		found := false
-		for _, one := range benchmarks {
-			if one.name == a {
-				chosen, found = append(chosen, one), true
-			}
+	for _, name := range names {
+		i := slices.IndexFunc(benchmarks, func(one benchmark) bool { return one.name == name })
+		if i < 0 {
+			return nil, fmt.Errorf("unknown benchmark %q; run with -h to list them", name)
 		}
-		if !found {
-			return nil, fmt.Errorf("unknown benchmark %q; run with -h to list them", a)
-		}
+		chosen = append(chosen, benchmarks[i])
 	}
 	return chosen, nil
 }
 
 func usage() {
-	fmt.Fprintln(os.Stderr, "usage: go run . [FLAGS] [NAME]...   (no name: all except fault)")
+	fmt.Fprintln(os.Stderr, "usage: go run . [FLAGS] [NAME]...")
+	fmt.Fprintf(os.Stderr, "Without names: all except %s. With -write: all. With -base: %s.\n",
+		strings.Join(longRuns, " and "), strings.Join(comparedByDefault, ", "))
 	for _, one := range benchmarks {
-		fmt.Fprintf(os.Stderr, "  %-10s %s\n", one.name, one.description)
+		fmt.Fprintf(os.Stderr, "  %-12s %s\n", one.name, one.description)
 	}
 	flag.PrintDefaults()
 }

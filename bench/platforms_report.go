@@ -15,7 +15,7 @@ func platformsSection(ctx context.Context, all []*platform, up platformMemory, r
 	if err != nil {
 		return nil, err
 	}
-	t, memory := table{head: []string{"incident", "measure"}}, table{head: []string{"idle memory", "PSS", "by process name, in MiB"}}
+	t, memory := table{labels: 2, head: []string{"incident", "measure"}}, table{head: []string{"idle memory", "PSS", "by process name, in MiB"}}
 	memory.addRow("`fairlead up`", fmt.Sprintf("%.0f MiB", up.total), up.breakdown())
 	for _, p := range all {
 		t.head = append(t.head, p.name)

@@ -138,9 +138,14 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// build compiles a command in the given module directory and returns the binary's path.
+// build compiles one of the benchmarks' own commands in the given module directory, and returns the binary's path.
 func (b *bench) build(ctx context.Context, module, command string, flags ...string) (string, error) {
-	to := filepath.Join(b.dir, filepath.Base(command))
+	return buildInto(ctx, b.tools, module, command, flags...)
+}
+
+// buildInto is like build, but writes to dir. It keeps a binary that is already there.
+func buildInto(ctx context.Context, dir, module, command string, flags ...string) (string, error) {
+	to := filepath.Join(dir, filepath.Base(command))
 	if _, err := os.Stat(to); err == nil {
 		return to, nil
 	}

@@ -97,8 +97,11 @@ func (t *testbed) startFairlead(ctx context.Context) (*proxy, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := t.bench.startCluster(ctx,
-		"--https", https, "--no-https-redirect", "--tls-cert", t.certificate, "--tls-key", t.certificate)
+	if _, err := t.bench.buildFairlead(ctx); err != nil {
+		return nil, err
+	}
+	flags := t.bench.withFlag(flagNoHTTPSRedirect, "--https", https, "--tls-cert", t.certificate, "--tls-key", t.certificate)
+	c, err := t.bench.startCluster(ctx, flags...)
 	if err != nil {
 		return nil, err
 	}

@@ -67,7 +67,7 @@ func benchQueue(ctx context.Context, b *bench) (*section, error) {
 		}
 		peer, postgres, sqlite = append(peer, r), append(postgres, p), append(sqlite, s)
 	}
-	rates := table{head: []string{"queue", "store", "tasks per second"}}
+	rates := table{labels: 2, head: []string{"queue", "store", "tasks per second"}}
 	rates.addRow("River", "PostgreSQL", formatMedianRange(peer, "%.0f"))
 	rates.addRow("Fairlead", "PostgreSQL", formatMedianRange(postgres, "%.0f"))
 	rates.addRow("Fairlead", "SQLite", formatMedianRange(sqlite, "%.0f"))

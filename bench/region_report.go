@@ -12,7 +12,7 @@ import (
 func reportRegions(empty *regionResult, sizes []*regionResult) *section {
 	full := sizes[len(sizes)-1]
 	steady := full.steady
-	s := &section{first: true, tables: []table{regionTargets(empty, sizes), regionCosts(sizes), regionActivity(sizes), regionUnitCosts(full)}}
+	s := &section{tables: []table{regionTargets(empty, sizes), regionCosts(sizes), regionActivity(sizes), regionUnitCosts(full)}}
 	if full.spec.divisor > 1 {
 		s.notes = append(s.notes, fmt.Sprintf("**The real relay had 1/%d of its clients**, because the load generator and the servers did not fit on the machine together. "+
 			"Simulated relays stood for the others, so the leader had its full load. The relay's figures per client include its fixed costs.", full.spec.divisor))

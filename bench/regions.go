@@ -42,7 +42,7 @@ func benchRegions(ctx context.Context, b *bench) (*section, error) {
 	if err := r.startLoad(ctx, b, &cleanup); err != nil {
 		return nil, err
 	}
-	if err := r.measureShiftBack(ctx, &t); err != nil {
+	if err := r.measureShiftBack(ctx, b, &t); err != nil {
 		return nil, err
 	}
 	if err := r.measureSignal(ctx, b, &t); err != nil {
@@ -108,7 +108,7 @@ func peerHealth(v *view.Service) int {
 }
 
 // measureShiftBack evacuates eu, and measures its share during each step of the shift-back.
-func (r *twoRegions) measureShiftBack(ctx context.Context, t *table) error {
+func (r *twoRegions) measureShiftBack(ctx context.Context, b *bench, t *table) error {
 	const interval = 10 * time.Second
 	start := time.Now()
 	if _, err := r.eu.runCLI(ctx, "region", "failover", "start", "--region", "eu", "--reason", "benchmark", "--wait"); err != nil {
@@ -116,7 +116,8 @@ func (r *twoRegions) measureShiftBack(ctx context.Context, t *table) error {
 	}
 	for _, percent := range []int32{0, 10, 25, 50} {
 		if percent == 10 {
-			if _, err := r.eu.runCLI(ctx, "region", "failover", "restore", "--region", "eu", "--step-interval", interval.String(), "--no-wait"); err != nil {
+			restore := b.withFlag(flagRestoreNoWait, "region", "failover", "restore", "--region", "eu", "--step-interval", interval.String())
+			if _, err := r.eu.runCLI(ctx, restore...); err != nil {
 				return err
 			}
 		}

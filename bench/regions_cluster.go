@@ -98,7 +98,7 @@ func (r *twoRegions) startEU(ctx context.Context, b *bench, cleanup *cleanups) e
 	}
 	for role, args := range map[string][]string{
 		"gateway": {"--listen", c.gateway, "--host-listen", "127.0.0.1:0"},
-		"host":    {"--no-isolate", "--port-range", "20000-25999"},
+		"host":    b.withFlag(flagNoIsolate, "--port-range", "20000-25999"),
 		"agent":   {"--xds", r.xds},
 	} {
 		token, err := c.runCLI(ctx, "token", "create", "--role", role)

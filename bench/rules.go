@@ -191,7 +191,7 @@ func benchRouteHealth(ctx context.Context, b *bench) (*section, error) {
 			return nil, err
 		}
 	}
-	t := table{head: []string{"client", "control plane", "failed in the first 15 s", "afterwards", "target", "other routes' share on the two instances", "met"}}
+	t := table{labels: 2, head: []string{"client", "control plane", "failed in the first 15 s", "afterwards", "target", "other routes' share on the two instances", "met"}}
 	for i, state := range states {
 		if state == "stopped" {
 			bed.fleet.process.kill()

@@ -147,7 +147,7 @@ func (p *fanoutProcesses) measureFailures(n int) (p99, p999, bytesSent, cpuSecon
 
 // benchViews measures how fast view changes reach many subscribers.
 func benchViews(ctx context.Context, b *bench) (*section, error) {
-	program, err := b.build(ctx, ".", "./fanout")
+	program, err := b.buildFromSource(ctx, "bench", "./fanout")
 	if err != nil {
 		return nil, err
 	}

@@ -20,7 +20,7 @@ case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   smoke) need=("${integration[@]}" "${kubernetes[@]}" weed) ;;
   all) need=("${integration[@]}" buildah sqlite3 redis-server npm gunicorn django-admin musl-gcc caddy h2spec coredns "${consul[@]}" "${cloud[@]}") ;;
-  bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik consul nomad dnsperf coredns envoy busybox "${kubernetes[@]}" "${containers[@]}") ;;
+  bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik consul nomad dnsperf coredns envoy busybox weed h2spec curl python3 "${kubernetes[@]}" "${containers[@]}") ;;
   region) need=("${integration[@]}" chromium npm) ;;
   scenarios) need=(postgres unshare runc docker-registry busybox "${kubernetes[@]}") ;;
   conformance) need=(python3 unshare ip) ;;

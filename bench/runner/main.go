@@ -1,10 +1,11 @@
-// Command runner lets a benchmark act as an instance. It serves HTTP on $PORT. POST /run executes the JSON
-// list of arguments in the body, and responds with the output. GET /hold?to=HOST:PORT&n=N opens N connections,
-// makes a request on each, and keeps them.
+// Command runner lets a benchmark act as an instance. It serves HTTP on $PORT at $LISTEN_IP, by default 127.0.0.1.
+// POST /run executes the JSON list of arguments in the body, and responds with the output.
+// GET /hold?to=HOST:PORT&n=N opens N connections, makes a request on each, and keeps them.
 package main
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"log"
@@ -44,5 +45,5 @@ func main() {
 			}
 		}
 	})
-	log.Fatal(http.ListenAndServe(":"+os.Getenv("PORT"), nil))
+	log.Fatal(http.ListenAndServe(cmp.Or(os.Getenv("LISTEN_IP"), "127.0.0.1")+":"+os.Getenv("PORT"), nil))
 }
