@@ -9,7 +9,7 @@ runs:
     - uses: actions/setup-node@v7
       with:
         node-version: 26
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
     # With cgroup v2, a kubelet can use controllers only if the root cgroup has no processes.
