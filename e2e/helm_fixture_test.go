@@ -42,7 +42,7 @@ control:
   replicas: 2
   serviceAccountAnnotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::123456789012:role/fairlead"}
 relay: {replicas: 1}
-gateway: {shutdownDelaySeconds: 3, tlsSecret: tls, localNetworks: [0.0.0.0/0]}
+gateway: {shutdownDelaySeconds: 3, tlsSecret: tls, httpsRedirect: false, localNetworks: [0.0.0.0/0]}
 agent: {tokensSecret: tokens}
 manifests:
 - {apiVersion: fairlead.dev/v1, kind: IdentityBinding, metadata: {name: first}, spec: {caller: batch, awsRole: "arn:aws:iam::123456789012:role/batch"}}

@@ -44,6 +44,28 @@ func TestHTTPS_CertificateFiles(t *testing.T) {
 	w.wantHTTP2(addr, "shop.localhost")
 }
 
+func TestHTTPS_RedirectsToThePortOfALoadBalancer(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	cert, key := tlstest.Files(t, time.Hour, "shop.example.test")
+	w.up("--min-ready", "100ms", "--https", porttest.Free(t), "--https-port", "443", "--https-redirect=true", "--tls-cert", cert, "--tls-key", key)
+	const url = "https://shop.example.test/"
+	if out := w.must("deploy", "shop", "--host-name", "shop.example.test", "--", testapp).stdout; !strings.Contains(out, url) {
+		t.Errorf("deploy did not print %s:\n%s", url, out)
+	}
+
+	request, _ := http.NewRequest(http.MethodGet, "http://"+w.gateway, nil)
+	request.Host = "shop.example.test"
+	response, err := http.DefaultTransport.RoundTrip(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer response.Body.Close()
+	if got := response.Header.Get("Location"); got != url {
+		t.Errorf("plain HTTP got %s with the location %q, want %s", response.Status, got, url)
+	}
+}
+
 // awaitReason waits until a command's JSON output about a service contains a reason code.
 func (w *fixture) awaitReason(command, service, reason string) {
 	w.t.Helper()

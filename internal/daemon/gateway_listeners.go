@@ -57,7 +57,7 @@ func newCertificateManager(o options.Listeners, cfg https.Config, acmeCfg https.
 func (g *gatewayRole) configureListeners(cfg enroll.Config, o options.Listeners, dir string) (gateway.ListenerConfig, error) {
 	out := gateway.ListenerConfig{
 		Internal: o.InternalListen, Peer: o.PeerListen, HTTPS: o.HTTPS, Redirect: o.RedirectsToHTTPS(), ProxyProtocol: o.ProxyProtocol,
-		LocalNetworks: o.LocalNetworks, Listen: keptSockets.listen,
+		HTTPSPort: int(o.HTTPSPort), LocalNetworks: o.LocalNetworks, Listen: keptSockets.listen,
 	}
 	if o.HTTPS == "" {
 		return out, nil
@@ -66,7 +66,7 @@ func (g *gatewayRole) configureListeners(cfg enroll.Config, o options.Listeners,
 	g.acmeConn.Dial = controlDialOptions(g.keys, cfg.Servers)
 	log := g.p.log.With("component", "https")
 	certs, err := newCertificateManager(o,
-		https.Config{Hosts: func() map[string]string { return g.gateway.PublicHosts() }, Log: log},
+		https.Config{Port: o.HTTPSPort, Hosts: func() map[string]string { return g.gateway.PublicHosts() }, Log: log},
 		https.ACMEConfig{Dir: filepath.Join(dir, "certificates"), Storage: https.NewACMEStorage(&g.acmeConn), Log: log})
 	if err != nil {
 		return out, err

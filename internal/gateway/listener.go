@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -52,6 +53,8 @@ type ListenerConfig struct {
 	// HTTPS, if set, is the TLS address. It requires Certificates.
 	HTTPS        string
 	Certificates Certificates
+	// HTTPSPort, if set, is the port at which clients reach HTTPS, through a load balancer.
+	HTTPSPort int
 	// Redirect sends public HTTP requests to HTTPS if their host name has a certificate.
 	Redirect bool
 	// ProxyProtocol lets trusted proxies send a PROXY header to the HTTP and HTTPS listeners.
@@ -118,7 +121,7 @@ func (s *Listeners) Serve(srv *http.Server, wrap func(l net.Listener, name strin
 	if addr, ok := s.Addr(HTTPSListener).(*net.TCPAddr); ok {
 		stop := s.cfg.Certificates.Start(addr)
 		defer stop()
-		srv.Handler = s.interceptPlainHTTP(srv.Handler, addr.Port)
+		srv.Handler = s.interceptPlainHTTP(srv.Handler, cmp.Or(s.cfg.HTTPSPort, addr.Port))
 	}
 	errs := make(chan error, len(s.listeners))
 	for kind, l := range s.listeners {

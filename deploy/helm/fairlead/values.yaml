@@ -93,6 +93,8 @@ gateway:
   drainSeconds: 30
   # A Secret of type kubernetes.io/tls. It enables HTTPS on port 443 of the Service.
   tlsSecret: ""
+  # Whether plain HTTP is redirected for the certificate's host names. Turn it off behind a load balancer that ends TLS.
+  httpsRedirect: true
   # Networks whose clients may use built-in names, such as NAME.localhost and those from the agents' DNS. Include no
   # address from which nodes or load balancers forward outside connections without naming the client.
   localNetworks: []

@@ -13,6 +13,7 @@ type Listeners struct {
 	TCPPorts       []Range `name:"tcp-ports" placeholder:"FIRST-LAST" help:"Ports or ranges that services may take with 'fairlead expose --tcp-port'. Default: none, but 1024-19999 under 'fairlead up' if the gateway listens only on loopback."`
 	HTTPS          string  `placeholder:"ADDR" help:"Listen address for HTTPS, such as :443. Requires --tls-cert or --acme-email."`
 	HTTPSRedirect  *bool   `name:"https-redirect" negatable:"" help:"Redirect HTTP requests to HTTPS if their host name has a certificate. Default: on with --https."`
+	HTTPSPort      uint16  `name:"https-port" placeholder:"PORT" help:"Port for redirects and URLs, if a load balancer maps it to --https. Default: that of --https."`
 
 	TLSCerts   []string `name:"tls-cert" sep:"none" placeholder:"FILE" help:"PEM certificate chain, reloaded when it changes. May be repeated."`
 	TLSKeys    []string `name:"tls-key" sep:"none" placeholder:"FILE" help:"PEM private key for each --tls-cert, in the same order."`
@@ -49,6 +50,8 @@ func (l Listeners) Check(proxy Proxy) error {
 		return errors.New("--https requires --acme-email, or --tls-cert and --tls-key")
 	case l.HTTPS == "" && (hasCertificates || l.RedirectsToHTTPS()):
 		return errors.New("--tls-cert, --acme-email and --https-redirect require --https ADDR")
+	case l.HTTPS == "" && l.HTTPSPort != 0:
+		return errors.New("--https-port requires --https ADDR")
 	case slices.ContainsFunc(l.TCPPorts, func(r Range) bool { return r.Last > 65535 }):
 		return errors.New("--tcp-ports must be between 1 and 65535")
 	case l.PeerAdvertise != "" && l.PeerListen == "":

@@ -3,6 +3,7 @@
 package https
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"log/slog"
@@ -25,6 +26,8 @@ const refreshInterval = time.Second
 
 // Config configures a [Manager].
 type Config struct {
+	// Port, if set, is reported instead of the listener's.
+	Port uint16
 	// Files take precedence over ACME. The first is also used for names that have no certificate.
 	Files []KeyPair
 	// ACME, if set, obtains certificates for the host names that Files do not cover.
@@ -68,7 +71,7 @@ func (m *Manager) Start(addr *net.TCPAddr) (stop func()) {
 	if m.cfg.ACME != nil {
 		m.cfg.ACME.Start(addr)
 	}
-	m.setPort(uint16(addr.Port))
+	m.setPort(cmp.Or(m.cfg.Port, uint16(addr.Port)))
 	m.Refresh()
 	ctx, cancel := context.WithCancel(context.Background())
 	var polling sync.WaitGroup

@@ -37,7 +37,8 @@ spec:
         {{- end }}
         {{- if $values.tlsSecret }}
         - --https=:8443
-        - --no-https-redirect
+        - --https-port=443
+        - --https-redirect={{ $values.httpsRedirect }}
         - --tls-cert=/etc/fairlead/tls/tls.crt
         - --tls-key=/etc/fairlead/tls/tls.key
         {{- end }}
