@@ -8,7 +8,7 @@ trap 'rm -r "$work"' EXIT
 cd "$work"
 
 : >"$lib/LICENSES.txt"
-for package in preact@10.29.8 htm@3.1.1 uplot@1.6.32; do
+for package in preact@11.3.0 htm@3.1.1 uplot@1.6.32; do
   mkdir "${package%@*}"
   tar -xzf "$(npm pack --silent "$package")" --strip-components 1 -C "${package%@*}"
   { printf '%s\n\n' "$package"; cat "${package%@*}/LICENSE"; printf '\n\n'; } >>"$lib/LICENSES.txt"
@@ -16,8 +16,8 @@ done
 
 # Browsers cannot resolve bare module names, and the source maps are not shipped.
 module() { sed -e 's|from"preact"|from"./preact.js"|' -e '/^\/\/# sourceMappingURL/d' "$1" >"$lib/$2"; }
-module preact/dist/preact.module.js preact.js
-module preact/hooks/dist/hooks.module.js hooks.js
+module preact/dist/preact.mjs preact.js
+module preact/hooks/dist/hooks.mjs hooks.js
 module htm/dist/htm.module.js htm.js
 cp uplot/dist/uPlot.iife.min.js "$lib/uplot.js"
 cp uplot/dist/uPlot.min.css "$lib/uplot.css"
