@@ -7,7 +7,7 @@
     <dependency>
       <groupId>io.grpc</groupId>
       <artifactId>grpc-xds</artifactId>
-      <version>1.76.0</version>
+      <version>1.86.0</version>
     </dependency>
   </dependencies>
 </project>

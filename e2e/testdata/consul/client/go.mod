@@ -2,7 +2,7 @@ module github.com/fairlead-platform/fairlead/e2e/testdata/consul/client
 
 go 1.27.0
 
-require github.com/hashicorp/consul/api v1.34.5
+require github.com/hashicorp/consul/api v1.35.0
 
 require (
 	github.com/armon/go-metrics v0.4.1 // indirect
