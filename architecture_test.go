@@ -27,6 +27,9 @@ func TestMain(m *testing.M) {
 var allowed = map[string]string{
 	"view": "", "api/fairlead": "", "base": "", "mtls": "base", "console": "base", "schema": "base", "store": "base", "bucket": "base",
 
+	// Its steps must not follow the current types of the records that they convert.
+	"migrate": "base bucket schema",
+
 	// The data plane. The region signal may be read from a bucket.
 	"stream":   "base schema bucket",
 	"resolver": "base schema stream",
@@ -42,11 +45,11 @@ var allowed = map[string]string{
 	"discovery": framework + " stream " + workloadTypes,
 	"region":    framework + " stream deploy",
 	"access":    framework + " stream deploy discovery",
-	"backup":    framework + " stream deploy discovery access region",
-	"api":       framework + " stream deploy discovery access region backup",
-	"daemon":    framework + " stream deploy discovery access region backup api console gateway agent relay prober host",
+	"backup":    framework + " stream deploy discovery access region migrate",
+	"api":       framework + " stream deploy discovery access region migrate backup",
+	"daemon":    framework + " stream deploy discovery access region migrate backup api console gateway agent relay prober host",
 
-	"cli": "base schema bucket stream agent host prober/netprobe console backup/backupfile daemon/options " +
+	"cli": "base schema bucket stream agent host prober/netprobe console migrate backup/backupfile daemon/options " +
 		"deploy/manifest deploy/compose deploy/exposure deploy/image deploy/sourcedir " + workloadTypes,
 }
 

@@ -82,7 +82,7 @@ type Restore struct {
 	// are restored in place of the backup's records.
 	Staged store.Store
 
-	file      *backupfile.File
+	file      *currentFormat
 	ca        *identity.ImportedCA
 	secretKey []byte
 	jobNames  map[string]bool
@@ -102,7 +102,11 @@ type Restore struct {
 }
 
 // Verify reads a whole backup. It changes nothing.
-func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) {
+func Verify(ctx context.Context, original *backupfile.File) (*Restore, error) {
+	file, err := inCurrentFormat(ctx, original)
+	if err != nil {
+		return nil, err
+	}
 	r := &Restore{
 		file: file, Staged: memory.Open(memory.Options{}),
 		numbers: map[string][sha256.Size]byte{}, peerRemovals: map[string]bool{}, members: map[store.Key]bool{},
@@ -159,6 +163,9 @@ func Verify(ctx context.Context, file *backupfile.File) (_ *Restore, err error) 
 	}
 	return r, nil
 }
+
+// SecretKey returns the content of the backup's secret key file, if it has one.
+func (r *Restore) SecretKey() []byte { return r.secretKey }
 
 // Check returns an error if the backup must not be restored to t. It changes nothing.
 func (r *Restore) Check(ctx context.Context, t Target) error {

@@ -85,7 +85,7 @@ func (a *agentRole) open(joinLocally func(*enroll.Enroller) error) error {
 	}
 	// The lock reveals two agents that share a directory by mistake. A pod that replaces another on its node
 	// does so on purpose. It can: they have the same key, and the view cache admits one writer at a time.
-	a.lock, err = lockRoleDir(a.dir)
+	a.lock, err = a.p.lockRoleDir(identity.Agent, a.dir)
 	if err != nil && (!errors.Is(err, fsutil.ErrLocked) || !strings.HasPrefix(a.opts.Attest.Method, "kubernetes:")) {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/backup"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/postgres"
@@ -46,6 +47,10 @@ func (Roles) Restore(ctx context.Context, o options.Restore) (backupfile.Summary
 	}
 	c := &controlRole{p: p, opts: o.ControlPlane, region: string(o.Region), store: r.Staged}
 	err = errors.Join(c.restore(ctx, r, o.Replace), c.runClosers())
+	if migrated := r.Migration(); err == nil && migrated != nil {
+		p.log.Warn("migrated the backup's records; the file is unchanged", "from_format", r.DataFormat, "converted", migrated.Written)
+		p.logMigrationWarnings(*migrated)
+	}
 	if errors.Is(err, store.ErrInUse) || errors.Is(err, fsutil.ErrLocked) {
 		err = backup.Refuse(backup.ReasonInUse, "stop every control-plane replica first, and leave the other roles running",
 			"cannot restore while the control plane is running: %v", err)
@@ -57,6 +62,12 @@ func (Roles) Restore(ctx context.Context, o options.Restore) (backupfile.Summary
 func (c *controlRole) restore(ctx context.Context, r *backup.Restore, replace bool) error {
 	if err := checkControlData(c.p.Data, c.opts.Store); err != nil {
 		return err
+	}
+	// A restore reads the store that it replaces, for what was revoked since the backup.
+	if replace {
+		if err := c.migrateStore(ctx, r.SecretKey()); err != nil {
+			return err
+		}
 	}
 	restorer, err := openRestorer(ctx, c.p.Data, c.opts.Store)
 	if err != nil {
@@ -79,7 +90,7 @@ func (c *controlRole) restore(ctx context.Context, r *backup.Restore, replace bo
 	if err := c.claimBucket(ctx, r.CA); err != nil {
 		return err
 	}
-	lock, err := lockRoleDir(filepath.Join(c.p.Data, dirControl))
+	lock, err := c.p.lockRoleDir(identity.Control, filepath.Join(c.p.Data, dirControl))
 	if err != nil {
 		return err
 	}

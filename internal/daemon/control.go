@@ -123,8 +123,11 @@ func (c *controlRole) open(ctx context.Context, apiAddr string) error {
 	if err := c.openS3Bucket(ctx); err != nil {
 		return err
 	}
+	if err := c.migrateStoreAndCA(ctx); err != nil {
+		return err
+	}
 	// The lock protects everything opened below.
-	lock, err := lockRoleDir(filepath.Join(c.p.Data, dirControl))
+	lock, err := c.p.lockRoleDir(identity.Control, filepath.Join(c.p.Data, dirControl))
 	if err != nil {
 		return err
 	}

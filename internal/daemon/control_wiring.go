@@ -54,6 +54,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/migrate"
 	"github.com/fairlead-platform/fairlead/internal/region/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -166,7 +167,7 @@ func (c *controlRole) wireComponents() {
 	})
 	c.discovery = engine.New(engine.Config{
 		Region: c.region, Retention: retention, OnUnlisted: c.unlisted.Record,
-		Store: diskReportingStore{c.store, c.rawStore}, Bucket: c.bucket,
+		Store: diskReportingStore{c.store, c.rawStore}, Bucket: migrate.Bucket(c.bucket),
 		Publisher: watch, Acks: tracker, Logger: c.p.log.With("component", "discovery"), Metrics: c.p.ops.Registry(),
 		Revocations: c.revoked.List, Federation: &c.federation, Gateways: c.gateways.States, OnDeadlock: c.handleDeadlock,
 		Sources: func(l engine.Leader) []source.Source {
@@ -235,7 +236,7 @@ func (c *controlRole) wireComponents() {
 	c.api = api.New(api.Config{
 		Audit: c.audit, AuditLog: c.auditLog, Backups: c.newBackupSource(),
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
-		Store: c.db, Keyring: c.keyring, Bucket: c.bucket, Hosts: c.hosts, Gateways: gatewayLister{c}, Logs: c.hosts, Usage: c.hosts, Jobs: c.jobs,
+		Store: c.db, Keyring: c.keyring, Bucket: migrate.Bucket(c.bucket), Hosts: c.hosts, Gateways: gatewayLister{c}, Logs: c.hosts, Usage: c.hosts, Jobs: c.jobs,
 		Leader: leaderStatus, StoreOutage: storeOutage, Sessions: c.hosts, BindVolumes: c.deploy.BindOneOffVolumes,
 		Discovery: c.discovery, Views: subscriberStatus{c.views.Inspector, c.views.Acks}, Diagnostics: c.discovery, Registry: leases,
 		CachedServices: c.deploy.Services, Published: c.discovery, ConsoleLink: c.consoleLink, GatewayURL: c.opts.GatewayURL,

@@ -28,7 +28,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/agent/proxy"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
-	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/attest"
@@ -37,6 +36,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/migrate"
 )
 
 // Roles has one method for each server command of the CLI, such as `fairlead gateway`.
@@ -69,7 +69,7 @@ func (p *process) listensOn(target netip.AddrPort) bool {
 }
 
 func newProcess(p options.Process) (*process, error) {
-	if err := dataformat.CheckDataDir(p.Data); err != nil {
+	if err := migrate.CheckDataDir(p.Data); err != nil {
 		return nil, dataDirError(p.Data, err)
 	}
 	setGCPercent(gcPercent)
@@ -300,8 +300,8 @@ func (p *process) roleDir(role identity.Role, name string) string {
 // openKeys initializes a role's directory and opens its keystore. If replaceCorrupt is set, a corrupt
 // identity is discarded; set it only if the role can rejoin without an operator.
 func openKeys(p *process, dir string, role identity.Role, replaceCorrupt bool) (*identity.Keystore, error) {
-	if err := dataformat.InitRoleDir(dir); err != nil {
-		return nil, dataDirError(dir, err)
+	if err := p.initRoleDir(role, dir); err != nil {
+		return nil, err
 	}
 	opts := []identity.KeystoreOption{identity.ForRole(role)}
 	if replaceCorrupt {

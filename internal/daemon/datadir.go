@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/standby"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/postgres"
@@ -40,7 +41,7 @@ func dataDirError(dir string, err error) error {
 }
 
 // checkControlData fails if the store URL is invalid, another control process is using the data
-// directory, or the embedded store has an unsupported format. It modifies nothing.
+// directory, or the embedded store has a newer format. It modifies nothing.
 func checkControlData(dataDir, storeURL string) error {
 	if err := postgres.CheckURL(storeURL); err != nil {
 		return err
@@ -56,9 +57,9 @@ func checkControlData(dataDir, storeURL string) error {
 }
 
 // lockRoleDir initializes a role's directory and locks it until the returned file is closed.
-func lockRoleDir(dir string) (*os.File, error) {
-	if err := dataformat.InitRoleDir(dir); err != nil {
-		return nil, dataDirError(dir, err)
+func (p *process) lockRoleDir(role identity.Role, dir string) (*os.File, error) {
+	if err := p.initRoleDir(role, dir); err != nil {
+		return nil, err
 	}
 	f, err := fsutil.LockPIDFile(filepath.Join(dir, fileLock))
 	return f, dataDirError(dir, err)

@@ -61,7 +61,7 @@ func TestRoles_RejectIncompatibleDataDirUnchanged(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for path, content := range map[string]string{"control/format": "1\n", "host/a/lock": "", "relay/a/format": "99\n"} {
+			for path, content := range map[string]string{"control/format": "0\n", "host/a/lock": "", "relay/a/format": "99\n"} {
 				data := tempDataDir(t)
 				if err := os.CopyFS(data, fstest.MapFS{path: {Data: []byte(content)}}); err != nil {
 					t.Fatal(err)
@@ -88,7 +88,7 @@ func TestControl_ChecksFormatOfRestoredDatabase(t *testing.T) {
 		if err := errors.Join(err, db.Close()); err != nil {
 			t.Fatal(err)
 		}
-		if version == dataformat.Version {
+		if version <= dataformat.Version {
 			run(t, controlRunner(options.ControlPlane{}), data).waitFor("control is up")
 		} else {
 			requireRejectedUnchanged(t, controlRunner(options.ControlPlane{}), data)

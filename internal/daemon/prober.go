@@ -32,7 +32,7 @@ func openProber(p *process, cfg enroll.Config, zone string) (*proberRole, error)
 		return nil, err
 	}
 	// Two probers with the same name would keep replacing each other's stream.
-	if r.lock, err = lockRoleDir(dir); err != nil {
+	if r.lock, err = p.lockRoleDir(identity.Prober, dir); err != nil {
 		return nil, err
 	}
 	r.conns.Options = dialOptions(r.keys, identity.Control)

@@ -54,7 +54,7 @@ func openRelay(p *process, o options.Relay) (*relayRole, error) {
 	if r.keys, err = openKeys(p, dir, identity.Relay, false); err != nil {
 		return nil, err
 	}
-	if r.lock, err = lockRoleDir(dir); err != nil {
+	if r.lock, err = p.lockRoleDir(identity.Relay, dir); err != nil {
 		return nil, err
 	}
 	if r.revoked, err = p.openRevocations(identity.Relay, dir); err != nil {

@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/bucket"
+	"github.com/fairlead-platform/fairlead/internal/migrate"
 )
 
 // Reasons of the [errcode.Invalid] errors that this package returns.
@@ -29,8 +30,9 @@ const (
 )
 
 // Visitor receives the contents of a backup. All fields are optional. An error ends the reading, and
-// is returned unchanged.
+// is returned unchanged. The documents are in the data format that the manifest names.
 type Visitor struct {
+	Manifest func(Manifest) error
 	Document func(Document) error
 	Keys     func(Keys) error
 	Blob     func(name string, content io.Reader) error
@@ -146,15 +148,18 @@ func (r *reader) readManifest() error {
 	if err := json.NewDecoder(r.archive).Decode(m); err != nil {
 		return err
 	}
-	if m.DataFormat != dataformat.Version {
+	if migrate.Check(m.DataFormat) != nil {
 		return stop(invalid(ReasonDataFormat, "restore it with the Fairlead version that made it",
-			"the backup has data format %d (Fairlead %.40q), but this binary requires format %d", m.DataFormat, m.Version, dataformat.Version))
+			"the backup has data format %d (Fairlead %.40q), but this binary reads formats up to %d", m.DataFormat, m.Version, dataformat.Version))
 	}
 	// The incarnation becomes part of names in the bucket.
 	if !identifier.MatchString(m.ID) || !identifier.MatchString(m.Incarnation) {
 		return errors.New("the manifest has an invalid ID or incarnation")
 	}
-	return nil
+	if r.visitor.Manifest == nil {
+		return nil
+	}
+	return stop(r.visitor.Manifest(*m))
 }
 
 func (r *reader) readDocuments() error {

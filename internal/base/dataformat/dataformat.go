@@ -16,7 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 )
 
-// Version is the only format that this binary reads and writes.
+// Version is the format that this binary writes. Package migrate converts earlier ones to it.
 const Version = 3
 
 // MarkerFile names the file in each role's data directory that records its format version.
@@ -25,29 +25,20 @@ const MarkerFile = "format"
 // ErrIncompatible reports data in a format other than Version.
 var ErrIncompatible = errors.New("incompatible data format")
 
-// Check returns an error that wraps ErrIncompatible unless version is supported.
+// ErrNoMarker reports a role's directory that has state, but no MarkerFile. It wraps ErrIncompatible.
+var ErrNoMarker = fmt.Errorf("%w: the directory has no marker", ErrIncompatible)
+
+// Check returns an error that wraps ErrIncompatible unless version is the current one.
 func Check(version int) error {
 	if version == Version {
 		return nil
 	}
 	age, action := "a newer", "upgrade this binary"
 	if version < Version {
-		age, action = "an older", "there is no migration, so start with empty storage, "+
-			"rejoin hosts and other components with new tokens and deploy your services again"
+		age, action = "an older", "start the role that owns the data, which migrates it"
 	}
 	return fmt.Errorf("%w: %s Fairlead wrote version %d, but this one requires version %d. Nothing was changed; %s",
 		ErrIncompatible, age, version, Version, action)
-}
-
-// CheckDataDir checks the format version of each role's subdirectory of dataDir, without modifying
-// anything. It skips unreadable ones, which may belong to other users' processes.
-func CheckDataDir(dataDir string) error {
-	for _, dir := range RoleDirs(dataDir) {
-		if err := checkRoleDir(filepath.Join(dataDir, dir)); errors.Is(err, ErrIncompatible) {
-			return err
-		}
-	}
-	return nil
 }
 
 // RoleDirs lists the roles' subdirectories of dataDir, such as "control" and "host/a".
@@ -62,7 +53,11 @@ func RoleDirs(dataDir string) (all []string) {
 // InitRoleDir checks the format version of the directory in which a role keeps its state. If it is
 // new, InitRoleDir creates it and writes MarkerFile. Call it before writing anything else there.
 func InitRoleDir(dir string) error {
-	if err := checkRoleDir(dir); !errors.Is(err, fs.ErrNotExist) {
+	version, err := ReadMarker(dir)
+	if err == nil {
+		return Check(version)
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -85,23 +80,22 @@ func hasState(dir string) bool {
 	})
 }
 
-// checkRoleDir verifies dir's data format version. It returns fs.ErrNotExist if dir is unused.
-func checkRoleDir(dir string) error {
+// ReadMarker returns the format version of a role's directory. It returns fs.ErrNotExist if dir is unused.
+func ReadMarker(dir string) (int, error) {
 	// Look for state before reading the marker: a concurrent first start writes the marker first.
 	used := hasState(dir)
 	marker := filepath.Join(dir, MarkerFile)
 	content, err := os.ReadFile(marker)
 	if used && errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: %s is missing, so either an older Fairlead wrote this data or the file "+
-			"was deleted. Nothing was changed; restore the file if it was deleted", ErrIncompatible, marker)
+		return 0, fmt.Errorf("%w: %s is missing. Nothing was changed; restore the file", ErrNoMarker, marker)
 	}
 	if err != nil {
-		return err
+		return 0, err
 	}
 	version, err := strconv.Atoi(strings.TrimSpace(string(content)))
 	if err != nil {
-		return fmt.Errorf("%w: %s should contain only the format version number (%d for data written by "+
+		return 0, fmt.Errorf("%w: %s should contain only the format version number (%d for data written by "+
 			"this version of Fairlead); correct it or restore it from a backup", ErrIncompatible, marker, Version)
 	}
-	return Check(version)
+	return version, nil
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/migrate"
 )
 
 const (
@@ -134,7 +135,7 @@ func checkDataDir(r *report, dir string) {
 	case err != nil:
 		r.fail("disk", "DataDirectoryUnreadable", fmt.Sprintf("Cannot read the data directory: %v.", err), ownerHint)
 	default:
-		if err := dataformat.CheckDataDir(dir); err != nil {
+		if err := migrate.CheckDataDir(dir); err != nil {
 			r.fail("disk", "IncompatibleData", err.Error(), "Run the version of Fairlead that wrote the data.")
 		}
 		checkDisk(r, dir)

@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
-var errRestoring = fmt.Errorf("%w by `fairlead cluster restore`", store.ErrInUse)
+var errRestoring = fmt.Errorf("%w by `fairlead cluster restore`, or by a migration", store.ErrInUse)
 
 // holdOpen takes a shared lock for the life of the session, which excludes a Restorer.
 func (db *database) holdOpen(ctx context.Context, conn *pgx.Conn) error {
@@ -150,16 +150,18 @@ func (r *Restorer) Replace(ctx context.Context, s store.Snapshot) error {
 	if err := r.db.createSchema(ctx, r.conn); err != nil {
 		return fmt.Errorf("cannot create the schema: %w", classifyError(err))
 	}
-	return classifyError(pgx.BeginFunc(ctx, r.conn, func(tx pgx.Tx) error {
-		// Unlike setval, restarting a sequence is undone by a rollback.
-		if _, err := tx.Exec(ctx, fmt.Sprintf(r.db.queries.reset, s.Sequence+1)); err != nil {
-			return err
-		}
-		if _, err := tx.Exec(ctx, r.db.queries.resetMetadata, s.Incarnation, s.Sequence); err != nil {
-			return err
-		}
-		return r.copyDocuments(ctx, tx, s)
-	}))
+	return classifyError(pgx.BeginFunc(ctx, r.conn, func(tx pgx.Tx) error { return r.replaceContent(ctx, tx, s) }))
+}
+
+func (r *Restorer) replaceContent(ctx context.Context, tx pgx.Tx, s store.Snapshot) error {
+	// Unlike setval, restarting a sequence is undone by a rollback.
+	if _, err := tx.Exec(ctx, fmt.Sprintf(r.db.queries.reset, s.Sequence+1)); err != nil {
+		return err
+	}
+	if _, err := tx.Exec(ctx, r.db.queries.resetMetadata, s.Incarnation, s.Sequence); err != nil {
+		return err
+	}
+	return r.copyDocuments(ctx, tx, s)
 }
 
 func (r *Restorer) copyDocuments(ctx context.Context, tx pgx.Tx, s store.Snapshot) error {

@@ -25,6 +25,9 @@ const minServerVersion = 130000
 // database opens connections, and verifies that each reaches the same store with durable settings.
 // It is safe for concurrent use once Open has returned.
 type database struct {
+	// migrating omits the shared lock, which would keep another process from migrating the store.
+	migrating bool
+
 	options     Options
 	config      *pgxpool.Config
 	queries     queries
@@ -84,7 +87,7 @@ func (db *database) connect(ctx context.Context) (*pgx.Conn, error) {
 		return nil, err
 	}
 	connected.Store(true)
-	if err = db.prepareSession(ctx, conn); err == nil {
+	if err = db.prepareSession(ctx, conn); err == nil && !db.migrating {
 		err = db.holdOpen(ctx, conn)
 	}
 	if err != nil {

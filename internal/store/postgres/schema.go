@@ -19,12 +19,20 @@ type metadata struct {
 	sequence      uint64 // sequence number of the newest commit
 }
 
-// verifyMetadata reads the metadata and applies checkMetadata.
-func (db *database) verifyMetadata(ctx context.Context, conn *pgx.Conn) (metadata, error) {
+func (db *database) readMetadata(ctx context.Context, conn *pgx.Conn) (metadata, error) {
 	var meta metadata
 	err := conn.QueryRow(ctx, db.queries.getMetadata).Scan(&meta.formatVersion, &meta.incarnation, &meta.sequence)
 	if err != nil {
 		return meta, fmt.Errorf("cannot read the metadata of schema %s: %w", db.queries.schema, err)
+	}
+	return meta, nil
+}
+
+// verifyMetadata reads the metadata and applies checkMetadata.
+func (db *database) verifyMetadata(ctx context.Context, conn *pgx.Conn) (metadata, error) {
+	meta, err := db.readMetadata(ctx, conn)
+	if err != nil {
+		return meta, err
 	}
 	return meta, db.checkMetadata(meta)
 }

@@ -51,26 +51,28 @@ type queries struct {
 	insertCommits, insertChanges, deleteDocuments, putDocuments       string
 	findPrunableByAge, findPrunableBySize, pruneChanges, pruneCommits string
 	setNewestSequence, setPrunedThrough, incrementRecoveries          string
-	scan, isEmpty, reset, resetMetadata                               string
+	scan, isEmpty, reset, resetMetadata, beginMigration               string
 
 	channel                    string // for commit notifications
 	writeLockKey, pruneLockKey int64  // advisory lock keys
 	schemaLockKey, openLockKey int64
+	migrateLockKey             int64
 	begin, lock, tryLock       string
 }
 
 func queriesFor(schema string) queries {
 	qualify := strings.NewReplacer("{s}", pgx.Identifier{schema}.Sanitize()).Replace
 	return queries{
-		schema:        schema,
-		channel:       "fairlead_" + schema,
-		writeLockKey:  lockKey(schema, "commit"),
-		pruneLockKey:  lockKey(schema, "prune"),
-		schemaLockKey: lockKey(schema, "schema"),
-		openLockKey:   lockKey(schema, "open"),
-		begin:         `BEGIN ISOLATION LEVEL READ COMMITTED`,
-		lock:          `SELECT pg_advisory_xact_lock($1)`,
-		tryLock:       `SELECT pg_try_advisory_xact_lock($1)`,
+		schema:         schema,
+		channel:        "fairlead_" + schema,
+		writeLockKey:   lockKey(schema, "commit"),
+		pruneLockKey:   lockKey(schema, "prune"),
+		schemaLockKey:  lockKey(schema, "schema"),
+		openLockKey:    lockKey(schema, "open"),
+		migrateLockKey: lockKey(schema, "migrate"),
+		begin:          `BEGIN ISOLATION LEVEL READ COMMITTED`,
+		lock:           `SELECT pg_advisory_xact_lock($1)`,
+		tryLock:        `SELECT pg_try_advisory_xact_lock($1)`,
 
 		createTables:   qualify(schemaTables),
 		insertMetadata: qualify(`INSERT INTO {s}.head VALUES (true, 'fairlead', $1, $2, 0, 0, 0, 0)`),
@@ -130,6 +132,9 @@ func queriesFor(schema string) queries {
 		isEmpty:       qualify(`SELECT NOT EXISTS (SELECT FROM {s}.documents)`),
 		reset:         qualify(`TRUNCATE {s}.documents, {s}.commits, {s}.changes; ALTER SEQUENCE {s}.numbers RESTART WITH %d`),
 		resetMetadata: qualify(`UPDATE {s}.head SET incarnation = $1, sequence = $2, floor = $2, log_rows = 0`),
+
+		beginMigration: qualify(`DROP TABLE IF EXISTS %[1]s; CREATE TABLE %[1]s AS TABLE {s}.documents;
+			UPDATE {s}.head SET schema_version = %[2]d`),
 	}
 }
 

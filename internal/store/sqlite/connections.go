@@ -106,43 +106,54 @@ func openFile(path, mode string, pragmas ...string) (*sql.DB, error) {
 	return sql.Open("sqlite", u.String())
 }
 
-// CheckFormat returns an error if the file at path is a Fairlead database in an unsupported format.
+// CheckFormat returns an error if the file at path is a Fairlead database in a newer format.
 // It ignores other problems and creates no files. The database must not be open in this process.
 func CheckFormat(path string) error {
+	return dataformat.Check(max(formatInHeader(path), dataformat.Version))
+}
+
+// formatInHeader returns the format of a database as of its last checkpoint, or 0 if that is unknown.
+func formatInHeader(path string) int {
 	var header [72]byte // https://sqlite.org/fileformat.html#the_database_header
 	f, err := os.Open(path)
 	if err == nil {
 		defer f.Close()
 		_, err = f.ReadAt(header[:], 0)
 	}
-	if err == nil && binary.BigEndian.Uint32(header[68:]) == applicationID {
-		return dataformat.Check(int(binary.BigEndian.Uint32(header[60:])))
+	if err != nil || binary.BigEndian.Uint32(header[68:]) != applicationID {
+		return 0
 	}
-	return nil
+	return int(binary.BigEndian.Uint32(header[60:]))
 }
 
 // checkVersion verifies the application ID and format version over a read-only connection.
 func checkVersion(ctx context.Context, path string) error {
+	version, err := readVersion(ctx, path)
+	if err != nil || version == 0 {
+		return err
+	}
+	return dataformat.Check(version)
+}
+
+// readVersion returns the format of a database, or 0 if its schema has not been created yet.
+func readVersion(ctx context.Context, path string) (int, error) {
 	if st, err := os.Stat(path); err != nil || st.Size() == 0 {
-		return nil // a new database; any problem with the path is reported later
+		return 0, nil // a new database; any problem with the path is reported later
 	}
 	db, err := openFile(path, "ro")
 	if err != nil {
-		return err
+		return 0, err
 	}
 	var version, application, tables int
 	err = db.QueryRowContext(ctx, `SELECT user_version, application_id, (SELECT count(*) FROM sqlite_schema)
 		FROM pragma_user_version, pragma_application_id`).Scan(&version, &application, &tables)
 	if err := errors.Join(err, db.Close()); err != nil {
-		return err
+		return 0, err
 	}
 	if tables > 0 && application != applicationID {
-		return fmt.Errorf("the file is another application's database (application ID %d): choose a different path", application)
+		return 0, fmt.Errorf("the file is another application's database (application ID %d): choose a different path", application)
 	}
-	if version == 0 {
-		return nil // the schema has not been created yet
-	}
-	return dataformat.Check(version)
+	return version, nil
 }
 
 // openPool opens up to size connections to the database at path, which close closes.
