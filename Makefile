@@ -107,13 +107,16 @@ test-race: ## run the tests of test-integration with the race detector, also in 
 	$(RACE_ENV) $(GOTEST) -tags $(ALL_TAGS) $(RACE) -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
 
 .PHONY: test-upgrade
-test-upgrade: ## check the API, stored data and a rolling upgrade against the release FROM, a git tag
-	@[ -n '$(FROM)' ] || { echo 'usage: make test-upgrade FROM=TAG' >&2; exit 2; }
+test-upgrade: ## check the recorded data of every format; FROM=TAG adds the API and a rolling upgrade from that release
 	@scripts/deps.sh upgrade
+ifdef FROM
 	rm -rf bin/.previous && mkdir -p bin/.previous && git archive '$(FROM)' | tar -xC bin/.previous
 	go build -C bin/.previous ./cmd/fairlead
 	$(TOOL) buf breaking --against bin/.previous
-	$(GOTEST) -tags slow ./e2e -count=1 -run '^TestUpgrade_' -previous-release '$(CURDIR)/bin/.previous/fairlead'
+endif
+	$(GOTEST) -tags integration ./internal/migrate
+	$(GOTEST) -tags integration -run '^TestMigrate_' ./internal/store/postgres
+	$(GOTEST) -tags slow ./e2e -count=1 -run '^TestUpgrade_' $(if $(FROM),-previous-release '$(CURDIR)/bin/.previous/fairlead')
 
 .PHONY: lint
 lint: ## gofumpt, go vet, staticcheck (bench too), buf lint, buf breaking

@@ -43,8 +43,6 @@ func newBackupFiles(t *testing.T) backupFiles {
 	return b
 }
 
-const backupSecret = "correct-horse-battery"
-
 // refused runs a command that must be rejected as bad input.
 func (p *cluster) refused(want string, args ...string) {
 	p.t.Helper()

@@ -157,9 +157,12 @@ func (h *availability) gatewayAddrs() []gatewayAddr {
 func (p *cluster) addHost(name, zone, token string) {
 	m := p.member(name, "host is up", func() *exec.Cmd {
 		line := p.commandLine(append([]string{
-			fairlead, "host", "--no-isolate", "--trust-deployers", "--ignore-limits", "--name", name, "--zone", zone, "--data", p.data, "--control", p.controlAddrs(),
+			fairlead, "host", "--no-isolate", "--name", name, "--zone", zone, "--data", p.data, "--control", p.controlAddrs(),
 			"--pprof", "--ops", "127.0.0.1:0", "--token", token,
 		}, p.hostArgs...)...)
+		if p.firstBinary == "" { // an earlier release lacks these flags, and an upgrade must not need them
+			line = append(line, "--trust-deployers", "--ignore-limits")
+		}
 		return exec.Command(line[0], line[1:]...)
 	})
 	m.start()

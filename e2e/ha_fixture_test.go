@@ -14,6 +14,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
+const backupSecret = "correct-horse-battery"
+
 // replica is a control-plane replica with its own data directory.
 type replica struct {
 	*member
@@ -29,10 +31,10 @@ type haCluster struct {
 
 func newHACluster(t *testing.T) *haCluster {
 	t.Helper()
-	return newHAClusterOf(t, fairlead)
+	return newHAClusterOf(t, "")
 }
 
-// newHAClusterOf starts every member from the given binary.
+// newHAClusterOf starts every member from the given binary, or from the one under test if that is empty.
 func newHAClusterOf(t *testing.T, binary string) *haCluster {
 	t.Helper()
 	r := &haCluster{server: postgrestest.Start(t), b: replica{api: porttest.Free(t), ops: porttest.Free(t)}}

@@ -1,4 +1,4 @@
-//go:build slow
+//go:build integration || slow
 
 package e2e
 
@@ -21,79 +21,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
-var (
-	previousRelease = flag.String("previous-release", "", "absolute path of the binary to upgrade from (default: the binary under test)")
-	recordData      = flag.String("record-data", "", "record this version's data as testdata/upgrade/NAME.tar.gz")
-)
+var recordData = flag.String("record-data", "", "record this version's data as testdata/upgrade/NAME.tar.gz")
 
-func TestUpgrade_RollingRestartUnderLoad(t *testing.T) {
-	t.Parallel()
-	previous := cmp.Or(*previousRelease, fairlead)
-	r := newHAClusterOf(t, previous)
-	deploy := func(service string) { // with the previous release's CLI
-		t.Helper()
-		if err := r.startCommand(exec.Command(previous, r.deployArgs(service, "--instances", "2")...)).wait(); err != nil {
-			t.Fatalf("cannot deploy %s: %v", service, err)
-		}
-	}
-	pids := func() (all []int) {
-		for _, i := range r.status("web").Instances {
-			all = append(all, i.Pid)
-		}
-		slices.Sort(all)
-		return all
-	}
-	deploy("web")
-	before, caller := pids(), r.call("web", 2, rev1("web"))
-	replace := func(m *member, stop syscall.Signal) {
-		t.Helper()
-		r.markDown(m.name)
-		m.signal(stop)
-		if err := m.wait(); err != nil {
-			t.Fatalf("%s did not stop cleanly: %v", m.name, err)
-		}
-		m.binary = fairlead
-		m.start()
-		caller.waitMore(20)
-	}
-
-	awaitConnections := func() {
-		t.Helper()
-		eventually(t, "all hosts and gateways are connected to the leader", func() bool {
-			return strings.Count(r.run("get", "hosts").stdout+r.run("get", "gateways").stdout, " yes ") == len(r.hosts)+len(r.gateways)
-		})
-	}
-
-	// The first machine runs a replica, a gateway and a host, which become newer than the leader.
-	replace(r.b.member, syscall.SIGTERM)
-	replace(r.gateways[0], syscall.SIGTERM)
-	replace(r.hosts[0], syscall.SIGUSR2)
-	r.statusVia(r.b, "web")
-	awaitConnections()
-	deploy("under-old-leader")
-	replace(r.a.member, syscall.SIGTERM)
-	awaitConnections()
-	deploy("under-new-leader")
-	replace(r.gateways[1], syscall.SIGTERM)
-	replace(r.hosts[1], syscall.SIGUSR2)
-
-	eventually(t, "the new hosts report the original processes", func() bool { return slices.Equal(pids(), before) })
-	caller.finish()
-	if len(before) != 2 || !alive(before[0]) || !alive(before[1]) {
-		t.Fatalf("the processes %v did not survive", before)
-	}
-	r.must("delete", "web") // through the previous release's shims
-	eventually(t, "the adopted instances stop", func() bool { return !slices.ContainsFunc(before, alive) })
-}
-
-// Each archive in testdata/upgrade holds the data directory that a release wrote, with keys that were
+// Each archive testdata/upgrade/v*.tar.gz holds the data directory that a release wrote, with keys that were
 // made for it. Never change or replace one while upgrades from that release are supported.
 func TestUpgrade_LoadsDataOfEarlierReleases(t *testing.T) {
 	t.Parallel()
 	if *recordData != "" {
 		recordRelease(newFixture(t), "testdata/upgrade/"+*recordData+".tar.gz")
 	}
-	archives, _ := filepath.Glob("testdata/upgrade/*.tar.gz")
+	archives, _ := filepath.Glob("testdata/upgrade/v*.tar.gz")
 	if len(archives) == 0 {
 		t.Fatal("there is no recorded data")
 	}
@@ -104,17 +41,7 @@ func TestUpgrade_LoadsDataOfEarlierReleases(t *testing.T) {
 			return w
 		}
 		t.Run(filepath.Base(archive)+"/caches", func(t *testing.T) {
-			w := extract(t)
-			// No control plane runs, so the answers come from the disk.
-			w.startRecordedAgent()
-			if out := w.must("resolve", "payments", "--agent", filepath.Join(w.data, "agent.sock")).stdout; !strings.Contains(out, recordedEndpoint) {
-				t.Errorf("the agent lost its view:\n%s", out)
-			}
-			w.start("gateway", "--name", "gw", "--control", w.api, "--listen", w.gateway, "--host-listen", w.hostListen, "--ops", w.ops).waitFor("gateway is up")
-			if code, body, _ := w.get("unknown", "/"); code != http.StatusNotFound { // 503 without a route table
-				t.Errorf("the gateway lost its routes: %d %s", code, body)
-			}
-			w.checkNothingSetAside()
+			extract(t).checkCaches()
 		})
 		t.Run(filepath.Base(archive)+"/store", func(t *testing.T) {
 			w := extract(t)
@@ -137,6 +64,19 @@ func TestUpgrade_LoadsDataOfEarlierReleases(t *testing.T) {
 			w.checkRecordedAnswers(from, "lastError")
 		})
 	}
+}
+
+func (w *fixture) checkCaches() {
+	// No control plane runs, so the answers come from the disk.
+	w.startRecordedAgent()
+	if out := w.must("resolve", "payments", "--agent", filepath.Join(w.data, "agent.sock")).stdout; !strings.Contains(out, recordedEndpoint) {
+		w.t.Errorf("the agent lost its view:\n%s", out)
+	}
+	w.start("gateway", "--name", "gw", "--control", w.api, "--listen", w.gateway, "--host-listen", w.hostListen, "--ops", w.ops).waitFor("gateway is up")
+	if code, body, _ := w.get("unknown", "/"); code != http.StatusNotFound { // 503 without a route table
+		w.t.Errorf("the gateway lost its routes: %d %s", code, body)
+	}
+	w.checkNothingSetAside()
 }
 
 const recordedEndpoint = "127.0.0.1:9"
@@ -267,7 +207,7 @@ func checkContains(t *testing.T, path string, got, want any, ignored []string) {
 // checkNothingSetAside fails the test if a role renamed a file that it could not read.
 func (w *fixture) checkNothingSetAside() {
 	filepath.WalkDir(w.data, func(path string, _ fs.DirEntry, _ error) error {
-		if regexp.MustCompile(`\.(corrupt|unreadable|newer)`).MatchString(filepath.Base(path)) {
+		if regexp.MustCompile(`\.(corrupt|unreadable|newer|damaged|bad)`).MatchString(filepath.Base(path)) {
 			w.t.Errorf("a role could not read %s", path)
 		}
 		return nil

@@ -25,7 +25,7 @@ case "${1:-}" in
   scenarios) need=(postgres unshare runc docker-registry busybox "${kubernetes[@]}") ;;
   conformance) need=(python3 unshare ip) ;;
   faults) need=(postgres weed) ;;
-  upgrade) need=(postgres python3) ;;
+  upgrade) need=(postgres python3 strace) ;;
   release) need=(zip jq) ;;
   docs) need=(python3) ;;
   lint) need=(shellcheck node npm) ;;
