@@ -215,7 +215,7 @@ func TestLogs_SurviveInstanceCrash(t *testing.T) {
 	})
 
 	out := w.must("logs", "hello").stdout
-	for _, want := range []string{"testapp exiting: -exit-after elapsed", "previous process exited: exit status 7"} {
+	for _, want := range []string{"testapp exiting: -exit-after elapsed", "process exited: exit status 7"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("logs lack %q:\n%s", want, out)
 		}

@@ -13,8 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
-// backupMessageBytes limits a message in a backup's stream. The data is encrypted, so the handler
-// does not compress messages of this size.
+// backupMessageBytes limits a message in a backup's stream.
 const backupMessageBytes = 256 << 10
 
 // backupAPI implements BackupAPIService.

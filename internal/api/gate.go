@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/http"
 
 	"connectrpc.com/connect"
@@ -37,7 +38,12 @@ func (g gate) options() connect.HandlerOption {
 		connect.WithRequestGate(g.admit),
 		connect.WithInterceptors(connect.UnaryInterceptorFunc(g.penalizeRejections)),
 		connect.WithConditionalHandlerOptions(func(spec connect.Spec) []connect.HandlerOption {
-			return []connect.HandlerOption{connect.WithReadMaxBytes(rpcauth.MaxRequestBytes(spec.Procedure))}
+			limit := connect.WithReadMaxBytes(rpcauth.MaxRequestBytes(spec.Procedure))
+			if spec.StreamType&connect.StreamTypeServer == 0 {
+				return []connect.HandlerOption{limit}
+			}
+			// Streams carry bulk data, which gzip would slow to a tenth of the network's speed.
+			return []connect.HandlerOption{limit, connect.WithCompressMinBytes(math.MaxInt)}
 		}),
 		connect.WithCodec(codec{"proto", proto.Marshal, unmarshalProto}),
 		connect.WithCodec(codec{"json", protojson.Marshal, unmarshalJSON}),

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -114,4 +115,24 @@ func TestGate_LimitsAnonymousCalls(t *testing.T) {
 			t.Errorf("%d calls were admitted a second after the guesses", n)
 		}
 	})
+}
+
+// Compressing each message made the export of a volume ten times as slow as tar.
+func TestGate_DoesNotCompressStreams(t *testing.T) {
+	w := newFixture(t, memory.Open(memory.Options{}))
+	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
+	text := strings.Repeat("x", 100_000)
+	w.lines = []service.LogLine{{Text: text}}
+	const message = `{"service":"hello"}`
+	req, _ := http.NewRequestWithContext(w.ctx, http.MethodPost, w.url+fairleadv1connect.ServiceAPIServiceStreamLogsProcedure,
+		strings.NewReader(string([]byte{0, 0, 0, 0, byte(len(message))})+message))
+	req.Header = http.Header{"Content-Type": {"application/connect+json"}, "Connect-Accept-Encoding": {"gzip"}}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if body, err := io.ReadAll(resp.Body); err != nil || !strings.Contains(string(body), text) {
+		t.Errorf("response = %.200q, %v; want the line as it is", body, err)
+	}
 }

@@ -1,20 +1,13 @@
 package api
 
 import (
-	"cmp"
 	"context"
-	"math"
-	"strings"
 	"time"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
@@ -23,9 +16,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
-
-// runPollInterval is how often a request that follows logs checks whether the run has finished.
-const runPollInterval = 200 * time.Millisecond
 
 // jobAPI implements JobAPIService.
 type jobAPI struct{ *deps }
@@ -150,66 +140,6 @@ func (a *jobAPI) ListRuns(ctx context.Context, req *fairleadv1.ListRunsRequest) 
 func (a *jobAPI) CancelRun(ctx context.Context, req *fairleadv1.CancelRunRequest) (*fairleadv1.CancelRunResponse, error) {
 	runs, err := a.Jobs.Cancel(ctx, req.GetRun(), authorOf(ctx))
 	return &fairleadv1.CancelRunResponse{Runs: runs}, err
-}
-
-// StreamRunLogs sends the output of a run's tasks.
-func (a *jobAPI) StreamRunLogs(
-	ctx context.Context, req *fairleadv1.StreamRunLogsRequest, stream *connect.ServerStream[fairleadv1.StreamRunLogsResponse],
-) error {
-	r, err := a.Jobs.GetRun(ctx, req.GetRun())
-	switch {
-	case err != nil:
-		return err
-	case req.GetTailLines() < 0:
-		return errcode.New(errcode.Invalid, "", "invalid number of log lines %d: must not be negative", req.GetTailLines())
-	case req.GetTask() < 0 || int(req.GetTask()) >= r.Spec.Tasks:
-		return errcode.New(errcode.Invalid, "", "run %s has no task %d: its tasks are 0 to %d", r.Name, req.GetTask(), r.Spec.Tasks-1)
-	}
-	q := service.LogQuery{
-		Service: r.Job, Revision: r.Name, SavedLogRevisionUIDs: []string{r.UID}, Hosts: r.Workers.Hosts,
-		Task: req.Task, Tail: cmp.Or(int(req.GetTailLines()), 100),
-	}
-	if err := stream.Send(&fairleadv1.StreamRunLogsResponse{}); err != nil { // flushes the headers
-		return err
-	}
-	sentUntil := map[string]time.Time{} // by instance
-	send := func(batch service.LogBatch) error {
-		out := &fairleadv1.StreamRunLogsResponse{SkippedHosts: batch.SkippedHosts}
-		for _, l := range batch.Lines {
-			if l.Time.After(sentUntil[l.Instance]) {
-				sentUntil[l.Instance] = l.Time
-				out.Entries = append(out.Entries, &fairleadv1.TaskLogEntry{
-					Task: int32(l.Task), Attempt: int32(l.Attempt), Time: timestamppb.New(l.Time), Text: strings.ToValidUTF8(l.Text, "\uFFFD"),
-				})
-			}
-		}
-		return stream.Send(out)
-	}
-	if req.GetFollow() && r.Phase != job.Finished {
-		if err := a.followLogs(ctx, q, send); err != nil {
-			return err
-		}
-		q.Tail = math.MaxInt32 // read again, for the lines that were still on their way
-	}
-	return a.Logs.Logs(ctx, q, send)
-}
-
-// followLogs sends a run's log lines until the run has finished.
-func (a *jobAPI) followLogs(parent context.Context, q service.LogQuery, send func(service.LogBatch) error) error {
-	ctx, cancel := context.WithCancel(parent)
-	defer cancel()
-	go func() {
-		for retry.Sleep(ctx, runPollInterval) {
-			if r, err := a.Jobs.GetRun(ctx, q.Revision); r.Phase == job.Finished || errcode.CodeOf(err) == errcode.NotFound {
-				cancel()
-			}
-		}
-	}()
-	q.Follow = true
-	if err := a.Logs.Logs(ctx, q, send); ctx.Err() == nil {
-		return err
-	}
-	return parent.Err()
 }
 
 // checkRunOverrides refuses variables that would let the caller choose the code of a run which no host could isolate.

@@ -78,7 +78,7 @@ func (o *releaseOutput) query(ctx context.Context, revision string) (q service.L
 	for _, r := range revisions {
 		if host := r.Release.Slot.Host; r.Name == revision && host != "" {
 			return service.LogQuery{
-				Service: o.service, Revision: r.Name, SavedLogRevisionUIDs: []string{r.UID}, Hosts: []string{host},
+				Service: o.service, Revision: r.Name, RevisionUIDs: []string{r.UID}, Hosts: []string{host},
 				Task: new(int32), Tail: math.MaxInt32,
 			}, true
 		}

@@ -4,17 +4,12 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"math"
 	"slices"
-	"strings"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -22,7 +17,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -176,67 +170,4 @@ func (a *serviceAPI) ListEvents(ctx context.Context, req *fairleadv1.ListEventsR
 		})
 	}
 	return out, nil
-}
-
-func (a *serviceAPI) StreamLogs(ctx context.Context, req *fairleadv1.StreamLogsRequest, stream *connect.ServerStream[fairleadv1.StreamLogsResponse]) error {
-	d, _, err := a.state.Desired(ctx, req.GetService())
-	if err != nil {
-		return err
-	}
-	if req.GetTailLines() < 0 {
-		return errcode.New(errcode.Invalid, "", "invalid number of log lines %d: must not be negative", req.GetTailLines())
-	}
-	q := service.LogQuery{
-		Service: req.GetService(), Revision: req.GetRevision(), Instance: req.GetInstance(),
-		Tail: cmp.Or(int(req.GetTailLines()), 100), Follow: req.GetFollow(), Previous: req.GetPrevious(),
-	}
-	if q.Previous && q.Follow {
-		return errcode.New(errcode.Invalid, "", "cannot follow the logs of previous processes: they have exited")
-	}
-	if req.GetSince() != nil {
-		q.Since, q.Tail = req.GetSince().AsTime(), int(cmp.Or(req.GetTailLines(), math.MaxInt32))
-	}
-	if err := a.state.PrepareLogQuery(ctx, d, &q); err != nil {
-		return err
-	}
-	if err := a.checkLogInstance(ctx, q); err != nil {
-		return err
-	}
-	// Flush the headers, so that the client knows that the stream is open.
-	if err := stream.Send(&fairleadv1.StreamLogsResponse{}); err != nil {
-		return err
-	}
-	return a.Logs.Logs(ctx, q, func(batch service.LogBatch) error {
-		out := &fairleadv1.StreamLogsResponse{SkippedHosts: batch.SkippedHosts}
-		for _, l := range batch.Lines {
-			out.Entries = append(out.Entries, &fairleadv1.LogEntry{
-				Instance: l.Instance, Revision: l.Revision, Time: timestamppb.New(l.Time),
-				Text: strings.ToValidUTF8(l.Text, "\uFFFD"), // required of protobuf strings
-			})
-		}
-		return stream.Send(out)
-	})
-}
-
-// checkLogInstance returns an error if q selects an instance that neither runs nor has retained logs.
-func (a *serviceAPI) checkLogInstance(ctx context.Context, q service.LogQuery) error {
-	if q.Instance == "" {
-		return nil
-	}
-	w, err := a.state.ClusterState(ctx)
-	if err != nil || slices.ContainsFunc(w.InstancesOf(q.Service), func(i fleet.Instance) bool { return i.ID == q.Instance }) {
-		return err
-	}
-	// Only hosts know which removed instances have retained logs.
-	q.Follow, q.Previous, q.Since, q.Tail = false, false, time.Time{}, 1
-	mayExist := false
-	err = a.Logs.Logs(ctx, q, func(batch service.LogBatch) error {
-		mayExist = mayExist || len(batch.Lines)+len(batch.SkippedHosts) > 0
-		return nil
-	})
-	if err != nil || mayExist {
-		return err
-	}
-	return errcode.New(errcode.NotFound, "to list instances, run: fairlead instances "+q.Service,
-		"service %s has no instance %q", q.Service, q.Instance)
 }

@@ -3,33 +3,43 @@ package cli
 import (
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 )
 
-// printRunLogs answers `fairlead logs` for a run, or for a job's newest run.
+// printRunLogs answers `fairlead logs` for a run or a job.
 func printRunLogs(c *invocation, cl *client, name string) error {
 	cmd := &c.opts.Logs
-	if cmd.Instance != "" || cmd.Revision != "" || cmd.Since.set || cmd.Previous {
+	if cmd.Instance != "" || cmd.Revision != "" || cmd.Previous {
 		return errcode.New(errcode.Invalid, "name a run, or select a task with --task",
-			"--instance, --revision, --since and --previous do not apply to jobs")
+			"--instance, --revision and --previous do not apply to jobs")
 	}
-	// A job's name could select a newer run after a reconnect.
-	resp, err := cl.jobs.GetRun(c.ctx, &fairleadv1.GetRunRequest{Run: name})
-	if err != nil {
+	r := &taskLogReader{invocation: c, cmd: cmd, printed: map[taskAttempt]time.Time{}}
+	if r.allRuns = !job.IsRunName(name); r.allRuns && !cmd.searches() { // a job's name could select a newer run after a reconnect
+		resp, err := cl.jobs.GetRun(c.ctx, &fairleadv1.GetRunRequest{Run: name})
+		if err != nil {
+			return apiError(err)
+		}
+		name, r.allRuns = resp.GetRun().GetName(), false
+	}
+	req := &fairleadv1.StreamRunLogsRequest{
+		Run: name, Task: cmd.Task, Follow: cmd.Follow, TailLines: cmd.Tail, Since: cmd.Since.timestamp(time.Now()), Grep: cmd.Grep,
+	}
+	if !cmd.Follow {
+		err := r.printStream(cl, req)
+		if err == nil && len(r.printed) == 0 {
+			cmd.explainNoLines(c.env.Stderr)
+		}
 		return apiError(err)
 	}
-	req := &fairleadv1.StreamRunLogsRequest{Run: resp.GetRun().GetName(), Task: cmd.Task, Follow: cmd.Follow, TailLines: cmd.Tail}
-	r := &taskLogReader{invocation: c, cmd: cmd, printed: map[taskAttempt]time.Time{}}
-	if !cmd.Follow {
-		return apiError(r.printStream(cl, req))
-	}
-	err = c.pollJobAPI("the run", req.GetRun(), func() (bool, error) {
+	err := c.pollJobAPI("the run", req.GetRun(), func() (bool, error) {
 		err := r.printStream(cl, req)
-		req.TailLines = max(cmd.Tail, resumeLines)
+		req.TailLines = math.MaxInt32 // any number may have been missed
 		return true, err
 	})
 	if c.ctx.Err() != nil { // Ctrl-C is a normal way to stop following
@@ -38,14 +48,19 @@ func printRunLogs(c *invocation, cl *client, name string) error {
 	return err
 }
 
-type taskAttempt struct{ task, attempt int32 }
+type taskAttempt struct {
+	run           string
+	task, attempt int32
+}
 
 // taskLogReader prints the lines of a run's tasks, and suppresses duplicates after a reconnect.
 type taskLogReader struct {
 	*invocation
 	cmd     *logsCmd
 	printed map[taskAttempt]time.Time // the time of the last printed line
-	attempt int32                     // of the last printed line
+	allRuns bool
+	run     string // of the last printed line
+	attempt int32  // likewise
 }
 
 func (r *taskLogReader) printStream(cl *client, req *fairleadv1.StreamRunLogsRequest) error {
@@ -58,10 +73,10 @@ func (r *taskLogReader) printStream(cl *client, req *fairleadv1.StreamRunLogsReq
 	for s.Receive() {
 		msg := s.Msg()
 		msg.Entries = slices.DeleteFunc(msg.GetEntries(), func(e *fairleadv1.TaskLogEntry) bool {
-			return !e.GetTime().AsTime().After(earlier[taskAttempt{e.GetTask(), e.GetAttempt()}])
+			return !e.GetTime().AsTime().After(earlier[taskAttempt{e.GetRun(), e.GetTask(), e.GetAttempt()}])
 		})
 		for _, e := range msg.GetEntries() {
-			r.printed[taskAttempt{e.GetTask(), e.GetAttempt()}] = e.GetTime().AsTime()
+			r.printed[taskAttempt{e.GetRun(), e.GetTask(), e.GetAttempt()}] = e.GetTime().AsTime()
 			if r.out.isTable() {
 				r.printEntry(e)
 			}
@@ -77,6 +92,10 @@ func (r *taskLogReader) printStream(cl *client, req *fairleadv1.StreamRunLogsReq
 }
 
 func (r *taskLogReader) printEntry(e *fairleadv1.TaskLogEntry) {
+	if r.allRuns && e.GetRun() != r.run {
+		r.run, r.attempt = e.GetRun(), 0
+		r.out.line("%s", r.out.colorize(faint, "==> "+r.run+" <=="))
+	}
 	text := logText(r.out, e.GetText(), e.GetTime().AsTime(), r.cmd.Timestamps)
 	switch task, attempt := e.GetTask(), e.GetAttempt(); {
 	case r.cmd.Task == nil && attempt == 0:

@@ -5,8 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -14,15 +17,16 @@ import (
 )
 
 type logsCmd struct {
-	Name string `arg:"" noun:"service" help:"Name of a service, pool or run, or of a job to select its newest run."`
+	Name string `arg:"" noun:"service" help:"Name of a service, pool or run, or of a job to select its newest run or, with --since or --grep, all its runs."`
 
 	Follow     bool      `short:"f" help:"Stream new output, reconnecting if the API becomes unavailable."`
 	Instance   string    `placeholder:"ID" help:"Show only this instance."`
-	Revision   string    `placeholder:"REV" help:"Show only this revision. Logs of failed revisions remain available after they stop."`
-	Tail       int32     `placeholder:"N" help:"Number of recent lines to show per instance. Default: 100, or all with --since."`
-	Since      sinceFlag `placeholder:"TIME" help:"Show only lines since this time: a duration such as 15m, or an RFC 3339 time."`
+	Revision   string    `placeholder:"REV" help:"Show only this revision, even if it has stopped or was deleted."`
+	Tail       int32     `placeholder:"N" help:"Number of recent lines to show per instance. Default: 100, or all with --since or --grep."`
+	Since      sinceFlag `placeholder:"TIME" help:"Show the lines since this time, also of instances that are gone: a duration such as 15m or 3d, or an RFC 3339 time."`
+	Grep       string    `placeholder:"PATTERN" help:"Show the lines that match this regular expression, also of instances that are gone. Begin it with (?i) to ignore case."`
 	Task       *int32    `placeholder:"INDEX" help:"For a job or run, show only this task. The first is 0."`
-	Previous   bool      `short:"p" help:"Show only the output of processes that failed and were restarted."`
+	Previous   bool      `short:"p" help:"Show only the last process that failed in each slot or, with --since or --grep, all that failed."`
 	Timestamps bool      `help:"Begin each line with the time at which it was written."`
 
 	ReconnectTimeout time.Duration `placeholder:"DURATION" default:"10m" help:"How long --follow keeps trying to reconnect."`
@@ -34,18 +38,21 @@ func (cmd *logsCmd) Run(c *invocation) error {
 	}
 	req := &fairleadv1.StreamLogsRequest{
 		Service: cmd.Name, Instance: cmd.Instance, Revision: cmd.Revision,
-		Follow: cmd.Follow, Previous: cmd.Previous, TailLines: cmd.Tail, Since: cmd.Since.timestamp(time.Now()),
+		Follow: cmd.Follow, Previous: cmd.Previous, TailLines: cmd.Tail, Since: cmd.Since.timestamp(time.Now()), Grep: cmd.Grep,
 	}
 	cl, err := c.dial()
 	if err != nil {
 		return err
 	}
 	defer func() { cl.close() }()
-	r := &logReader{cmd: cmd, req: req, out: c.out, warnings: c.env.Stderr, printed: map[string]time.Time{}}
+	r := &logReader{cmd: cmd, req: req, out: c.out, warnings: c.env.Stderr, printed: map[string]printedLine{}}
 	for {
 		err := r.printStream(c.ctx, cl)
 		if c.ctx.Err() != nil && cmd.Follow { // Ctrl-C is the normal way to stop following
 			return nil
+		}
+		if err == nil && len(r.printed) == 0 {
+			cmd.explainNoLines(c.env.Stderr)
 		}
 		if !cmd.Follow || !isRetryable(err) {
 			return apiError(err)
@@ -63,8 +70,16 @@ func (cmd *logsCmd) Run(c *invocation) error {
 		}
 		cl.close()
 		cl = next
-		req.TailLines = resumeLines
+		r.resume()
 	}
+}
+
+// searches reports whether the command selects lines by their time or text.
+func (cmd *logsCmd) searches() bool { return cmd.Since.set || cmd.Grep != "" }
+
+// explainNoLines keeps an empty answer from looking like a complete history.
+func (cmd *logsCmd) explainNoLines(w io.Writer) {
+	fmt.Fprintf(w, "found no such output of %s; hosts keep logs for 7 days by default\n", cmd.Name)
 }
 
 // reconnectWithin redials the API for up to d and returns nil on timeout. It pauses first, to avoid a
@@ -82,17 +97,36 @@ type logReader struct {
 	out            *printer
 	warnings       io.Writer
 	req            *fairleadv1.StreamLogsRequest
-	lastInstance   string               // instance whose lines were printed last
-	disconnectedAt time.Time            // zero while lines are arriving
-	printed        map[string]time.Time // the time of the last printed line, by instance ID
+	lastInstance   string                 // instance whose lines were printed last
+	disconnectedAt time.Time              // zero while lines are arriving
+	printed        map[string]printedLine // the last, by instance ID
+}
+
+type printedLine struct {
+	written time.Time // by the host's clock
+	arrived time.Time
 }
 
 const (
-	// resumeLines is how many lines of each instance are requested after a reconnect, to recover missed
-	// output.
-	resumeLines   = 1000
+	// resumeOverlap allows for hosts whose clocks differ, and for lines that were still on their way.
+	resumeOverlap = time.Minute
 	logTimeLayout = "2006-01-02T15:04:05.000000Z"
 )
+
+// resume changes the request so that it covers all the lines that were missed. Instances that had fallen silent
+// do not count, because everything since their last line would be sent again.
+func (r *logReader) resume() {
+	lines := slices.Collect(maps.Values(r.printed))
+	if len(lines) == 0 {
+		return
+	}
+	last := slices.MaxFunc(lines, func(a, b printedLine) int { return a.arrived.Compare(b.arrived) })
+	lines = slices.DeleteFunc(lines, func(l printedLine) bool { return last.arrived.Sub(l.arrived) > resumeOverlap })
+	since := slices.MinFunc(lines, func(a, b printedLine) int { return a.written.Compare(b.written) }).written.Add(-resumeOverlap)
+	if r.req.TailLines = 0; r.req.GetSince() == nil || since.After(r.req.GetSince().AsTime()) {
+		r.req.Since = timestamppb.New(since)
+	}
+}
 
 // printStream prints one log stream. With --follow, the end of the stream is an error.
 func (r *logReader) printStream(ctx context.Context, cl *client) error {
@@ -124,7 +158,7 @@ func (r *logReader) printStream(ctx context.Context, cl *client) error {
 
 func (r *logReader) print(msg *fairleadv1.StreamLogsResponse) error {
 	for _, e := range msg.GetEntries() {
-		r.printed[e.GetInstance()] = e.GetTime().AsTime()
+		r.printed[e.GetInstance()] = printedLine{e.GetTime().AsTime(), time.Now()}
 	}
 	if !r.out.isTable() {
 		return r.out.printProto(msg)
@@ -158,5 +192,5 @@ func warnSkippedHosts(w io.Writer, hosts []string) {
 
 // isDuplicate reports whether e was already printed before a reconnect.
 func (r *logReader) isDuplicate(e *fairleadv1.LogEntry) bool {
-	return !e.GetTime().AsTime().After(r.printed[e.GetInstance()])
+	return !e.GetTime().AsTime().After(r.printed[e.GetInstance()].written)
 }

@@ -9,6 +9,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
@@ -21,7 +22,7 @@ func identify(inv *invocation, cl *client, name string) string {
 	if deployed, _ := inv.findService(cl, name); deployed != nil {
 		return service.WorkloadKind(deployed.GetService().GetTemplate().GetKind()).Noun()
 	}
-	if job, _ := inv.findJob(cl, name); job != nil {
+	if found, _ := inv.findJob(cl, name); found != nil {
 		return "job"
 	}
 	if _, err := cl.jobs.GetRun(inv.ctx, &fairleadv1.GetRunRequest{Run: name}); err == nil {
@@ -83,6 +84,10 @@ func redirect(inv *invocation, command *kong.Node, err error) error {
 		return redirectToJob(inv, cl, name, path, err)
 	case kind == "run":
 		return redirectToRun(inv, cl, name, path, err)
+	case kind == "" && path == "logs" && job.IsRunName(name): // its logs outlast the job's history
+		if found, _ := inv.findJob(cl, job.JobOf(name)); found != nil {
+			return printRunLogs(inv, cl, name)
+		}
 	case kind == "discovered service" && !errors.Is(err, errcode.Forbidden):
 		return redirectToDiscovered(inv, cl, name, path, err)
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
+	"github.com/fairlead-platform/fairlead/internal/host/logs/otlp"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -60,12 +61,18 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 	if err != nil {
 		return nil, err
 	}
+	logs := host.LogConfig{Retention: time.Duration(o.LogRetention), MaxBytes: int64(o.LogMaxSize)}
+	if o.OTLPLogsEndpoint != "" {
+		if logs.Collector, err = otlp.New(o.OTLPLogsEndpoint, cfg.Name, o.Zone); err != nil {
+			return nil, err
+		}
+	}
 	onInstance := h.agent.need
 	if runtime != nil { // pods use the proxies on their nodes
 		h.keep, onInstance = true, nil
 	}
 	h.host, err = host.New(host.Config{
-		Kubernetes: runtime, InstanceAPI: instanceAPI,
+		Kubernetes: runtime, InstanceAPI: instanceAPI, Logs: logs,
 		AgentSocket: h.agent.cfg.path(fileAgentShims), OnInstance: onInstance, NoIntercept: o.NoIntercept,
 		Name: cfg.Name, Zone: o.Zone, Dir: dir, Control: cfg.Servers, DialControl: dialOptions(h.keys, identity.Control),
 		Identities: issuer, ViewServers: cfg.Servers,

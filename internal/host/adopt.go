@@ -180,6 +180,7 @@ func (sv *supervisor) adoptExited(f foundInstance) (finished *instance, err erro
 		sv.table.mu.Unlock()
 		inst := sv.launcher.newInstance(r)
 		inst.adopted = true
+		sv.launcher.attachLog(inst)
 		sv.launcher.queues.Add(inst.queueCaller())
 		sv.launcher.queues.Exited(r.ID, s == nil, "the worker exited while its host was down")
 		return inst, nil
@@ -196,6 +197,7 @@ func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
 	inst.proc, inst.adopted = f.proc, true
 	inst.pod, _ = f.proc.(*kube.Pod)
 	inst.wasLive = f.rec.Announced
+	sv.launcher.attachLog(inst)
 	sv.table.renewTokenLocked(inst, s.rec.Assignment)
 	sv.launcher.queues.Add(inst.queueCaller())
 	sv.table.instances[f.rec.ID] = inst

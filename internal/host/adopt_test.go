@@ -162,7 +162,7 @@ func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {
 	if next := r.awaitLive(t); next.GetRestarts() != 1 || !strings.HasPrefix(next.GetPreviousExit(), "exit status 7") {
 		t.Errorf("successor = %v, want one restart after exit status 7", next)
 	}
-	lines, err := r.Logs(&pb.LogRequest{Service: "hello", Previous: true})
+	lines, err := r.Logs(&pb.LogRequest{Service: "hello", Previous: true, Retained: []string{assignment(service.Template{}).RevisionUID}})
 	if err != nil || len(lines) == 0 || string(lines[0].GetText()) != "fatal" {
 		t.Errorf("previous log = %v, %v; want fatal", lines, err)
 	}

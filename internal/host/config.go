@@ -97,11 +97,9 @@ type Config struct {
 	PortDir string
 
 	// Path is the PATH for finding commands and for instances. The default is the host's PATH.
-	Path string
-	// MaxLogSize is the size in bytes at which an instance's log is rotated. The default is 8 MiB. One
-	// rotated file of about that size is retained.
-	MaxLogSize int64
-	Images     ImageConfig
+	Path   string
+	Logs   LogConfig
+	Images ImageConfig
 	// KeepInstances leaves instances running when Run returns, so that they can be adopted later.
 	KeepInstances bool
 	// BesideStore means that Dir is on the disk of the control plane's store. No leader can then have ordered a stop
@@ -169,6 +167,9 @@ func (c Config) withDefaults() (Config, error) {
 	if c.Volumes, err = container.ResolveVolumes(c.Volumes, c.Dir, c.InstanceDir); err != nil {
 		return c, err
 	}
+	if c.Logs.MaxBytes != 0 && c.Logs.MaxBytes < minLogBytes {
+		return c, errcode.New(errcode.Invalid, "use a size such as 2Gi", "--log-max-size must be at least %d MiB", minLogBytes>>20)
+	}
 	c.Zone = cmp.Or(c.Zone, "default")
 	if err := naming.CheckLabels(c.Labels); err != nil {
 		return c, fmt.Errorf("invalid --host-label: %w", err)
@@ -193,7 +194,6 @@ func (c Config) withDefaults() (Config, error) {
 	c.InstanceAPI.Protected = c.UIDFirst != 0
 	c.PortDir = cmp.Or(c.PortDir, DefaultPortDir())
 	c.Path = cmp.Or(c.Path, os.Getenv("PATH"), "/usr/local/bin:/usr/bin:/bin")
-	c.MaxLogSize = cmp.Or(c.MaxLogSize, 8<<20)
 	c.Timing = c.Timing.withDefaults()
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	c.Metrics = cmp.Or(c.Metrics, prometheus.NewRegistry())

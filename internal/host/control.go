@@ -25,7 +25,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
-	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
@@ -47,7 +46,6 @@ type controlClient struct {
 	supervisor *supervisor
 	launcher   *launcher
 	credits    *credits.Broker
-	logs       logs.Sender
 }
 
 func (c *controlClient) connected() bool { return c.leader.Load() != nil }
@@ -250,7 +248,6 @@ func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error 
 func stopFromProto(s *pb.StopCommand) service.Stop {
 	return service.Stop{
 		Slot: s.GetSlot(), RevisionUID: s.GetRevisionUid(), Drain: s.GetDrain().AsDuration(), Reason: s.GetReason(),
-		KeepLogs: s.GetKeepLogs(),
 	}
 }
 
@@ -260,7 +257,7 @@ func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
 		Template: workloadpb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
 		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(), Sleep: fleet.SleepGeneration(a.GetSleepGeneration()),
 		Replaces: wire.MapSlice(a.GetReplaces(), stopFromProto), KeepInstance: a.GetKeepInstance(), Budget: wire.Budget(a.GetDisruptionBudget()),
-		UserNumber: service.UserNumber{Holder: a.GetUserHolder(), Index: a.GetUserNumber(), NeedsIsolation: a.GetNeedsIsolation()},
+		UserNumber: service.UserNumber{Holder: a.GetUserHolder(), Index: a.GetUserNumber(), NeedsIsolation: a.GetNeedsIsolation(), WorkloadUID: a.GetWorkloadUid()},
 		Tasks: service.TaskSource{
 			Queue: a.GetTasks().GetQueue(), QueueID: a.GetTasks().GetQueueId(), Count: int(a.GetTasks().GetCount()),
 			Timeout: a.GetTasks().GetTimeout().AsDuration(), ScheduledTime: a.GetTasks().GetScheduledTime(),

@@ -83,10 +83,6 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	if awaited || held && inst.failedCheck != "" { // requests wait for its successor, or it has none
 		stop = inst.proc.Kill
 	}
-	if s := sv.table.slots[inst.slotID()]; inst.pod != nil && inst.failedCheck == "" && reason != reasonSleep && s != nil &&
-		(s.rec.Stop == nil || !s.rec.Stop.KeepLogs) {
-		inst.pod.DiscardLog()
-	}
 	sv.table.mu.Unlock()
 	if err := stop(); err != nil {
 		sv.log.Error("cannot terminate an instance", "instance", inst.rec.ID, "error", err)

@@ -173,7 +173,7 @@ func Exited(pid int) bool {
 
 func (h *Host) Logs(o *pb.LogRequest) ([]*pb.LogLine, error) {
 	var sink logSink
-	err := h.control.logs.Send(h.ctx, &sink, o)
+	err := h.launcher.logs.Send(h.ctx, &sink, o)
 	return sink.lines, cmp.Or(err, sink.err)
 }
 

@@ -88,7 +88,7 @@ func (sv *supervisor) undoHandover(s *slot) error {
 	sv.log.Warn("the new instance is not ready and the control plane is unreachable; starting the previous one again",
 		"slot", s.name, "previous", a.Slot)
 	a.Replaces = []service.Stop{{
-		Slot: s.name, RevisionUID: r.Assignment.RevisionUID, Drain: failedProbeDrain, KeepLogs: true, Reason: service.StopFailedTrial,
+		Slot: s.name, RevisionUID: r.Assignment.RevisionUID, Drain: failedProbeDrain, Reason: service.StopFailedTrial,
 	}}
 	return sv.saveAssignment(a)
 }

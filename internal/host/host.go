@@ -7,7 +7,6 @@ package host
 import (
 	"cmp"
 	"context"
-	"errors"
 	"hash/maphash"
 	"log/slog"
 	"os"
@@ -30,7 +29,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
-	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
@@ -149,7 +147,7 @@ func (h *Host) assemble(cfg Config) error {
 	}
 	l.gateways = sv.credits.GatewayAddresses
 	sv.table.strandedCredits, sv.table.setUnready = sv.credits.StrandedCredits, sv.credits.SetUnready
-	if sv.taskLogs, err = logs.OpenTaskArchive(h.dir.Path(dirTaskLogs)); err != nil {
+	if l.logs, err = h.openLogs(); err != nil {
 		return err
 	}
 	h.supervisor, h.launcher, h.credits, h.corruptSlots = sv, l, sv.credits, corrupt
@@ -157,7 +155,6 @@ func (h *Host) assemble(cfg Config) error {
 		cfg: cfg, log: h.log, ctx: h.ctx, sessionID: session,
 		fence: storedFence{dir: h.dir, fence: fence}, shutdown: newShutdownState(), duplicate: make(chan error, 1),
 		supervisor: sv, launcher: l, credits: h.credits,
-		logs: logs.Sender{CurrentLogs: sv.table.instanceLogs, Archive: logs.ArchiveDir(h.dir.Path(dirFailedLogs)), Tasks: sv.taskLogs},
 	}
 	sv.control = h.control
 	l.artifacts = newArtifactCache(h.dir.Path(dirArtifacts), h.control.fetchArtifact, h.log)
@@ -232,7 +229,7 @@ func (h *Host) Run(ctx context.Context) error {
 	h.workers.Go(func() { h.launcher.instanceAPI.Serve(h.ctx) })
 	h.workers.Go(cleanUp)
 	h.workers.Go(h.launcher.containers.Images.CleanUp)
-	h.workers.Go(h.deleteExpiredLogs) // also loads the archive
+	h.keepLogs()
 	h.startMaintenance()
 	select {
 	case <-h.supervisor.started: // a leader has answered, or none can
@@ -296,13 +293,6 @@ func (h *Host) awaitExitsReported() {
 	}
 }
 
-func (h *Host) deleteExpiredLogs() {
-	failed := logs.ArchiveDir(h.dir.Path(dirFailedLogs))
-	if err := errors.Join(failed.DeleteExpired(time.Now()), h.supervisor.taskLogs.DeleteExpired(time.Now())); err != nil {
-		h.log.Error("cannot delete old logs", "error", err)
-	}
-}
-
 // startMaintenance starts periodic tasks such as certificate renewal.
 func (h *Host) startMaintenance() {
 	every := func(interval time.Duration, task func()) {
@@ -316,7 +306,6 @@ func (h *Host) startMaintenance() {
 	every(h.cfg.Timing.UsageInterval/usageTicks, h.supervisor.usage.measure)
 	every(diskCheckInterval, h.dir.CheckDisk)
 	every(time.Minute, h.launcher.containers.Images.Trim)
-	every(time.Hour, h.deleteExpiredLogs)
 	every(time.Minute, func() {
 		_, templates := h.supervisor.table.resourcesInUse()
 		// The delay covers the time between a revision's preparation and its assignment.

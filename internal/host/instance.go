@@ -30,7 +30,8 @@ const exitLogLines = 20
 type instance struct {
 	rec      instanceRecord
 	addr     netip.AddrPort // a pod gets its IP address later, with slotTable.mu held, and before its probes begin
-	output   *logs.File
+	output   logs.File
+	log      *logs.Log       // nil if the output is not kept
 	redactor redactor        // applied to all output that is reported
 	adopted  bool            // started by an earlier host process
 	proc     driver.Instance // nil if it never started
@@ -148,6 +149,7 @@ func (sv *supervisor) handleExit(inst *instance, exit driver.Exit) {
 	sv.credits.RecordExit(inst.rec.ID, inst.rec.Port, inst.wasLive)
 	planned := inst.stopping && (inst.exitReason == "" || inst.exitReason == fleet.ExitDisrupted)
 	sv.launcher.queues.Exited(inst.rec.ID, planned, "the worker exited: "+inst.redactor.Redact(inst.detail))
+	inst.recordExitInLogLocked()
 	close(inst.done)
 	sv.table.pending.markChangedLocked(inst)
 	if inst.rec.Assignment.RunsTasks() {
@@ -186,8 +188,8 @@ func (sv *supervisor) removeInstanceFiles(inst *instance) {
 		}
 	}
 	sv.releaseTunnelPort(inst.rec)
-	if err := inst.output.Remove(); err != nil {
-		sv.log.Error("cannot remove an instance's log", "instance", inst.rec.ID, "error", err)
+	if err := inst.closeLog(); err != nil {
+		sv.log.Error("cannot keep all of an instance's log", "instance", inst.rec.ID, "error", err)
 	}
 	if err := sv.launcher.cleanup(inst.rec); err != nil {
 		sv.log.Error("cannot clean up after an instance", "instance", inst.rec.ID, "error", err)
@@ -221,18 +223,5 @@ func (inst *instance) queueCaller() instanceapi.QueueInstance {
 	return instanceapi.QueueInstance{
 		ID: inst.rec.ID, Workload: a.Service, Queue: a.Template.Queue,
 		Token: inst.assignmentToken, Redact: inst.redactor.Redact, Adopted: inst.adopted,
-	}
-}
-
-func (inst *instance) instanceLog() logs.InstanceLog {
-	a := &inst.rec.Assignment
-	var fetch func(context.Context, bool) error
-	if inst.pod != nil {
-		fetch = inst.pod.CopyLog
-	}
-	return logs.InstanceLog{
-		ID: inst.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID,
-		Token: inst.assignmentToken(), File: inst.output, Redact: inst.redactor.forLogs(), Fetch: fetch,
-		IsTask: a.RunsTasks(), Task: inst.rec.Task.Index, Attempt: inst.rec.Task.Attempt,
 	}
 }

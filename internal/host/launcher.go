@@ -63,6 +63,7 @@ type launcher struct {
 	relays      *relayList
 	gateways    func() []string // returns their addresses
 	volumes     *managedVolumes
+	logs        *logs.Store
 }
 
 // driverFor returns the driver that runs a template's instances.
@@ -127,7 +128,7 @@ func (l *launcher) ref(r instanceRecord) driver.Ref {
 	}
 	return driver.Ref{
 		ID: r.ID, Template: r.Assignment.Template, Addr: addr, Dir: r.Dir, StateDir: l.dir.Path(dirShims, r.ID),
-		LogPath: l.dir.Path(dirLogs, r.ID+".log"), MaxLogSize: l.cfg.MaxLogSize,
+		LogPath: l.dir.Path(dirLogs, r.ID+".log"), LogLimits: l.logs.WriterLimits(),
 	}
 }
 
@@ -137,7 +138,7 @@ func (l *launcher) newInstance(r instanceRecord) *instance {
 	}
 	return &instance{
 		rec: r, addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
-		output:  &logs.File{Path: l.ref(r).LogPath},
+		output:  logs.File{Path: l.ref(r).LogPath},
 		recheck: make(chan struct{}, 1), done: make(chan struct{}),
 		state: fleet.InstanceStarting, sleep: r.Assignment.Sleep, redactor: l.secrets.Redactor(r.Assignment.Template),
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
-	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -230,7 +230,7 @@ func (sv *supervisor) reportPodOutput(ctx context.Context, inst *instance) {
 		err := inst.pod.CopyLog(ctx, false)
 		lines := inst.output.LastLines(reportedLogLines)
 		if err != nil {
-			lines = append(lines, logs.NotePrefix+strings.ToValidUTF8(err.Error(), "?"))
+			lines = append(lines, shim.NotePrefix+strings.ToValidUTF8(err.Error(), "?"))
 		}
 		sv.table.mu.Lock()
 		if inst.state.Unready() && len(lines) > 0 && !slices.Equal(lines, inst.lastLines) {

@@ -209,27 +209,6 @@ func TestAssign_StartsSlotsConcurrently(t *testing.T) {
 	})
 }
 
-func TestLogs_SizeIsBounded(t *testing.T) {
-	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.MaxLogSize = 64 << 10 })
-	r.assign(t, hosttest.TemplateOf(hosttest.FloodsLog))
-	inst := r.awaitLive(t)
-	older := filepath.Join(r.dir, "logs", inst.GetId()+".log.1")
-	waitFor(t, "a rotation", func() bool { _, err := os.Stat(older); return err == nil })
-	for range 3 {
-		old, err := os.Stat(older)
-		if err != nil {
-			t.Fatal(err)
-		}
-		waitFor(t, "another rotation", func() bool { st, err := os.Stat(older); return err == nil && !os.SameFile(old, st) })
-		if st, err := os.Stat(older); err != nil || st.Size() > 129<<10 {
-			t.Errorf("rotated file size = %d, %v", st.Size(), err)
-		}
-	}
-	if got := get(t, inst.GetAddress(), "/"); !strings.Contains(got, "hello") {
-		t.Errorf("response = %q, want hello", got)
-	}
-}
-
 func TestShutdown_StopsInstancesAndKeepsAssignments(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "host")
 	r := startHostIn(t, dir, nil)

@@ -29,8 +29,6 @@ const (
 	dirSlots         = "slots"
 	dirInstances     = "instances"
 	dirLogs          = "logs"
-	dirFailedLogs    = "failed-logs"
-	dirTaskLogs      = "task-logs"
 	dirShims         = "shims"
 	dirWork          = "work"
 	dirArtifacts     = "artifacts"

@@ -22,6 +22,7 @@ const (
 // URLs, but in no other encoding. The zero value removes nothing.
 type redactor struct {
 	byPrefix map[string][]string // values, by their first minSecretBytes bytes
+	starts   *[1 << 16]bool      // has their first two bytes, which spares most of a log the map
 }
 
 // commonWords are settings that often share a secret with credentials. Hiding them would only garble logs.
@@ -47,12 +48,15 @@ func (r *redactor) add(value string) {
 
 func (r *redactor) register(text string) {
 	if r.byPrefix == nil {
-		r.byPrefix = map[string][]string{}
+		r.byPrefix, r.starts = map[string][]string{}, new([1 << 16]bool)
 	}
+	r.starts[firstTwoBytes(text)] = true
 	if prefix := text[:minSecretBytes]; !slices.Contains(r.byPrefix[prefix], text) {
 		r.byPrefix[prefix] = append(r.byPrefix[prefix], text)
 	}
 }
+
+func firstTwoBytes(text string) uint16 { return uint16(text[0])<<8 | uint16(text[1]) }
 
 // assignment matches a line such as `NAME=VALUE`, `"name": "value",` or `name value;`.
 var assignment = naming.LazyRegexp(`(?m)^[ \t]*(?:export )?"?([\w.-]+)"?(?:[ \t]*[=:][ \t]*|[ \t]+)["']?([^\s"']+?)["']?[,;]?[ \t\r]*$`)
@@ -88,18 +92,24 @@ func (r redactor) Redact(text string) string {
 func (r redactor) hide(text string) string {
 	var out strings.Builder
 	hiddenUntil := 0
-	for i := range len(text) {
+	for i := 0; i+minSecretBytes <= len(text); i++ {
+		if !r.starts[firstTwoBytes(text[i:])] {
+			continue
+		}
 		n := r.matchLength(text[i:])
-		switch {
-		case i < hiddenUntil:
-		case n > 0:
+		if n == 0 {
+			continue
+		}
+		if i >= hiddenUntil {
+			out.WriteString(text[hiddenUntil:i])
 			out.WriteString(placeholder)
-		default:
-			out.WriteByte(text[i])
 		}
 		hiddenUntil = max(hiddenUntil, i+n)
 	}
-	return out.String()
+	if hiddenUntil == 0 {
+		return text
+	}
+	return out.String() + text[hiddenUntil:]
 }
 
 // RedactLines returns a redacted copy of lines.

@@ -217,7 +217,7 @@ func (s *session) handleLogRequest(req *pb.LogRequest) {
 	s.work.Go(func() {
 		defer s.cancels.Delete(req.GetId())
 		defer cancel()
-		if err := s.client.logs.Send(ctx, pb.NewHostControlServiceClient(s.conn), req); err != nil && ctx.Err() == nil {
+		if err := s.client.launcher.logs.Send(ctx, pb.NewHostControlServiceClient(s.conn), req); err != nil && ctx.Err() == nil {
 			s.client.log.Warn("cannot send logs", "service", req.GetService(), "error", err)
 		}
 	})

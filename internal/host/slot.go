@@ -12,7 +12,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -315,14 +314,8 @@ func (s *slot) wait(ctx context.Context, timeout time.Duration) bool {
 	return true
 }
 
-// removeInstance removes an exited instance and its files. It keeps a copy of the log if the control
-// plane asked for that when it stopped the slot.
+// removeInstance removes an exited instance and its files.
 func (sv *supervisor) removeInstance(s *slot, inst *instance) {
-	if stop := sv.table.record(s).Stop; stop != nil && stop.KeepLogs {
-		if err := logs.ArchiveDir(sv.dir.Path(dirFailedLogs)).Add(inst.instanceLog()); err != nil {
-			sv.log.Warn("cannot retain the logs of a failed instance", "instance", inst.rec.ID, "error", err)
-		}
-	}
 	sv.table.mu.Lock()
 	s.instances = slices.DeleteFunc(s.instances, func(o *instance) bool { return o == inst })
 	delete(sv.table.instances, inst.rec.ID)

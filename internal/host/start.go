@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -21,12 +20,9 @@ func (sv *supervisor) startInstance(s *slot) {
 	sv.table.mu.Lock()
 	r, previous := s.rec.nextInstance(sv.cfg.Name, sv.bootID), lastFailedInstance(s)
 	sv.table.mu.Unlock()
-	launched := time.Now()
 	inst, err := sv.launch(s, r, nil)
 	if err != nil {
 		inst.detail, inst.lastLines = inst.redactor.Redact(err.Error()), inst.output.LastLines(reportedLogLines)
-	} else if previous != nil {
-		sv.inheritLog(inst, previous, launched)
 	}
 	sv.table.mu.Lock()
 	defer sv.table.mu.Unlock()
@@ -55,19 +51,6 @@ func (sv *supervisor) startInstance(s *slot) {
 	sv.startMonitoring(inst)
 }
 
-// inheritLog begins a new instance's log with the end of its failed predecessor's.
-func (sv *supervisor) inheritLog(inst, previous *instance, launched time.Time) {
-	sv.table.mu.Lock()
-	failure := previous.detail // it may still be stopping
-	sv.table.mu.Unlock()
-	if previous.pod != nil {
-		_ = previous.pod.CopyLog(sv.ctx, false) // what it has copied before is better than nothing
-	}
-	if err := inst.output.Inherit(previous.output, failure, launched); err != nil {
-		sv.log.Warn("cannot preserve the previous process's log", "slot", inst.slotID(), "error", err)
-	}
-}
-
 // lastFailedInstance returns the latest instance of the slot's revision that crashed or failed a check, or
 // nil if there is none.
 func lastFailedInstance(s *slot) *instance {
@@ -87,6 +70,7 @@ func (sv *supervisor) launch(s *slot, r instanceRecord, attached *driver.Command
 	if inst.attached = attached; err == nil {
 		err = sv.launcher.start(sv.ctx, inst)
 	}
+	sv.launcher.attachLog(inst)
 	if statedir.IsDiskFull(err) {
 		sv.dir.Ballast.Shrink(err) // free space for the next attempt
 	}

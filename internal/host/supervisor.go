@@ -15,7 +15,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
-	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 )
@@ -32,7 +31,6 @@ type supervisor struct {
 	launcher *launcher
 	credits  *credits.Broker
 	control  *controlClient
-	taskLogs *logs.TaskArchive
 	bootID   string // the machine's boot ID
 	written  writtenVolumes
 	usage    *usageMeter
@@ -186,21 +184,6 @@ func (sv *supervisor) shutDown() {
 	}
 	sv.table.mu.Unlock()
 	sv.slotWorkers.Wait()
-}
-
-func (t *slotTable) instanceLogs() map[string]logs.InstanceLog {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	sources := make(map[string]logs.InstanceLog, len(t.instances))
-	for id, inst := range t.instances {
-		if inst.rec.OneOff {
-			continue
-		}
-		log := inst.instanceLog()
-		log.Crashed = !inst.running() && !inst.stopping
-		sources[id] = log
-	}
-	return sources
 }
 
 // resourcesInUse returns the running instances by certificate, and the templates of all slots and

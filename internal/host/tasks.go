@@ -173,9 +173,7 @@ func (w *taskWorker) finish(inst *instance) bool {
 	if a := inst.rec.Assignment; release && !retryLaunch { // it must not run again, even if its result was rejected
 		w.stopSlots([]string{a.Slot}, "the release command has ended")
 	}
-	if err := w.taskLogs.Add(inst.instanceLog(), result.Failure != ""); err != nil {
-		w.log.Warn("cannot retain the log of a task", "instance", inst.rec.ID, "error", err)
-	}
+	inst.endLog(result.Failure != "", "")
 	w.removeInstance(w.slot, inst)
 	if inst.hostError && !taken || inst.exitReason == fleet.ExitDisrupted {
 		w.launchBackoff = retry.Double(w.launchBackoff, w.cfg.Timing.InitialBackoff, w.cfg.Timing.MaxBackoff)

@@ -2092,8 +2092,10 @@ type AssignCommand struct {
 	DisruptionBudget *DisruptionBudget `protobuf:"bytes,72,opt,name=disruption_budget,json=disruptionBudget,proto3" json:"disruption_budget,omitempty"`
 	// Set if someone other than an administrator has chosen the workload's code.
 	NeedsIsolation bool `protobuf:"varint,73,opt,name=needs_isolation,json=needsIsolation,proto3" json:"needs_isolation,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Distinguishes workloads that reuse a name. It may be empty.
+	WorkloadUid   string `protobuf:"bytes,74,opt,name=workload_uid,json=workloadUid,proto3" json:"workload_uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AssignCommand) Reset() {
@@ -2250,6 +2252,13 @@ func (x *AssignCommand) GetNeedsIsolation() bool {
 		return x.NeedsIsolation
 	}
 	return false
+}
+
+func (x *AssignCommand) GetWorkloadUid() string {
+	if x != nil {
+		return x.WorkloadUid
+	}
+	return ""
 }
 
 // TaskSource describes the tasks that a job's worker runs.
@@ -2544,7 +2553,7 @@ type StopCommand struct {
 	Reason string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// A slot with a different revision UID is not stopped.
 	RevisionUid string `protobuf:"bytes,4,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
-	// Retain the end of the slot's logs after its processes are removed.
+	// Always set. Hosts of earlier releases delete the slot's logs without it.
 	KeepLogs      bool `protobuf:"varint,5,opt,name=keep_logs,json=keepLogs,proto3" json:"keep_logs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2682,12 +2691,16 @@ type LogRequest struct {
 	Cancel    bool   `protobuf:"varint,6,opt,name=cancel,proto3" json:"cancel,omitempty"` // Ends the upload with this ID.
 	// Only this revision; empty means all.
 	Revision string `protobuf:"bytes,7,opt,name=revision,proto3" json:"revision,omitempty"`
-	// UIDs of the revisions whose retained logs are included.
+	// UIDs of the revisions whose ended instances are included.
 	Retained []string `protobuf:"bytes,8,rep,name=retained,proto3" json:"retained,omitempty"`
 	// Only lines written at or after this time.
 	Since *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=since,proto3" json:"since,omitempty"`
-	// Read the log of the failed process that each instance replaced.
+	// Only the last instance that failed in each slot or, with since or grep, all that failed.
 	Previous bool `protobuf:"varint,10,opt,name=previous,proto3" json:"previous,omitempty"`
+	// Only lines that match this regular expression, and those that mark a gap.
+	Grep string `protobuf:"bytes,11,opt,name=grep,proto3" json:"grep,omitempty"`
+	// With since, grep, revision or instance, also includes the ended instances that were assigned with this UID.
+	WorkloadUid string `protobuf:"bytes,12,opt,name=workload_uid,json=workloadUid,proto3" json:"workload_uid,omitempty"`
 	// Only the attempts of this task of a job.
 	Task          *int32 `protobuf:"varint,45,opt,name=task,proto3,oneof" json:"task,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2794,6 +2807,20 @@ func (x *LogRequest) GetPrevious() bool {
 	return false
 }
 
+func (x *LogRequest) GetGrep() string {
+	if x != nil {
+		return x.Grep
+	}
+	return ""
+}
+
+func (x *LogRequest) GetWorkloadUid() string {
+	if x != nil {
+		return x.WorkloadUid
+	}
+	return ""
+}
+
 func (x *LogRequest) GetTask() int32 {
 	if x != nil && x.Task != nil {
 		return *x.Task
@@ -2807,7 +2834,9 @@ type SendLogRequest struct {
 	Lines []*LogLine             `protobuf:"bytes,2,rep,name=lines,proto3" json:"lines,omitempty"`
 	Error string                 `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	// Set once all lines that existed at the time of the request have been sent.
-	CaughtUp      bool `protobuf:"varint,4,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
+	CaughtUp bool `protobuf:"varint,4,opt,name=caught_up,json=caughtUp,proto3" json:"caught_up,omitempty"`
+	// Set if the host has applied the request's grep, which earlier releases ignore.
+	Searched      bool `protobuf:"varint,5,opt,name=searched,proto3" json:"searched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2870,12 +2899,19 @@ func (x *SendLogRequest) GetCaughtUp() bool {
 	return false
 }
 
+func (x *SendLogRequest) GetSearched() bool {
+	if x != nil {
+		return x.Searched
+	}
+	return false
+}
+
 type LogLine struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Instance string                 `protobuf:"bytes,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	Text     []byte                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
-	// The token from the slot's AssignCommand.
+	// The token from the slot's AssignCommand. It may be omitted if the previous line is of the same instance.
 	AssignmentToken string                 `protobuf:"bytes,4,opt,name=assignment_token,json=assignmentToken,proto3" json:"assignment_token,omitempty"`
 	Time            *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=time,proto3" json:"time,omitempty"`
 	// For a job, the index of the task and the number of the attempt.
@@ -3659,7 +3695,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\acommand\"_\n" +
 	"\x0ePrepareCommand\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x121\n" +
-	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\xed\x05\n" +
+	"\btemplate\x18\x02 \x01(\v2\x15.fairlead.v1.TemplateR\btemplate\"\x90\x06\n" +
 	"\rAssignCommand\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
@@ -3680,7 +3716,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\vuser_holder\x18G \x01(\tR\n" +
 	"userHolder\x12J\n" +
 	"\x11disruption_budget\x18H \x01(\v2\x1d.fairlead.v1.DisruptionBudgetR\x10disruptionBudget\x12'\n" +
-	"\x0fneeds_isolation\x18I \x01(\bR\x0eneedsIsolation\"\xaf\x01\n" +
+	"\x0fneeds_isolation\x18I \x01(\bR\x0eneedsIsolation\x12!\n" +
+	"\fworkload_uid\x18J \x01(\tR\vworkloadUid\"\xaf\x01\n" +
 	"\n" +
 	"TaskSource\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x19\n" +
@@ -3707,7 +3744,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\tkeep_logs\x18\x05 \x01(\bR\bkeepLogs\">\n" +
 	"\x0eReleaseCommand\x12\x14\n" +
 	"\x05empty\x18\x01 \x01(\bR\x05empty\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xc9\x02\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x80\x03\n" +
 	"\n" +
 	"LogRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
@@ -3721,14 +3758,17 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\bretained\x18\b \x03(\tR\bretained\x120\n" +
 	"\x05since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1a\n" +
 	"\bprevious\x18\n" +
-	" \x01(\bR\bprevious\x12\x17\n" +
+	" \x01(\bR\bprevious\x12\x12\n" +
+	"\x04grep\x18\v \x01(\tR\x04grep\x12!\n" +
+	"\fworkload_uid\x18\f \x01(\tR\vworkloadUid\x12\x17\n" +
 	"\x04task\x18- \x01(\x05H\x00R\x04task\x88\x01\x01B\a\n" +
-	"\x05_task\"\x7f\n" +
+	"\x05_task\"\x9b\x01\n" +
 	"\x0eSendLogRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12*\n" +
 	"\x05lines\x18\x02 \x03(\v2\x14.fairlead.v1.LogLineR\x05lines\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\x12\x1b\n" +
-	"\tcaught_up\x18\x04 \x01(\bR\bcaughtUp\"\xde\x01\n" +
+	"\tcaught_up\x18\x04 \x01(\bR\bcaughtUp\x12\x1a\n" +
+	"\bsearched\x18\x05 \x01(\bR\bsearched\"\xde\x01\n" +
 	"\aLogLine\x12\x1a\n" +
 	"\binstance\x18\x01 \x01(\tR\binstance\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x12\n" +

@@ -1612,14 +1612,18 @@ func (x *CancelRunResponse) GetRuns() []string {
 
 type StreamRunLogsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The name of a run, or of a job to select its newest run.
+	// The name of a run, or of a job to select its newest run or, with since or grep, all of its runs.
 	Run string `protobuf:"bytes,1,opt,name=run,proto3" json:"run,omitempty"`
 	// Unset selects all tasks.
 	Task *int32 `protobuf:"varint,2,opt,name=task,proto3,oneof" json:"task,omitempty"`
 	// Keep sending lines until the run is finished.
 	Follow bool `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
-	// The number of recent lines per attempt. The default is 100.
-	TailLines     int32 `protobuf:"varint,4,opt,name=tail_lines,json=tailLines,proto3" json:"tail_lines,omitempty"`
+	// The number of recent lines per attempt. The default is 100, or all with since or grep.
+	TailLines int32 `protobuf:"varint,4,opt,name=tail_lines,json=tailLines,proto3" json:"tail_lines,omitempty"`
+	// Only lines written at or after this time.
+	Since *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=since,proto3" json:"since,omitempty"`
+	// Only lines that match this regular expression in RE2 syntax, and those that mark a gap.
+	Grep          string `protobuf:"bytes,6,opt,name=grep,proto3" json:"grep,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1680,6 +1684,20 @@ func (x *StreamRunLogsRequest) GetTailLines() int32 {
 		return x.TailLines
 	}
 	return 0
+}
+
+func (x *StreamRunLogsRequest) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *StreamRunLogsRequest) GetGrep() string {
+	if x != nil {
+		return x.Grep
+	}
+	return ""
 }
 
 type StreamRunLogsResponse struct {
@@ -1743,6 +1761,7 @@ type TaskLogEntry struct {
 	Text    string `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
 	// When the line was written, by the host's clock.
 	Time          *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=time,proto3" json:"time,omitempty"`
+	Run           string                 `protobuf:"bytes,5,opt,name=run,proto3" json:"run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1803,6 +1822,13 @@ func (x *TaskLogEntry) GetTime() *timestamppb.Timestamp {
 		return x.Time
 	}
 	return nil
+}
+
+func (x *TaskLogEntry) GetRun() string {
+	if x != nil {
+		return x.Run
+	}
+	return ""
 }
 
 var File_fairlead_v1_job_proto protoreflect.FileDescriptor
@@ -1942,22 +1968,25 @@ const file_fairlead_v1_job_proto_rawDesc = "" +
 	"\x10CancelRunRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\tR\x03run\"'\n" +
 	"\x11CancelRunResponse\x12\x12\n" +
-	"\x04runs\x18\x01 \x03(\tR\x04runs\"\x81\x01\n" +
+	"\x04runs\x18\x01 \x03(\tR\x04runs\"\xc7\x01\n" +
 	"\x14StreamRunLogsRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\tR\x03run\x12\x17\n" +
 	"\x04task\x18\x02 \x01(\x05H\x00R\x04task\x88\x01\x01\x12\x16\n" +
 	"\x06follow\x18\x03 \x01(\bR\x06follow\x12\x1d\n" +
 	"\n" +
-	"tail_lines\x18\x04 \x01(\x05R\ttailLinesB\a\n" +
+	"tail_lines\x18\x04 \x01(\x05R\ttailLines\x120\n" +
+	"\x05since\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x12\n" +
+	"\x04grep\x18\x06 \x01(\tR\x04grepB\a\n" +
 	"\x05_task\"q\n" +
 	"\x15StreamRunLogsResponse\x123\n" +
 	"\aentries\x18\x01 \x03(\v2\x19.fairlead.v1.TaskLogEntryR\aentries\x12#\n" +
-	"\rskipped_hosts\x18\x02 \x03(\tR\fskippedHosts\"\x80\x01\n" +
+	"\rskipped_hosts\x18\x02 \x03(\tR\fskippedHosts\"\x92\x01\n" +
 	"\fTaskLogEntry\x12\x12\n" +
 	"\x04task\x18\x01 \x01(\x05R\x04task\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\x05R\aattempt\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12.\n" +
-	"\x04time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04time*\xb3\x01\n" +
+	"\x04time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x10\n" +
+	"\x03run\x18\x05 \x01(\tR\x03run*\xb3\x01\n" +
 	"\bRunState\x12\x19\n" +
 	"\x15RUN_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11RUN_STATE_PENDING\x10\x01\x12\x15\n" +
@@ -2074,33 +2103,34 @@ var file_fairlead_v1_job_proto_depIdxs = []int32{
 	4,  // 29: fairlead.v1.RunJobResponse.run:type_name -> fairlead.v1.Run
 	4,  // 30: fairlead.v1.GetRunResponse.run:type_name -> fairlead.v1.Run
 	4,  // 31: fairlead.v1.ListRunsResponse.runs:type_name -> fairlead.v1.Run
-	27, // 32: fairlead.v1.StreamRunLogsResponse.entries:type_name -> fairlead.v1.TaskLogEntry
-	33, // 33: fairlead.v1.TaskLogEntry.time:type_name -> google.protobuf.Timestamp
-	7,  // 34: fairlead.v1.JobAPIService.DeployJob:input_type -> fairlead.v1.DeployJobRequest
-	9,  // 35: fairlead.v1.JobAPIService.GetJob:input_type -> fairlead.v1.GetJobRequest
-	11, // 36: fairlead.v1.JobAPIService.ListJobs:input_type -> fairlead.v1.ListJobsRequest
-	13, // 37: fairlead.v1.JobAPIService.SuspendJob:input_type -> fairlead.v1.SuspendJobRequest
-	15, // 38: fairlead.v1.JobAPIService.DeleteJob:input_type -> fairlead.v1.DeleteJobRequest
-	17, // 39: fairlead.v1.JobAPIService.RunJob:input_type -> fairlead.v1.RunJobRequest
-	19, // 40: fairlead.v1.JobAPIService.GetRun:input_type -> fairlead.v1.GetRunRequest
-	21, // 41: fairlead.v1.JobAPIService.ListRuns:input_type -> fairlead.v1.ListRunsRequest
-	23, // 42: fairlead.v1.JobAPIService.CancelRun:input_type -> fairlead.v1.CancelRunRequest
-	25, // 43: fairlead.v1.JobAPIService.StreamRunLogs:input_type -> fairlead.v1.StreamRunLogsRequest
-	8,  // 44: fairlead.v1.JobAPIService.DeployJob:output_type -> fairlead.v1.DeployJobResponse
-	10, // 45: fairlead.v1.JobAPIService.GetJob:output_type -> fairlead.v1.GetJobResponse
-	12, // 46: fairlead.v1.JobAPIService.ListJobs:output_type -> fairlead.v1.ListJobsResponse
-	14, // 47: fairlead.v1.JobAPIService.SuspendJob:output_type -> fairlead.v1.SuspendJobResponse
-	16, // 48: fairlead.v1.JobAPIService.DeleteJob:output_type -> fairlead.v1.DeleteJobResponse
-	18, // 49: fairlead.v1.JobAPIService.RunJob:output_type -> fairlead.v1.RunJobResponse
-	20, // 50: fairlead.v1.JobAPIService.GetRun:output_type -> fairlead.v1.GetRunResponse
-	22, // 51: fairlead.v1.JobAPIService.ListRuns:output_type -> fairlead.v1.ListRunsResponse
-	24, // 52: fairlead.v1.JobAPIService.CancelRun:output_type -> fairlead.v1.CancelRunResponse
-	26, // 53: fairlead.v1.JobAPIService.StreamRunLogs:output_type -> fairlead.v1.StreamRunLogsResponse
-	44, // [44:54] is the sub-list for method output_type
-	34, // [34:44] is the sub-list for method input_type
-	34, // [34:34] is the sub-list for extension type_name
-	34, // [34:34] is the sub-list for extension extendee
-	0,  // [0:34] is the sub-list for field type_name
+	33, // 32: fairlead.v1.StreamRunLogsRequest.since:type_name -> google.protobuf.Timestamp
+	27, // 33: fairlead.v1.StreamRunLogsResponse.entries:type_name -> fairlead.v1.TaskLogEntry
+	33, // 34: fairlead.v1.TaskLogEntry.time:type_name -> google.protobuf.Timestamp
+	7,  // 35: fairlead.v1.JobAPIService.DeployJob:input_type -> fairlead.v1.DeployJobRequest
+	9,  // 36: fairlead.v1.JobAPIService.GetJob:input_type -> fairlead.v1.GetJobRequest
+	11, // 37: fairlead.v1.JobAPIService.ListJobs:input_type -> fairlead.v1.ListJobsRequest
+	13, // 38: fairlead.v1.JobAPIService.SuspendJob:input_type -> fairlead.v1.SuspendJobRequest
+	15, // 39: fairlead.v1.JobAPIService.DeleteJob:input_type -> fairlead.v1.DeleteJobRequest
+	17, // 40: fairlead.v1.JobAPIService.RunJob:input_type -> fairlead.v1.RunJobRequest
+	19, // 41: fairlead.v1.JobAPIService.GetRun:input_type -> fairlead.v1.GetRunRequest
+	21, // 42: fairlead.v1.JobAPIService.ListRuns:input_type -> fairlead.v1.ListRunsRequest
+	23, // 43: fairlead.v1.JobAPIService.CancelRun:input_type -> fairlead.v1.CancelRunRequest
+	25, // 44: fairlead.v1.JobAPIService.StreamRunLogs:input_type -> fairlead.v1.StreamRunLogsRequest
+	8,  // 45: fairlead.v1.JobAPIService.DeployJob:output_type -> fairlead.v1.DeployJobResponse
+	10, // 46: fairlead.v1.JobAPIService.GetJob:output_type -> fairlead.v1.GetJobResponse
+	12, // 47: fairlead.v1.JobAPIService.ListJobs:output_type -> fairlead.v1.ListJobsResponse
+	14, // 48: fairlead.v1.JobAPIService.SuspendJob:output_type -> fairlead.v1.SuspendJobResponse
+	16, // 49: fairlead.v1.JobAPIService.DeleteJob:output_type -> fairlead.v1.DeleteJobResponse
+	18, // 50: fairlead.v1.JobAPIService.RunJob:output_type -> fairlead.v1.RunJobResponse
+	20, // 51: fairlead.v1.JobAPIService.GetRun:output_type -> fairlead.v1.GetRunResponse
+	22, // 52: fairlead.v1.JobAPIService.ListRuns:output_type -> fairlead.v1.ListRunsResponse
+	24, // 53: fairlead.v1.JobAPIService.CancelRun:output_type -> fairlead.v1.CancelRunResponse
+	26, // 54: fairlead.v1.JobAPIService.StreamRunLogs:output_type -> fairlead.v1.StreamRunLogsResponse
+	45, // [45:55] is the sub-list for method output_type
+	35, // [35:45] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_job_proto_init() }

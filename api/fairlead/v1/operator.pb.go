@@ -4998,14 +4998,16 @@ type StreamLogsRequest struct {
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	Instance string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
 	Follow   bool                   `protobuf:"varint,3,opt,name=follow,proto3" json:"follow,omitempty"`
-	// The number of recent lines per instance. The default is 100.
+	// The number of recent lines per instance. The default is 100, or all with since or grep.
 	TailLines int32 `protobuf:"varint,4,opt,name=tail_lines,json=tailLines,proto3" json:"tail_lines,omitempty"`
-	// Only this revision, including its retained logs if it failed.
+	// Only this revision, which may have been deleted.
 	Revision string `protobuf:"bytes,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Only lines written at or after this time.
 	Since *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=since,proto3" json:"since,omitempty"`
-	// Read the log of the failed process that each instance replaced.
-	Previous      bool `protobuf:"varint,7,opt,name=previous,proto3" json:"previous,omitempty"`
+	// Only the last instance that failed in each slot or, with since or grep, all that failed.
+	Previous bool `protobuf:"varint,7,opt,name=previous,proto3" json:"previous,omitempty"`
+	// Only lines that match this regular expression in RE2 syntax, and those that mark a gap.
+	Grep          string `protobuf:"bytes,8,opt,name=grep,proto3" json:"grep,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5087,6 +5089,13 @@ func (x *StreamLogsRequest) GetPrevious() bool {
 		return x.Previous
 	}
 	return false
+}
+
+func (x *StreamLogsRequest) GetGrep() string {
+	if x != nil {
+		return x.Grep
+	}
+	return ""
 }
 
 type StreamLogsResponse struct {
@@ -7058,7 +7067,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x04data\x18\x06 \x01(\fR\x04data\";\n" +
 	"\x13PortForwardResponse\x12\x12\n" +
 	"\x04data\x18\x01 \x01(\fR\x04data\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\bR\x03end\"\xea\x01\n" +
+	"\x03end\x18\x02 \x01(\bR\x03end\"\xfe\x01\n" +
 	"\x11StreamLogsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12\x16\n" +
@@ -7067,7 +7076,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"tail_lines\x18\x04 \x01(\x05R\ttailLines\x12\x1a\n" +
 	"\brevision\x18\x05 \x01(\tR\brevision\x120\n" +
 	"\x05since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x1a\n" +
-	"\bprevious\x18\a \x01(\bR\bprevious\"j\n" +
+	"\bprevious\x18\a \x01(\bR\bprevious\x12\x12\n" +
+	"\x04grep\x18\b \x01(\tR\x04grep\"j\n" +
 	"\x12StreamLogsResponse\x12/\n" +
 	"\aentries\x18\x01 \x03(\v2\x15.fairlead.v1.LogEntryR\aentries\x12#\n" +
 	"\rskipped_hosts\x18\x02 \x03(\tR\fskippedHosts\"\x86\x01\n" +

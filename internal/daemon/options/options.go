@@ -136,6 +136,10 @@ type Instances struct {
 	ImageCache  Bytes    `name:"image-cache-size" placeholder:"SIZE" default:"10Gi" help:"Disk space for container images on each host. Above it, the least recently used images that no instance needs are deleted. 0 selects the default."`
 	NoIntercept bool     `help:"Leave instances with the machine's name servers. They then cannot call services by name."`
 
+	LogRetention     Period `placeholder:"PERIOD" default:"7d" help:"How long each host keeps the output of its instances."`
+	LogMaxSize       Bytes  `placeholder:"SIZE" help:"Disk space for that output on each host. Above it, the workload that has the most loses its oldest. Default: a tenth of the disk."`
+	OTLPLogsEndpoint string `name:"otlp-logs-endpoint" placeholder:"URL" help:"OpenTelemetry collector that receives a copy of that output, over OTLP/HTTP. Default: none."`
+
 	Labels  map[string]string `name:"host-label" mapsep:"none" placeholder:"K=V" help:"Label that a workload's --host-selector can require. May be repeated."`
 	Volumes map[string]string `name:"volume" mapsep:"none" placeholder:"NAME=DIR" help:"Let instances mount an existing directory as the volume NAME. Other volumes are created in the data directory. May be repeated."`
 }

@@ -151,7 +151,7 @@ func (st *stopper) stopCommand(rev service.Revision, slot, reason string) servic
 	if reason == service.StopScaledDown {
 		drain = rev.Template.ScaleDownDrainTime()
 	}
-	return service.Stop{Slot: slot, RevisionUID: rev.UID, Drain: drain, Reason: reason, KeepLogs: st.op.snapshot().Releases().RolloutIncomplete(rev)}
+	return service.Stop{Slot: slot, RevisionUID: rev.UID, Drain: drain, Reason: reason}
 }
 
 // stopIfUnused removes a revision's instances from discovery and stops them. It does nothing if the

@@ -85,7 +85,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 			return 0, false, err
 		}
 	}
-	old.Name = r.Service
+	old.Name, old.UserNumber = r.Service, withWorkloadUID(old.UserNumber)
 	next := old.Deploy(spec, spec.Template.Digest(w.Store.Incarnation()), r.Author)
 	if err := w.dropSharedTemplates(ctx, &next); err != nil {
 		return 0, false, err

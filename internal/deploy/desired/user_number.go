@@ -64,3 +64,11 @@ func (w *Writer) allocateUserNumber(ctx context.Context, tx *records.Tx, name, c
 		"cannot give %s user IDs: all %d sets belong to other workloads, or to deleted ones that %s did not create",
 		name, service.UserNumbers, cmp.Or(creator, "you"))
 }
+
+// withWorkloadUID completes the number of a workload that is new, or that an earlier release created.
+func withWorkloadUID(n service.UserNumber) service.UserNumber {
+	if n.WorkloadUID == "" {
+		n.WorkloadUID = rand.Text()
+	}
+	return n
+}

@@ -109,6 +109,7 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	} else if c.oldState != nil {
 		c.newState.UserNumber, c.newState.Tenant = c.oldState.UserNumber, c.oldState.Tenant
 	}
+	c.newState.UserNumber = withWorkloadUID(c.newState.UserNumber)
 	c.newState.Tenant = cmp.Or(c.tenant, c.newState.Tenant)
 	if c.needsIsolation {
 		c.newState.UserNumber.NeedsIsolation = true

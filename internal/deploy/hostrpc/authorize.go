@@ -122,28 +122,42 @@ func (l *listing) slotIsFull(inst fleet.Instance) bool {
 
 // logFilter drops log lines and errors that a host sends for instances not assigned to it.
 type logFilter struct {
-	server         *Server
-	host           string
-	lastPlacement  fleet.Placement // the service and revision that lastInstanceID is verified to run
-	lastInstanceID string          // instance of the previous log line; avoids verifying every line
+	server     *Server
+	host       string
+	placements map[string]fleet.Placement // by instance ID; avoids verifying every line
+}
+
+// maxLogPlacements bounds logFilter.placements. It exceeds the number of instances that write at the same time.
+const maxLogPlacements = 4096
+
+// placement returns what the line's instance is verified to run. On error it is empty, and matches no service.
+func (f *logFilter) placement(l *pb.LogLine) fleet.Placement {
+	p, known := f.placements[l.GetInstance()]
+	if known {
+		return p
+	}
+	p, err := fleet.TokenVerifier(f.server.cfg.Signer.VerifyPastAssignment).VerifyPlacement(l.GetAssignmentToken(), f.host, l.GetInstance())
+	if err != nil {
+		return p
+	}
+	if f.placements == nil || len(f.placements) == maxLogPlacements {
+		f.placements = map[string]fleet.Placement{}
+	}
+	f.placements[l.GetInstance()] = p
+	return p
 }
 
 // apply removes from m the lines and errors that the host may not report for the service.
 func (f *logFilter) apply(serviceName string, m *pb.SendLogRequest) {
-	signer := f.server.cfg.Signer
-	if signer == nil {
+	if f.server.cfg.Signer == nil {
 		return
 	}
 	if m.GetError() != "" && !f.server.hostRunsService(f.host, serviceName) {
 		m.Error = "" // an error ends the request for all hosts
 	}
 	m.Lines = slices.DeleteFunc(m.GetLines(), func(l *pb.LogLine) bool {
-		if l.GetInstance() != f.lastInstanceID {
-			f.lastInstanceID = l.GetInstance()
-			// On error the placement is empty and matches no service.
-			f.lastPlacement, _ = fleet.TokenVerifier(signer.VerifyPastAssignment).VerifyPlacement(l.GetAssignmentToken(), f.host, f.lastInstanceID)
-		}
-		return f.lastPlacement.Service != serviceName || f.lastPlacement.Revision != l.GetRevision()
+		p := f.placement(l)
+		return p.Service != serviceName || p.Revision != l.GetRevision()
 	})
 }
 

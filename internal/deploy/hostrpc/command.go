@@ -53,7 +53,7 @@ func (s *Server) assignCommand(host fleet.Host, a service.Assignment) (*pb.Assig
 		Template: workloadpb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
 		AssignmentToken: token, ProbeHostNames: a.ProbeHostNames, SleepGeneration: uint64(a.Sleep), Tasks: taskSourceProto(a),
 		Replaces: wire.MapSlice(a.Replaces, stopProto), KeepInstance: a.KeepInstance, UserNumber: a.UserNumber.Index, UserHolder: a.UserNumber.Holder,
-		DisruptionBudget: wire.BudgetProto(a.Budget), NeedsIsolation: a.UserNumber.NeedsIsolation,
+		DisruptionBudget: wire.BudgetProto(a.Budget), NeedsIsolation: a.UserNumber.NeedsIsolation, WorkloadUid: a.UserNumber.WorkloadUID,
 	}, nil
 }
 
@@ -65,7 +65,7 @@ func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st service
 func stopProto(st service.Stop) *pb.StopCommand {
 	return &pb.StopCommand{
 		Slot: st.Slot, RevisionUid: st.RevisionUID, Drain: durationpb.New(st.Drain), Reason: st.Reason,
-		KeepLogs: st.KeepLogs,
+		KeepLogs: true,
 	}
 }
 

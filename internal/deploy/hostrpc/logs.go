@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"io"
+	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -21,6 +22,8 @@ import (
 const (
 	// logTimeout is how long a reachable host may delay the merging of existing lines before it is skipped.
 	logTimeout = 15 * time.Second
+	// logSearchTimeout replaces it if the host may have to read all of its logs to find the next line.
+	logSearchTimeout = 5 * time.Minute
 	// logContactInterval is how often a reader that waits for a host checks that it is still reachable.
 	logContactInterval = 100 * time.Millisecond
 	// logBatchBytes is the approximate size of a batch of merged lines.
@@ -33,6 +36,7 @@ type logRequest struct {
 	abort   context.CancelCauseFunc
 	id      string
 	query   service.LogQuery
+	pattern *regexp.Regexp        // query.Grep, for the hosts that do not apply it
 	live    chan service.LogBatch // lines that are not merged, for query.Follow
 	uploads map[string]*logUpload // by host name; guarded by Server.mu
 }
@@ -41,6 +45,7 @@ type logRequest struct {
 type logUpload struct {
 	host     string
 	contact  *contact
+	timeout  time.Duration
 	existing chan logChunk // lines that predate the request
 	merged   chan struct{} // closed when existing is no longer read
 	ended    chan struct{} // closed when the host can send no more
@@ -57,10 +62,14 @@ type logChunk struct {
 // Logs sends a service's existing log lines from all hosts, in time order. If q.Follow is set, it
 // then sends new lines as they arrive, until ctx is done. It calls send from the calling goroutine.
 func (s *Server) Logs(ctx context.Context, q service.LogQuery, send func(service.LogBatch) error) error {
+	pattern, err := service.CompileLogPattern(q.Grep)
+	if err != nil {
+		return err
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	req := &logRequest{
-		ctx: ctx, abort: cancel, id: rand.Text(), query: q,
+		ctx: ctx, abort: cancel, id: rand.Text(), query: q, pattern: pattern,
 		live: make(chan service.LogBatch, 16), uploads: map[string]*logUpload{},
 	}
 	uploads := s.startLogRequest(req)
@@ -72,7 +81,7 @@ func (s *Server) Logs(ctx context.Context, q service.LogQuery, send func(service
 	if len(uploads) == 0 && !q.Follow {
 		return errcode.New(errcode.Unavailable, "", "cannot read the logs of %q: no host is connected", q.Service)
 	}
-	err := req.sendExisting(uploads, send)
+	err = req.sendExisting(uploads, send)
 	for err == nil && q.Follow {
 		select {
 		case batch := <-req.live:
@@ -103,13 +112,16 @@ func (req *logRequest) askLocked(c *conn, tailLines int) *logUpload {
 	q := req.query
 	m := &pb.LogRequest{
 		Id: req.id, Service: q.Service, Instance: q.Instance, TailLines: int32(tailLines), Follow: q.Follow,
-		Revision: q.Revision, Retained: q.SavedLogRevisionUIDs, Previous: q.Previous, Task: q.Task,
+		Revision: q.Revision, Retained: q.RevisionUIDs, WorkloadUid: q.WorkloadUID, Previous: q.Previous, Task: q.Task, Grep: q.Grep,
 	}
 	if !q.Since.IsZero() {
 		m.Since = timestamppb.New(q.Since)
 	}
 	u := &logUpload{host: c.name, contact: c.contact, existing: make(chan logChunk), merged: make(chan struct{}), ended: make(chan struct{})}
-	u.end = sync.OnceFunc(func() { close(u.ended) })
+	u.end, u.timeout = sync.OnceFunc(func() { close(u.ended) }), logTimeout
+	if q.Grep != "" {
+		u.timeout = logSearchTimeout
+	}
 	req.uploads[c.name] = u
 	go req.runUpload(c, u, m)
 	return u
@@ -182,7 +194,7 @@ func (u *logUpload) nextExisting(ctx context.Context) (service.LogLine, bool) {
 // nextChunk waits for more existing lines. It returns the zero value if the host does not send them in
 // time, or has become unreachable.
 func (u *logUpload) nextChunk(ctx context.Context) logChunk {
-	for start := time.Now(); time.Since(start) < logTimeout; {
+	for start := time.Now(); time.Since(start) < u.timeout; {
 		select {
 		case chunk := <-u.existing:
 			return chunk
@@ -254,6 +266,9 @@ func (req *logRequest) deliver(u *logUpload, m *pb.SendLogRequest) error {
 	}
 	chunk := logChunk{last: m.GetCaughtUp()}
 	for _, l := range m.GetLines() {
+		if !m.GetSearched() && !req.pattern.Match(l.GetText()) {
+			continue
+		}
 		chunk.lines = append(chunk.lines, service.LogLine{
 			Instance: l.GetInstance(), Revision: l.GetRevision(), Text: string(l.GetText()), Time: l.GetTime().AsTime(),
 			Task: int(l.GetTask()), Attempt: int(l.GetAttempt()),

@@ -70,3 +70,31 @@ func TestLogs_WaitsOnlyForReachableHosts(t *testing.T) {
 		}
 	})
 }
+
+func TestLogs_SearchesForAHostThatCannot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := New(Config{})
+		for host, searched := range map[string]bool{"earlier": false, "current": true} {
+			c := s.addConn(fleet.Host{Name: host}, nil, 0)
+			go func() {
+				req, upload := s.findLogRequest((<-c.sendQueue).GetLog().GetId(), host)
+				for range 2 * logTimeout / time.Second { // a search may take longer than a read
+					time.Sleep(time.Second)
+					c.contact.lastSeen.Store(new(time.Now()))
+				}
+				lines := []*pb.LogLine{{Text: []byte(host + " match")}, {Text: []byte(host + " note")}}
+				_ = req.deliver(upload, &pb.SendLogRequest{Lines: lines, CaughtUp: true, Searched: searched}) // if it fails, they are missing
+			}()
+		}
+		var got []string
+		err := s.Logs(t.Context(), service.LogQuery{Grep: "mat?ch"}, func(b service.LogBatch) error {
+			for _, l := range b.Lines {
+				got = append(got, l.Text)
+			}
+			return nil
+		})
+		if slices.Sort(got); err != nil || !slices.Equal(got, []string{"current match", "current note", "earlier match"}) {
+			t.Errorf("Logs = %v; sent %q", err, got)
+		}
+	})
+}

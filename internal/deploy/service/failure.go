@@ -169,12 +169,6 @@ func (d Desired) withAppliedTraffic(c Catalog) Desired {
 	return d
 }
 
-// RolloutIncomplete reports whether r was started by a deploy or traffic change that has not succeeded.
-func (s Releases) RolloutIncomplete(r Revision) bool {
-	return r.State == RevisionPending || r.State == RevisionFailed ||
-		s.Desired.Value.TargetsRevision(r.Name) && !s.Catalog.Value.KeepsRunning(r.Name)
-}
-
 // CrashingSlots returns the slots of r that have been restarted and have no live process.
 func (r RunningRevision) CrashingSlots() []Slot {
 	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool {

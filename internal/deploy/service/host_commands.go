@@ -74,6 +74,9 @@ type UserNumber struct {
 	// Holder identifies whose number it is. A machine never gives one holder's IDs to another, which has the
 	// same index if it is in another cluster, or if a restore has lost the first.
 	Holder string `json:"holder"`
+	// WorkloadUID is new for each allocation, so it tells a workload from a deleted one that had its name and its number.
+	// Logs belong to it. A workload of an earlier release has none until it is next changed.
+	WorkloadUID string `json:"workloadUID,omitempty"`
 	// NeedsIsolation is set once someone other than an administrator has chosen the code of the workload's processes.
 	// They may then run as a host's own user only if that host trusts deployers. It is never cleared, because later
 	// deploys and the workload's volumes can keep that code.
@@ -131,8 +134,6 @@ type Stop struct {
 	// RevisionUID restricts the stop to a slot with this UID.
 	RevisionUID string        `json:"revisionUID,omitempty"`
 	Drain       time.Duration `json:"drain"` // zero means 30 s
-	// KeepLogs retains the end of the slot's logs after its processes are removed.
-	KeepLogs bool `json:"keepLogs,omitempty"`
 	// Reason appears in logs and status output. See also [StopScaledDown] and [StopOnTrial].
 	Reason string `json:"reason,omitempty"`
 }
@@ -154,35 +155,6 @@ const StopFailedTrial = "it did not become ready"
 type ExitPermission struct {
 	Empty  bool
 	Reason string
-}
-
-// LogQuery selects instance logs.
-type LogQuery struct {
-	Service  string
-	Instance string // empty means every instance of the service
-	Tail     int    // lines per instance; zero means 100
-	Follow   bool
-	Revision string // empty means every revision
-	// SavedLogRevisionUIDs selects the revisions whose stopped instances' logs are also returned.
-	SavedLogRevisionUIDs []string
-	Since                time.Time // zero means no limit
-	Previous             bool      // read the last failed process of each slot instead
-	// Hosts lists the hosts that should have logs. They are reported if they are skipped.
-	Hosts []string
-	Task  *int32 // the index of a job's task; nil means all
-}
-
-// LogLine is one line of an instance's output.
-type LogLine struct {
-	Instance, Revision, Text string
-	Time                     time.Time // by the host's clock
-	Task, Attempt            int       // for a job
-}
-
-// LogBatch is a part of the response to a [LogQuery].
-type LogBatch struct {
-	Lines        []LogLine
-	SkippedHosts []string // hosts whose lines are missing or incomplete
 }
 
 // ShellQuote joins a command's arguments, quoting them for a POSIX shell where necessary.

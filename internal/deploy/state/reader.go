@@ -153,33 +153,33 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 	return errcode.New(errcode.NotFound, hint, "service %q not found", name)
 }
 
-// PrepareLogQuery checks that the revision in q, if any, exists. It then adds to q the revisions for
-// which hosts should also send the saved logs of failed instances, and the hosts that have slots.
-func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *service.LogQuery) error {
+// PrepareLogQuery adds to q whose logs it may read, and the hosts that have slots. It reports whether the store has
+// the revision that q names, if any.
+func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *service.LogQuery) (hasRevision bool, _ error) {
 	revisions, err := rd.Revisions(ctx, q.Service)
 	if err != nil {
-		return err
+		return false, err
 	}
-	q.Revision = service.ResolveAlias(revisions, q.Revision)
-	if q.Revision != "" && !slices.ContainsFunc(revisions, func(r service.Revision) bool { return r.Name == q.Revision }) {
-		return errcode.New(errcode.NotFound, "run `fairlead rollout history "+q.Service+"`",
-			"service %s has no revision %q", q.Service, q.Revision)
-	}
-	// Without a filter, earlier failures are omitted: only the requested revisions are relevant.
+	q.Revision, q.WorkloadUID = service.ResolveAlias(revisions, q.Revision), d.UserNumber.WorkloadUID
 	listed := map[string]bool{}
 	for i, r := range revisions {
+		// Without a filter, earlier failures are omitted: only the requested revisions are relevant.
 		requested := i == len(revisions)-1 && r.State != service.RevisionRetired || d.TargetsRevision(r.Name)
-		if requested || q.Revision != "" || q.Instance != "" {
-			q.SavedLogRevisionUIDs = append(q.SavedLogRevisionUIDs, r.UID)
+		if requested || len(r.Slots) > 0 || q.ReadsHistory() {
+			q.RevisionUIDs = append(q.RevisionUIDs, r.UID)
 		}
+		if q.Revision != "" && q.Revision != r.Name {
+			continue
+		}
+		hasRevision = true
 		for _, slot := range slices.Concat(r.Slots, r.Leaving) {
-			if (q.Revision == "" || q.Revision == r.Name) && !listed[slot.Host] {
+			if !listed[slot.Host] {
 				listed[slot.Host] = true
 				q.Hosts = append(q.Hosts, slot.Host)
 			}
 		}
 	}
-	return nil
+	return hasRevision || q.Revision == "", nil
 }
 
 // Services returns the records of all deployed services by name, without events and host names.

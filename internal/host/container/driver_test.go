@@ -68,7 +68,7 @@ func newContainer(t *testing.T, d *Driver, tmpl service.Template, command ...str
 func newContainerIn(t *testing.T, stateDir string, d *Driver, tmpl service.Template, command ...string) *testContainer {
 	tmpl.Command = command
 	ref := driver.Ref{ID: rand.Text(), Template: tmpl, Addr: netip.MustParseAddrPort(porttest.Free(t)), StateDir: stateDir}
-	ref.LogPath, ref.MaxLogSize = filepath.Join(stateDir, "log"), 1<<20
+	ref.LogPath, ref.LogLimits.FileBytes = filepath.Join(stateDir, "log"), 1<<20
 	t.Cleanup(func() {
 		inst, err := d.Adopt(ref)
 		must(t, err)

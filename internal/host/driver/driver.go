@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -68,9 +69,9 @@ type Ref struct {
 	Dir string
 	// StateDir holds the driver's files for this instance. Only the host's user can access it.
 	StateDir string
-	// LogPath is the file for the instance's output. It is rotated at MaxLogSize bytes.
-	LogPath    string
-	MaxLogSize int64
+	// LogPath is the file for the instance's output; see [shim.LogFile].
+	LogPath   string
+	LogLimits shim.LogLimits
 }
 
 // Spec describes an instance to start. The caller creates Dir and StateDir.

@@ -61,15 +61,12 @@ func (p *Pod) CopyLog(ctx context.Context, follow bool) error {
 
 // setRef completes a new or adopted Pod.
 func (p *Pod) setRef(ref driver.Ref) {
-	p.ref, p.log.File.Path, p.log.MaxSize, p.log.Sidecars = ref, ref.LogPath, ref.MaxLogSize, ref.Template.Sidecars
+	p.ref, p.log.File.Path, p.log.File.Limits, p.log.Sidecars = ref, ref.LogPath, ref.LogLimits, ref.Template.Sidecars
 }
-
-// DiscardLog declares that nobody will read the log once the pod has ended.
-func (p *Pod) DiscardLog() { p.discardLog.Store(true) }
 
 // saveLog begins to follow the log of a pod that is being deleted, because Kubernetes drops it with the containers.
 func (p *Pod) saveLog(ctx context.Context) {
-	if !p.savingLog && !p.discardLog.Load() {
+	if !p.savingLog {
 		p.savingLog, p.savedLog = true, p.readLogs(ctx, false, p.loggedContainers()...) == nil
 		p.d.workers.Go(func() { _ = p.CopyLog(ctx, true) }) // finishLog reports a failure
 	}
@@ -78,7 +75,7 @@ func (p *Pod) saveLog(ctx context.Context) {
 // finishLog copies the end of the log, or notes in it why that failed. It tries longer for a task.
 func (p *Pod) finishLog(ctx context.Context) {
 	var err error
-	for deadline := time.Now().Add(logReadTimeout); !p.discardLog.Load(); {
+	for deadline := time.Now().Add(logReadTimeout); ; {
 		if err = p.readLogs(ctx, false, p.loggedContainers()...); p.savedLog {
 			err = nil
 		}

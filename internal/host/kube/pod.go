@@ -46,7 +46,7 @@ type Pod struct {
 	changed             notify.Broadcast
 	attached            driver.Command // see prepareAttached
 	log                 logs.Mirror
-	discardLog, logDone atomic.Bool
+	logDone             atomic.Bool
 	toleratedDials      atomic.Int64 // see maxSilentDials
 
 	// Only Wait uses these. secret and spec are nil once they have been created.

@@ -1,11 +1,13 @@
-// Package logs reads the logs that the shims of instances write, retains those of failed processes
-// and revisions, and streams them to the control plane.
+// Package logs keeps the output of a host's instances, searches it, and sends it to the control plane or a collector.
+//
+// An instance's shim, or a [Mirror], writes its log as a sequence of numbered files. The [Store] seals each: it
+// replaces the file with a redacted and compressed copy, which outlives the instance. A cursor reads both kinds of
+// segment in order, and marks the numbers that are missing.
 package logs
 
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"slices"
@@ -15,88 +17,93 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
-const (
-	maxInheritedBytes = 1 << 20
-	maxDisplayedBytes = 400 // per line
-)
+const maxDisplayedBytes = 400 // per line
 
-// File is an instance's log. It consists of up to three files: the end of the log of the failed
-// process that the instance replaced, a rotated file, and the current one at Path.
+// File is the unsealed part of an instance's log: the current file at Path, and those that were rotated.
 type File struct{ Path string }
-
-func (lf *File) previousPath() string { return lf.Path + ".previous" }
-
-// ownPaths returns the files with the instance's own output, oldest first.
-func (lf *File) ownPaths() []string { return []string{lf.Path + shim.RotatedExt, lf.Path} }
-
-func (lf *File) allPaths() []string { return append([]string{lf.previousPath()}, lf.ownPaths()...) }
-
-// Inherit copies the end of the previous process's log, and adds its exit status at the given time.
-// The logs of a crash-looping instance thus show why it last failed.
-func (lf *File) Inherit(previous *File, exitStatus string, at time.Time) error {
-	text, err := readEnd(previous.ownPaths(), maxInheritedBytes)
-	if err != nil {
-		return fmt.Errorf("cannot read the previous log: %w", err)
-	}
-	if len(text) > 0 && text[len(text)-1] != '\n' {
-		text = append(text, '\n')
-	}
-	text = fmt.Appendf(text, "%s [fairlead] previous process exited: %s\n", at.UTC().Format(shim.TimeLayout), exitStatus)
-	return os.WriteFile(lf.previousPath(), text, 0o600)
-}
 
 // LastLines returns up to n of the instance's final lines, shortened for display. It includes an
 // unterminated line.
-func (lf *File) LastLines(n int) []string {
-	b, _ := readEnd(lf.ownPaths(), 16<<10) // an unreadable log has nothing to display
+func (lf File) LastLines(n int) []string {
 	var out []string
-	for raw := range bytes.Lines(b) {
+	for raw := range bytes.Lines(lf.readEnd(16 << 10)) {
 		text := parseLine(raw).text
 		out = append(out, string(bytes.ToValidUTF8(text[:min(len(text), maxDisplayedBytes)], []byte("?"))))
 	}
 	return out[max(len(out)-n, 0):]
 }
 
-// Remove deletes the log's files.
-func (lf *File) Remove() (err error) {
-	for _, path := range lf.allPaths() {
+// readEnd returns the last lines that can be read, of about limit bytes. They are whole, so that their secrets are.
+func (lf File) readEnd(limit int64) (text []byte) {
+	paths := lf.paths()
+	for _, path := range slices.Backward(paths) {
+		if int64(len(text)) < limit {
+			text = append(readLastLines(path, limit-int64(len(text))), text...)
+		}
+	}
+	return text
+}
+
+// readLastLines returns the lines that overlap the last n bytes of a file.
+func readLastLines(path string, n int64) []byte {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	size, _ := f.Seek(0, io.SeekEnd) // it is a regular file
+	for window := 2 * n; ; window *= 4 {
+		start := max(size-window, 0)
+		text, _ := io.ReadAll(io.NewSectionReader(f, start, size-start))
+		if i := bytes.LastIndexByte(text[:max(int64(len(text))-n, 0)], '\n'); i >= 0 || start == 0 {
+			return text[i+1:]
+		}
+	}
+}
+
+// paths returns the names that the log's files may have, oldest first.
+func (lf File) paths() (paths []string) {
+	numbers, _ := shim.RotatedNumbers(lf.Path) // the current file may still be accessible
+	for _, n := range numbers {
+		paths = append(paths, shim.RotatedPath(lf.Path, n))
+	}
+	return append(paths, lf.Path+unnumberedExt, lf.Path)
+}
+
+// Remove deletes the files.
+func (lf File) Remove() (err error) {
+	for _, path := range append(lf.paths(), lf.Path+previousExt) {
 		err = errors.Join(err, fsutil.IgnoreNotExist(os.Remove(path)))
 	}
 	return err
 }
 
-// redacted applies log.Redact, if any, to the contents of one of the log's files. It keeps the times.
-func (log InstanceLog) redacted(contents []byte) (out []byte) {
-	if log.Redact == nil {
-		return contents
-	}
-	for raw := range bytes.Lines(contents) {
-		raw = bytes.TrimSuffix(raw, []byte{'\n'})
-		text := parseLine(raw).text
-		out = fmt.Appendf(out, "%s%s\n", raw[:len(raw)-len(text)], log.Redact(string(text)))
-	}
-	return out
+type line struct {
+	time time.Time // zero if the line is damaged, as by a full disk
+	text []byte
 }
 
-// readEnd returns up to limit bytes from the end of the concatenated files. If possible, the result
-// begins at the start of a line.
-func readEnd(paths []string, limit int64) ([]byte, error) {
-	segments, err := openSegments(paths)
+func parseLine(raw []byte) line {
+	raw = bytes.TrimSuffix(raw, []byte{'\n'})
+	stamp, text, _ := bytes.Cut(raw, []byte{' '})
+	at, err := time.Parse(time.RFC3339, string(stamp)) // accepts shim.TimeLayout, and is much faster
 	if err != nil {
-		return nil, err
+		return line{text: raw}
 	}
-	defer closeSegments(segments)
-	var text []byte
-	for _, s := range slices.Backward(segments) {
-		size := min(s.info.Size(), limit-int64(len(text)))
-		part, err := io.ReadAll(io.NewSectionReader(s, s.info.Size()-size, size))
-		if err != nil {
-			return nil, err
-		}
-		text = append(part, text...)
+	return line{at, text}
+}
+
+func (l line) isNote() bool { return bytes.HasPrefix(l.text, []byte(shim.NotePrefix)) }
+
+func note(at time.Time, text string) line { return line{at, []byte(shim.NotePrefix + text)} }
+
+// appendRedacted appends the lines to dst, with their times unchanged.
+func appendRedacted(dst, lines []byte, redact func(string) string) []byte {
+	for raw := range bytes.Lines(lines) {
+		raw = bytes.TrimSuffix(raw, []byte{'\n'})
+		text := parseLine(raw).text
+		dst = append(dst, raw[:len(raw)-len(text)]...)
+		dst = append(append(dst, redact(string(text))...), '\n')
 	}
-	if _, rest, _ := bytes.Cut(text, []byte{'\n'}); int64(len(text)) == limit && len(rest) > 0 {
-		return rest, nil
-	}
-	return text, nil
+	return dst
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -17,20 +16,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
-// NotePrefix marks a line that is not the instance's output.
-const NotePrefix = "[fairlead] "
-
 // Mirror writes a [File] from readings of logs that are kept elsewhere. It writes each line once, even if the
 // readings overlap or are concurrent, or an earlier host process has begun the file.
 type Mirror struct {
-	File     File
-	MaxSize  int64 // at which the file is rotated
+	File     shim.LogFile
 	Sidecars []service.Sidecar
 
 	mu     sync.Mutex
 	copied map[string]position // by container; nil until the file has been read
-	out    *os.File
-	size   int64
 	closed bool
 }
 
@@ -54,13 +47,13 @@ func (m *Mirror) Since(container string) time.Time {
 	defer m.mu.Unlock()
 	if m.copied == nil {
 		m.copied = map[string]position{}
-		text, _ := readEnd(m.File.ownPaths(), 4*m.MaxSize) // if it cannot be read, nobody sees the duplicates
+		text := File{m.File.Path}.readEnd(4 * m.File.Limits.FileBytes)
 		for raw := range bytes.Lines(text) {
 			l, name := parseLine(raw), ""
 			if i := slices.IndexFunc(m.Sidecars, func(s service.Sidecar) bool { return bytes.HasPrefix(l.text, []byte(shim.LogPrefix(s.Name))) }); i >= 0 {
 				name = m.Sidecars[i].Name
 			}
-			if !bytes.HasPrefix(l.text, []byte(NotePrefix)) {
+			if !l.isNote() {
 				m.copied[name] = m.copied[name].next(l.time)
 			}
 		}
@@ -83,28 +76,30 @@ type mirrorLine struct {
 	position
 	container string
 	first     bool // of its source
+	cut       bool // the text was too long
 }
 
 // Copy writes the new lines of the sources, in time order.
 func (m *Mirror) Copy(sources []MirrorSource) (failure error) {
 	var streams []func() (mirrorLine, bool)
 	for _, s := range sources {
-		r, l, split := bufio.NewReaderSize(s.Reader, shim.MaxLineLength), mirrorLine{container: s.Container}, false
+		r, l := bufio.NewReader(s.Reader), mirrorLine{container: s.Container}
 		streams = append(streams, func() (mirrorLine, bool) {
-			raw, err := r.ReadSlice('\n')
-			if l.first, l.text = l.time.IsZero(), bytes.TrimSuffix(raw, []byte{'\n'}); !split && len(raw) > 0 {
-				stamp, text, _ := bytes.Cut(l.text, []byte{' '})
-				if at, invalid := time.Parse(time.RFC3339Nano, string(stamp)); invalid == nil {
-					l.line = line{at, text}
+			raw, err := readLine(r)
+			if l.first, l.text = l.time.IsZero(), bytes.TrimSuffix(raw, []byte{'\n'}); len(raw) > 0 {
+				if parsed := parseLine(raw); !parsed.time.IsZero() {
+					l.line = parsed
 				} else if errors.Is(err, io.EOF) { // a kubelet appends its error
 					err = fmt.Errorf("%.300s", raw)
 				}
 			}
-			if split = errors.Is(err, bufio.ErrBufferFull); err != nil && !split && !errors.Is(err, io.EOF) {
+			if err != nil && !errors.Is(err, io.EOF) {
 				failure = err
 			}
-			l.position, l.text = l.next(l.time), slices.Clone(l.text)
-			return l, err == nil || split || errors.Is(err, io.EOF) && s.Ended && len(raw) > 0
+			l.position, l.cut = l.next(l.time), len(l.text) > shim.MaxLineLength
+			l.text = l.text[:min(len(l.text), shim.MaxLineLength)]
+			isLast := errors.Is(err, io.EOF) && s.Ended && len(raw) > 0
+			return l, err == nil || isLast
 		})
 	}
 	for l := range fleet.MergeSorted(streams, func(a, b mirrorLine) int { return a.time.Compare(b.time) }) {
@@ -115,6 +110,17 @@ func (m *Mirror) Copy(sources []MirrorSource) (failure error) {
 	return failure
 }
 
+// readLine reads to the end of a line, but returns only a little more of it than a log can hold.
+func readLine(r *bufio.Reader) (raw []byte, err error) {
+	for err = bufio.ErrBufferFull; errors.Is(err, bufio.ErrBufferFull); {
+		var part []byte
+		if part, err = r.ReadSlice('\n'); len(raw) <= len(time.RFC3339Nano)+1+shim.MaxLineLength {
+			raw = append(raw, part...)
+		}
+	}
+	return raw, err
+}
+
 func (m *Mirror) add(l mirrorLine) (err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -122,38 +128,29 @@ func (m *Mirror) add(l mirrorLine) (err error) {
 	if cmp.Or(l.latest.Compare(copied.latest), l.lines-copied.lines) <= 0 {
 		return nil
 	}
+	if err := m.File.CheckSpace(); err != nil {
+		return err
+	}
 	if l.container != "" {
 		prefix = shim.LogPrefix(l.container)
 	}
 	if l.first && !copied.latest.IsZero() {
-		err = m.writeLocked(l.time, NotePrefix+"output may be missing, because Kubernetes has rotated the log")
+		err = m.writeLocked(l.time, shim.NotePrefix+"output may be missing, because Kubernetes has rotated the log")
 	}
-	if err = cmp.Or(err, m.writeLocked(l.time, prefix+string(l.text))); err == nil {
-		m.copied[l.container] = l.position
+	if err = cmp.Or(err, m.writeLocked(l.time, prefix+string(l.text))); err != nil {
+		return err
 	}
-	return err
+	if m.copied[l.container] = l.position; l.cut {
+		return m.writeLocked(l.time, shim.CutNote)
+	}
+	return nil
 }
 
-func (m *Mirror) writeLocked(at time.Time, text string) (err error) {
+func (m *Mirror) writeLocked(at time.Time, text string) error {
 	if m.closed {
 		return nil
 	}
-	if m.out != nil && m.size >= m.MaxSize && os.Rename(m.File.Path, m.File.Path+shim.RotatedExt) == nil {
-		m.out.Close()
-		m.out = nil
-	}
-	if m.out == nil {
-		if m.out, err = os.OpenFile(m.File.Path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600); err != nil {
-			return err
-		}
-		m.size, _ = m.out.Seek(0, io.SeekEnd) // it is a regular file
-	}
-	n, err := fmt.Fprintf(m.out, "%s %s\n", at.UTC().Format(shim.TimeLayout), text)
-	if err != nil {
-		return errors.Join(err, m.out.Truncate(m.size))
-	}
-	m.size += int64(n)
-	return nil
+	return m.File.Append(fmt.Appendf(nil, "%s %s\n", at.UTC().Format(shim.TimeLayout), text))
 }
 
 // Close ends the file, with a note if problem is not nil. It is never written or created afterwards.
@@ -161,8 +158,8 @@ func (m *Mirror) Close(problem error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if problem != nil {
-		_ = m.writeLocked(time.Now(), NotePrefix+problem.Error()) // the disk may be the problem
+		_ = m.writeLocked(time.Now(), shim.NotePrefix+problem.Error()) // the disk may be the problem
 	}
 	m.closed = true
-	m.out.Close()
+	m.File.Close()
 }

@@ -1,10 +1,8 @@
 package logs
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"os"
 	"path/filepath"
@@ -12,22 +10,19 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
-
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
-// reading returns a container's log. In text, @N stands for a time.
-func reading(container, text string, ended bool) MirrorSource {
+// containerLog returns a container's log. In text, @N stands for a time.
+func containerLog(container, text string, ended bool) MirrorSource {
 	text = regexp.MustCompile(`@(\d)`).ReplaceAllString(text, "2030-01-02T03:04:05.${1}Z ")
 	return MirrorSource{Container: container, Reader: strings.NewReader(text), Ended: ended}
 }
 
 func TestMirror_WritesEachLineOnce(t *testing.T) {
-	const gap = NotePrefix + "output may be missing, because Kubernetes has rotated the log"
+	const gap = shim.NotePrefix + "output may be missing, because Kubernetes has rotated the log"
 	long := strings.Repeat("x", shim.MaxLineLength)
 	for name, c := range map[string]struct {
 		main, sidecar []string // one reading for each pass; the containers end before the last
@@ -38,23 +33,23 @@ func TestMirror_WritesEachLineOnce(t *testing.T) {
 		"overtaken line":    {main: []string{"@2a\n", "@2a\n@1b\n", "@2a\n@1b\n@3c\n"}, want: []string{"a", "b", "c"}},
 		"unterminated line": {main: []string{"@1a\n@2b", "@1a\n@2bc"}, want: []string{"a", "bc"}},
 		"rotation":          {main: []string{"@1a\n", "@3c\n", "@3c\n@4d\n"}, want: []string{"a", gap, "c", "d"}},
-		"long line":         {main: []string{"@1" + long + "\n", "@1" + long + "\n@2b\n"}, want: []string{long[23:], long[:23], "b"}},
+		"long line":         {main: []string{"@1" + long + "\n@2" + long + long + "\n", "@2" + long + long + "\n@3b\n"}, want: []string{long, long, shim.CutNote, "b"}},
 		"sidecar": {
 			main: []string{"@2a\n", "@2a\n@5b\n"}, sidecar: []string{"@1s\n@3t\n", "@3t\n@4u\n"},
 			want: []string{"[side] s", "a", "[side] t", "[side] u", "b"},
 		},
 	} {
 		for _, restarts := range []bool{false, true} {
-			file := File{Path: filepath.Join(t.TempDir(), "log")}
+			file := shim.LogFile{Path: filepath.Join(t.TempDir(), "log"), Limits: shim.LogLimits{FileBytes: 8 << 20}}
 			var m *Mirror
 			for i, text := range c.main {
 				if m == nil || restarts {
-					m = &Mirror{File: file, MaxSize: 1 << 20, Sidecars: []service.Sidecar{{Name: "side"}}}
+					m = &Mirror{File: file, Sidecars: []service.Sidecar{{Name: "side"}}}
 					defer m.Close(nil)
 				}
-				sources := []MirrorSource{reading("", text, i == len(c.main)-1)}
+				sources := []MirrorSource{containerLog("", text, i == len(c.main)-1)}
 				if c.sidecar != nil {
-					sources = append(sources, reading("side", c.sidecar[i], false))
+					sources = append(sources, containerLog("side", c.sidecar[i], false))
 				}
 				if since := m.Since(""); since.IsZero() != (i == 0) {
 					t.Errorf("%s: Since = %v in pass %d", name, since, i)
@@ -75,26 +70,14 @@ func TestMirror_WritesEachLineOnce(t *testing.T) {
 }
 
 func TestMirror_RotatesReportsErrorsAndCloses(t *testing.T) {
-	m := &Mirror{File: File{Path: filepath.Join(t.TempDir(), "log")}, MaxSize: 1}
+	m := &Mirror{File: shim.LogFile{Path: filepath.Join(t.TempDir(), "log"), Limits: shim.LogLimits{FileBytes: 64}}}
 	m.Since("")
-	if err := m.Copy([]MirrorSource{reading("", "@1a\n@2b\n@3c\nunable to retrieve logs", true)}); fmt.Sprint(err) != "unable to retrieve logs" {
+	if err := m.Copy([]MirrorSource{containerLog("", "@1a\n@2b\n@3c\nunable to retrieve logs", true)}); fmt.Sprint(err) != "unable to retrieve logs" {
 		t.Errorf("Copy = %v, want the kubelet's message", err)
 	}
 	m.Close(errors.New("failed"))
-	must(t, m.Copy([]MirrorSource{reading("", "@3c\n@4d\n", true)}))
-	if got, want := m.File.LastLines(math.MaxInt), []string{"c", NotePrefix + "failed"}; !slices.Equal(got, want) {
+	must(t, m.Copy([]MirrorSource{containerLog("", "@3c\n@4d\n", true)}))
+	if got, want := (File{m.File.Path}).LastLines(math.MaxInt), []string{"a", "b", "c", shim.NotePrefix + "failed"}; !slices.Equal(got, want) {
 		t.Errorf("lines = %q, want %q", got, want)
-	}
-}
-
-func TestSource_TellsOfFailedFetchOnce(t *testing.T) {
-	src := &source{final: true}
-	src.fetch(t.Context(), InstanceLog{Fetch: func(context.Context, bool) error { return errors.New("failed") }}, false, func() {})
-	since := timestamppb.New(time.Now().Add(time.Hour))
-	if l, _ := src.nextSince(since); string(l.GetText()) != NotePrefix+"failed" {
-		t.Errorf("line = %v, want a note", l)
-	}
-	if l, ok := src.nextSince(since); ok || !errors.Is(src.err, io.EOF) {
-		t.Errorf("after the note, line = %v and error = %v", l, src.err)
 	}
 }

@@ -59,7 +59,7 @@ func Launch(ctx context.Context, spec driver.Spec, network *shim.Network, steps 
 	defer cancel()
 	err = conn.call(ctx, shim.Spec{
 		Steps: steps, GracePeriod: spec.Template.GracePeriodOrDefault(), Record: spec.Record, Workload: spec.Workload, Network: network,
-		LogPath: spec.LogPath, MaxLogSize: spec.MaxLogSize, ExitPath: filepath.Join(spec.StateDir, fileExit),
+		LogPath: spec.LogPath, LogLimits: spec.LogLimits, ExitPath: filepath.Join(spec.StateDir, fileExit),
 		Transient: spec.Streams != nil,
 	}, &inst.status)
 	switch failure := inst.status.Failure; {

@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
@@ -118,7 +119,7 @@ type networked struct {
 func newNetworked(t *testing.T) *networked {
 	dir := t.TempDir()
 	return &networked{t: t, spec: driver.Spec{Workload: "web", Ref: driver.Ref{
-		ID: rand.Text(), Addr: netip.MustParseAddrPort(porttest.Free(t)), Dir: dir, StateDir: dir, LogPath: dir + "/log", MaxLogSize: 1 << 20,
+		ID: rand.Text(), Addr: netip.MustParseAddrPort(porttest.Free(t)), Dir: dir, StateDir: dir, LogPath: dir + "/log", LogLimits: shim.LogLimits{FileBytes: 1 << 20},
 	}}}
 }
 

@@ -3,10 +3,8 @@ package shim
 import (
 	"bytes"
 	"fmt"
-	"io"
 	"os"
 	"sync"
-	"syscall"
 	"time"
 )
 
@@ -14,153 +12,152 @@ import (
 const (
 	// TimeLayout is the format of the time, which is in UTC and has a fixed width.
 	TimeLayout = "2006-01-02T15:04:05.000000000Z"
-	// MaxLineLength is the number of bytes of text after which a line is split.
-	MaxLineLength = 64 << 10
-	// RotatedExt is appended to a log's file name when it is rotated.
-	RotatedExt = ".1"
+	// MaxLineLength is the number of bytes of text after which a line is cut off. The rest is dropped, because a
+	// line of its own could begin within a secret, which would then not be recognized.
+	MaxLineLength = 1 << 20
+	// NotePrefix marks a line that is not the instance's output.
+	NotePrefix = "[fairlead] "
+	// CutNote follows a line that was cut off.
+	CutNote = NotePrefix + "the rest of the previous line was dropped, because it is longer than 1 MiB"
 )
 
-const (
-	copyBufferSize = 16 << 10
-	maxPipeSize    = 1 << 20 // the kernel's default limit
-)
-
-// outputCopier copies from a pipe in the background. It ignores write errors, so that the processes
-// that write to the pipe are never blocked by them.
-type outputCopier struct {
-	pipe *os.File
-	done chan struct{}
-}
-
-func copyOutput(pipe *os.File, to io.Writer) *outputCopier {
-	c := &outputCopier{pipe: pipe, done: make(chan struct{})}
-	go func() {
-		defer close(c.done)
-		buf := make([]byte, copyBufferSize)
-		for {
-			n, err := pipe.Read(buf)
-			if err != nil {
-				break
-			}
-			_, _ = to.Write(buf[:n])
-		}
-		if raw, err := pipe.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { copyBuffered(int(fd), to, buf) })
-		}
-	}()
-	return c
-}
-
-// copyBuffered copies what a non-blocking pipe already contains.
-func copyBuffered(fd int, to io.Writer, buf []byte) {
-	for range maxPipeSize / len(buf) {
-		n, _ := syscall.Read(fd, buf)
-		if n <= 0 {
-			return
-		}
-		_, _ = to.Write(buf[:n])
-	}
-}
-
-// finish copies the output written so far and stops, even if the pipe still has writers.
-func (c *outputCopier) finish() {
-	_ = c.pipe.SetReadDeadline(time.Now()) // pipes support deadlines
-	<-c.done
-}
-
-// logWriter timestamps lines and appends them to a file, which it rotates between lines. The start of
-// a line is written without waiting for its end. Output that cannot be written is dropped, and the
-// gap is marked once writing succeeds again.
+// logWriter timestamps lines and appends them to a file. The start of a line is written without waiting for its
+// end. Output that cannot be written is dropped, and both ends of the gap are marked if possible.
 type logWriter struct {
-	path    string
-	maxSize int64
-
-	mu      sync.Mutex
-	file    *os.File // nil until the next flush
-	size    int64    // bytes in file
-	pending []byte   // formatted, but not yet written
-	column  int      // bytes of text in the current line
-	last    time.Time
-	midLine bool  // the file does not end with a newline
-	failure error // why output is being dropped, or nil
+	mu       sync.Mutex
+	file     LogFile
+	pending  []byte // formatted, but not yet written
+	column   int    // bytes of text in the current line
+	skipping bool   // the rest of the current line is dropped
+	last     time.Time
+	failure  error // why output is being dropped, or nil
 }
 
+// Write never fails.
 func (w *logWriter) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.writeLocked(p)
-}
-
-// writeLines writes whole lines, after ending one that Write has begun.
-func (w *logWriter) writeLines(p []byte) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.column > 0 {
-		p = append([]byte{'\n'}, p...)
-	}
-	_, _ = w.writeLocked(p) // the gap is marked
-}
-
-func (w *logWriter) writeLocked(p []byte) (int, error) {
 	now := time.Now().UTC()
-	if w.failure != nil {
-		w.markGap(now)
+	if w.failure != nil && w.file.CheckSpace() == nil {
+		w.endGap(now)
 	}
 	for rest := p; len(rest) > 0 && w.failure == nil; {
-		if w.column == 0 {
-			w.startLine(now)
-		}
-		text, after, ended := bytes.Cut(rest, []byte{'\n'})
-		if room := MaxLineLength - w.column; len(text) > room {
-			text, after, ended = rest[:room], rest[room:], true
-		}
-		w.pending, w.column, rest = append(w.pending, text...), w.column+len(text), after
-		if ended {
-			w.pending, w.column = append(w.pending, '\n'), 0
-		}
-		if len(rest) == 0 || int64(len(w.pending)) >= min(copyBufferSize, w.maxSize-w.size) {
-			w.failure = w.flush()
+		rest = w.format(rest, now)
+		if len(rest) == 0 || int64(len(w.pending)) >= min(copyBufferSize, w.file.Limits.FileBytes-w.file.size) {
+			w.flush(now)
 		}
 	}
-	return len(p), w.failure
+	if w.failure != nil {
+		w.column, w.skipping = 0, !bytes.HasSuffix(p, []byte{'\n'})
+	}
+	return len(p), nil
 }
 
-func (w *logWriter) startLine(now time.Time) {
+// format adds the output up to the first newline to pending, and returns what follows.
+func (w *logWriter) format(output []byte, now time.Time) (rest []byte) {
+	text, rest, ended := bytes.Cut(output, []byte{'\n'})
+	if w.skipping {
+		w.skipping = !ended
+		return rest
+	}
+	if w.column == 0 {
+		w.pending = w.appendTime(w.pending, now)
+	}
+	switch room := MaxLineLength - w.column; {
+	case len(text) > room:
+		w.pending = append(append(w.pending, text[:room]...), '\n')
+		w.pending = append(w.appendTime(w.pending, now), CutNote+"\n"...)
+		w.column, w.skipping = 0, !ended
+	case ended:
+		w.pending, w.column = append(append(w.pending, text...), '\n'), 0
+	default:
+		w.pending, w.column = append(w.pending, text...), w.column+len(text)
+	}
+	return rest
+}
+
+func (w *logWriter) appendTime(b []byte, now time.Time) []byte {
 	if !now.After(w.last) {
 		now = w.last.Add(time.Nanosecond)
 	}
 	w.last = now
-	w.pending = append(now.AppendFormat(w.pending, TimeLayout), ' ')
+	return append(now.AppendFormat(b, TimeLayout), ' ')
 }
 
-func (w *logWriter) markGap(now time.Time) {
-	if w.midLine {
-		w.pending = append(w.pending, '\n')
-	}
-	w.startLine(now)
-	w.pending = fmt.Appendf(w.pending, "[fairlead] some output was dropped: %v\n", w.failure)
-	w.column, w.failure = 0, nil
-}
-
-// flush writes or drops the pending output, after rotating a file that is full.
-func (w *logWriter) flush() (err error) {
+// flush writes the pending output, or drops it and begins a gap.
+func (w *logWriter) flush(now time.Time) {
 	data := w.pending
-	w.pending = w.pending[:0]
-	if w.file != nil && w.size >= w.maxSize && !w.midLine {
-		if err := os.Rename(w.path, w.path+RotatedExt); err != nil && !os.IsNotExist(err) {
-			return err
+	if w.pending = w.pending[:0]; len(data) == 0 {
+		return
+	}
+	if w.failure = w.file.CheckSpace(); w.failure == nil {
+		w.failure = w.file.Append(data)
+	}
+	if w.failure != nil {
+		_ = w.note(now, "output is dropped from here on") // the end of the gap is marked too
+	}
+}
+
+func (w *logWriter) endGap(now time.Time) {
+	if w.note(now, "some output was dropped") == nil {
+		w.failure = nil
+	}
+}
+
+// note writes a line about the failure, even into the space that output must leave free.
+func (w *logWriter) note(now time.Time, text string) error {
+	var line []byte
+	if w.file.midLine {
+		line = []byte{'\n'}
+	}
+	return w.file.Append(fmt.Appendf(w.appendTime(line, now), "%s%s: %v\n", NotePrefix, text, w.failure))
+}
+
+// close marks the end of a gap that lasted until the instance exited.
+func (w *logWriter) close() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.failure != nil {
+		w.endGap(time.Now().UTC())
+	}
+	w.file.Close()
+}
+
+// copyLines copies the output of one of several containers to their log, until finish is called.
+func copyLines(pipe *os.File, log *logWriter, prefix string) (finish func()) {
+	lines := &prefixWriter{log: log, prefix: prefix}
+	output := copyOutput(pipe, lines)
+	return sync.OnceFunc(func() {
+		output.finish()
+		lines.flush()
+	})
+}
+
+// prefixWriter logs whole lines, so that the output of another container cannot land inside one.
+type prefixWriter struct {
+	log     *logWriter
+	prefix  string
+	partial []byte // just long enough for the log to cut it off
+}
+
+func (w *prefixWriter) Write(p []byte) (int, error) {
+	var lines []byte
+	for line := range bytes.Lines(p) {
+		text, ended := bytes.CutSuffix(line, []byte{'\n'})
+		w.partial = append(w.partial, text[:min(len(text), MaxLineLength+1-len(w.partial))]...)
+		if ended {
+			lines, w.partial = fmt.Appendf(lines, "%s%s\n", w.prefix, w.partial), nil
 		}
-		w.file.Close()
-		w.file, w.size = nil, 0
 	}
-	if w.file == nil {
-		if w.file, err = os.OpenFile(w.path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600); err != nil {
-			return err
-		}
+	if len(lines) > 0 {
+		_, _ = w.log.Write(lines)
 	}
-	n, err := w.file.Write(data)
-	if n > 0 {
-		w.size, w.midLine = w.size+int64(n), data[n-1] != '\n'
+	return len(p), nil
+}
+
+// flush logs an unterminated line.
+func (w *prefixWriter) flush() {
+	if len(w.partial) > 0 {
+		_, _ = w.Write([]byte{'\n'})
 	}
-	return err
 }

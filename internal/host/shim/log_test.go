@@ -2,6 +2,7 @@ package shim
 
 import (
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -26,23 +27,39 @@ func readLog(t *testing.T, path string) (texts []string) {
 	return texts
 }
 
-func TestLogWriter(t *testing.T) {
+func newLogWriter(t *testing.T, limits LogLimits) *logWriter {
+	w := &logWriter{file: LogFile{Path: filepath.Join(t.TempDir(), "log"), Limits: limits}}
+	t.Cleanup(w.close)
+	return w
+}
+
+func TestLogWriter_KeepsLinesWhole(t *testing.T) {
 	long := strings.Repeat("x", MaxLineLength)
-	for name, c := range map[string]struct {
-		maxSize                  int64
-		writes, rotated, current []string
-	}{
-		"fragments":  {1 << 20, []string{"a", "b\n\nc\n", "d"}, nil, []string{"ab", "", "c", "d"}},
-		"long lines": {1 << 20, []string{long, "\n", long, "y\n"}, nil, []string{long, long, "y"}},
-		"rotation":   {1, []string{"a\nb", "c\nd\n"}, []string{"bc"}, []string{"d"}},
+	for name, c := range map[string]struct{ writes, want []string }{
+		"fragments":              {[]string{"a", "b\n\nc\n", "d"}, []string{"ab", "", "c", "d"}},
+		"at the limit":           {[]string{long[1:], "x", "\n"}, []string{long}},
+		"beyond the limit":       {[]string{long, "y", "y", "y\nz\n"}, []string{long, CutNote, "z"}},
+		"beyond it in one write": {[]string{long + "y\nz\n"}, []string{long, CutNote, "z"}},
 	} {
-		w := &logWriter{path: filepath.Join(t.TempDir(), "log"), maxSize: c.maxSize}
+		w := newLogWriter(t, LogLimits{FileBytes: math.MaxInt64})
 		for _, text := range c.writes {
 			fmt.Fprint(w, text)
 		}
-		if rotated, current := readLog(t, w.path+RotatedExt), readLog(t, w.path); !slices.Equal(rotated, c.rotated) || !slices.Equal(current, c.current) {
-			t.Errorf("%s: rotated = %.20q, current = %.20q", name, rotated, current)
+		if got := readLog(t, w.file.Path); !slices.Equal(got, c.want) {
+			t.Errorf("%s: log = %.20q", name, got)
 		}
+	}
+}
+
+func TestLogWriter_RotatesBetweenLinesAndBoundsItsBacklog(t *testing.T) {
+	w := newLogWriter(t, LogLimits{FileBytes: 1, Backlog: 2})
+	fmt.Fprint(w, "a\nb")
+	fmt.Fprint(w, "c\nd\ne\n")
+	path := w.file.Path
+	numbers, err := RotatedNumbers(path)
+	got := slices.Concat(readLog(t, RotatedPath(path, 2)), readLog(t, RotatedPath(path, 3)), readLog(t, path))
+	if err != nil || !slices.Equal(numbers, []int{2, 3}) || !slices.Equal(got, []string{"bc", "d", "e"}) {
+		t.Errorf("rotated files %v, %v; lines %q", numbers, err, got)
 	}
 }
 
@@ -52,28 +69,52 @@ func TestLogWriter_MarksOutputLostToFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer full.Close()
-	w := &logWriter{path: filepath.Join(t.TempDir(), "log"), maxSize: 1 << 20}
+	w := newLogWriter(t, LogLimits{FileBytes: 1 << 20})
 	fmt.Fprint(w, "before")
-	file := w.file
-	w.file = full
+	file := w.file.file
+	w.file.file = full
 	fmt.Fprint(w, "lost\n")
 	fmt.Fprint(w, "lost\n")
-	w.file = file
+	w.file.file = file
 	fmt.Fprint(w, "after\n")
-	if got := readLog(t, w.path); len(got) != 3 || got[0] != "before" || got[2] != "after" {
+	if got := readLog(t, w.file.Path); len(got) != 3 || got[0] != "before" || got[2] != "after" {
 		t.Errorf("log = %q, want one notice between before and after", got)
 	}
 }
 
+func TestLogWriter_LeavesSpaceFree(t *testing.T) {
+	w := newLogWriter(t, LogLimits{FileBytes: 1 << 20})
+	write := func(keepFree int64, text string) {
+		w.file.Limits.KeepFree = keepFree
+		fmt.Fprint(w, text)
+	}
+	write(0, "before\n")
+	write(math.MaxInt64, "lost\n")
+	write(math.MaxInt64, "the start of a sec")
+	write(0, "ret\nafter\n")
+	write(math.MaxInt64, "last words\n")
+	w.close()
+	got := readLog(t, w.file.Path)
+	for i := range got {
+		got[i], _, _ = strings.Cut(got[i], ": the host's disk has less than")
+	}
+	const begin, end = NotePrefix + "output is dropped from here on", NotePrefix + "some output was dropped"
+	if want := []string{"before", begin, end, "after", begin, end}; !slices.Equal(got, want) {
+		t.Errorf("log = %q, want %q", got, want)
+	}
+}
+
 func TestPrefixWriter_KeepsLinesApart(t *testing.T) {
-	main := &logWriter{path: filepath.Join(t.TempDir(), "log"), maxSize: 1 << 20}
-	sidecar, long := &prefixWriter{log: main, prefix: LogPrefix("s")}, strings.Repeat("x", MaxLineLength-len(LogPrefix("s")))
+	log := newLogWriter(t, LogLimits{FileBytes: math.MaxInt64})
+	main, sidecar := &prefixWriter{log: log}, &prefixWriter{log: log, prefix: LogPrefix("s")}
+	long := strings.Repeat("x", MaxLineLength-len(LogPrefix("s")))
 	fmt.Fprint(sidecar, "a")
 	fmt.Fprint(main, "1\n2")
-	fmt.Fprint(sidecar, "b\n", long, "y")
+	fmt.Fprint(sidecar, "b\n", long, long)
 	fmt.Fprint(main, "3\n")
+	fmt.Fprint(sidecar, "\nc")
 	sidecar.flush()
-	if got := readLog(t, main.path); !slices.Equal(got, []string{"1", "2", "[s] ab", "[s] " + long, "3", "[s] y"}) {
+	if got := readLog(t, log.file.Path); !slices.Equal(got, []string{"1", "[s] ab", "23", "[s] " + long, CutNote, "[s] c"}) {
 		t.Errorf("log = %.20q", got)
 	}
 }

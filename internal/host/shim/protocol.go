@@ -30,7 +30,7 @@ type Spec struct {
 	Steps       []Step
 	GracePeriod time.Duration
 	LogPath     string
-	MaxLogSize  int64  // bytes
+	LogLimits   LogLimits
 	ExitPath    string // the file that receives the [Exit]
 	Record      []byte // returned in [Status]
 	Workload    string

@@ -47,11 +47,11 @@ type shim struct {
 	status   Status // constant once the instance has started
 	children *reaper
 	log      *logWriter
-	output   *outputCopier
 	group    group
 	exitFile *os.File
 
-	runningHelpers int
+	finishMainOutput func()
+	runningHelpers   int
 
 	stopSignal  syscall.Signal
 	mainIsInit  bool
@@ -119,8 +119,12 @@ func (s *shim) open() (err error) {
 	if err != nil {
 		return err
 	}
-	s.log = &logWriter{path: s.spec.LogPath, maxSize: s.spec.MaxLogSize}
-	s.output = copyOutput(pipe, s.log)
+	s.log = &logWriter{file: LogFile{Path: s.spec.LogPath, Limits: s.spec.LogLimits}}
+	if slices.ContainsFunc(s.spec.Steps, func(step Step) bool { return step.Name != "" }) {
+		s.finishMainOutput = copyLines(pipe, s.log, "")
+	} else {
+		s.finishMainOutput = copyOutput(pipe, s.log).finish
+	}
 	s.children.network, err = startNetwork(s.spec.Network)
 	return err
 }

@@ -1,7 +1,6 @@
 package shim
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -68,12 +67,8 @@ func (s *shim) spawnSidecar(step Step, extraFD uintptr) (int, <-chan syscall.Wai
 		return 0, nil, err
 	}
 	defer w.Close()
-	lines := &prefixWriter{log: s.log, prefix: LogPrefix(step.Name)}
-	output, m := copyOutput(r, lines), s.addMember(step)
-	m.finishOutput = sync.OnceFunc(func() {
-		output.finish()
-		lines.flush()
-	})
+	m := s.addMember(step)
+	m.finishOutput = copyLines(r, s.log, LogPrefix(step.Name))
 	s.group.sidecars = append(s.group.sidecars, m)
 	if err := w.Chmod(0o622); err != nil { // lets a workload of any user open /dev/stdout
 		return 0, nil, err
@@ -98,10 +93,11 @@ func (s *shim) watchSidecar(step Step, pid int, exited <-chan syscall.WaitStatus
 
 // finishOutput completes the log.
 func (s *shim) finishOutput() {
-	s.output.finish()
+	s.finishMainOutput()
 	for _, m := range s.group.sidecars {
 		m.finishOutput()
 	}
+	s.log.close()
 }
 
 // startMember serves [OpStart].
@@ -199,35 +195,3 @@ func (r *reaper) signalChild(pid int, sig syscall.Signal) {
 
 // LogPrefix returns the text that begins each of a sidecar's lines in the log.
 func LogPrefix(name string) string { return "[" + name + "] " }
-
-// prefixWriter logs whole lines, so that the output of another container cannot land inside one.
-type prefixWriter struct {
-	log     *logWriter
-	prefix  string
-	partial []byte
-}
-
-func (w *prefixWriter) Write(p []byte) (int, error) {
-	var lines []byte
-	rest, limit := append(w.partial, p...), MaxLineLength-len(w.prefix)
-	for {
-		text, after, ended := bytes.Cut(rest, []byte{'\n'})
-		if len(text) > limit {
-			text, after = rest[:limit], rest[limit:]
-		} else if !ended {
-			break
-		}
-		lines, rest = fmt.Appendf(lines, "%s%s\n", w.prefix, text), after
-	}
-	if w.partial = bytes.Clone(rest); len(lines) > 0 {
-		w.log.writeLines(lines)
-	}
-	return len(p), nil
-}
-
-// flush logs an unterminated line.
-func (w *prefixWriter) flush() {
-	if len(w.partial) > 0 {
-		_, _ = w.Write([]byte{'\n'})
-	}
-}

@@ -35,7 +35,7 @@ func newFixture(t *testing.T, cfg Config) *fixture {
 	f := &fixture{t: t, cfg: cfg, spec: driver.Spec{
 		Ref: driver.Ref{
 			ID: id, Template: cfg.Template, Addr: netip.MustParseAddrPort("127.0.0.1:0"),
-			Dir: t.TempDir(), StateDir: t.TempDir(), LogPath: filepath.Join(t.TempDir(), "log"), MaxLogSize: 1 << 20,
+			Dir: t.TempDir(), StateDir: t.TempDir(), LogPath: filepath.Join(t.TempDir(), "log"), LogLimits: shim.LogLimits{FileBytes: 1 << 20},
 		},
 		Env:        map[string]string{driver.EnvInstance: id},
 		UserNumber: service.UserNumber{Holder: "test"},
