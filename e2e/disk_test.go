@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -125,4 +126,31 @@ func testUpOnFullDisk(t *testing.T, prepare, banner string) {
 	w.shell("rm " + w.data + "/filler")
 	up.waitFor("fairlead is up")
 	w.must("restart", "hello")
+}
+
+func TestFullDisk_LogsLeaveRoomForARollback(t *testing.T) {
+	t.Parallel()
+	w, flood := newFixture(t), t.TempDir()+"/flood"
+	w.enter = w.mountTmpfs("100m")
+	w.up("--min-ready", "100ms", "--log-max-size", "10Gi") // beyond the disk
+	w.must("deploy", "solo", "--handover", "exclusive", "--", testapp)
+	w.must("deploy", "solo", "--env", "A=b")
+	// Their output would fill the disk, however well it is compressed, and goes on to take any space that is freed.
+	w.must("deploy", "noisy", "--instances", "8", "--", "sh", "-c",
+		"(until [ -e "+flood+" ]; do sleep 0.2; done; head -c 15000000 /dev/urandom | base64 -w 1000; mktemp "+flood+".XXXXXX; "+
+			"while [ -e "+flood+" ]; do head -c 300000 /dev/urandom | base64; sleep 0.2; done) & exec "+testapp)
+	w.shell("touch " + flood)
+	eventually(t, "every instance has flooded its log", func() bool {
+		done, _ := filepath.Glob(flood + ".*")
+		return len(done) == 8
+	})
+
+	w.must("rollback", "solo")
+	if code, _, _ := w.get("solo", "/"); code != 200 || w.status("solo").serving() != rev1("solo") {
+		t.Errorf("after the rollback, %s answers %d", w.status("solo").serving(), code)
+	}
+	w.shell("rm " + flood + "; test $(stat -f -c %a " + w.data + ") -gt 4096") // the 16 MiB that a host needs
+	if out := w.must("logs", "noisy", "--grep", "^no match$").stdout; !strings.Contains(out, "[fairlead]") {
+		t.Errorf("no gap is marked:\n%s", out)
+	}
 }

@@ -44,6 +44,7 @@ func TestLogs_OutliveInstancesRevisionsAndSecrets(t *testing.T) {
 	w.deployShell("web", "echo two timeout $KEY", "--secret", "KEY=key")
 	w.deployShell("web", "echo three")
 	w.must("rollback", "web")
+	w.awaitLogs(1, "three", "web", "--revision", rev3("web"))
 	eventually(t, "the first revision can be deleted", func() bool { return w.run("delete", "web", "--revision", rev1("web")).code == 0 })
 	server.signal(os.Interrupt)
 	if err := server.wait(); err != nil {
@@ -53,12 +54,11 @@ func TestLogs_OutliveInstancesRevisionsAndSecrets(t *testing.T) {
 	eventually(t, "the host has connected", func() bool { return w.run("logs", "web").code == 0 })
 
 	w.awaitLogs(2, "one timeout [redacted]", "web", "--revision", rev1("web"))
-	w.awaitLogs(1, "three", "web", "--revision", rev3("web"))
 	found := w.must("logs", "web", "--since", "3d", "--grep", "timeout").stdout
 	if !strings.Contains(found, "one timeout") || !strings.Contains(found, "two timeout") || strings.Contains(found, "testapp") {
 		t.Errorf("the search found:\n%s", found)
 	}
-	if r := w.must("logs", "web", "--grep", "quin|medl"); r.stdout != "" || !strings.Contains(r.stderr, "found no such output") {
+	if r := w.must("logs", "web", "--grep", "quin|medl"); r.stdout != "" || !strings.Contains(r.stderr, "no log lines of web") {
 		t.Errorf("a search for secrets gave:\n%s", r.all())
 	}
 	eventually(t, "the collector has the lines", func() bool { return strings.Contains(exported.String(), "two timeout [redacted]") })
@@ -116,7 +116,7 @@ func TestLogs_KeepLongLinesAndBursts(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "go"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the last line has arrived", func() bool { return strings.Contains(follower.out.tail(200), strconv.Itoa(count)+" y") })
+	eventually(t, "the last line has arrived", func() bool { return strings.Contains(follower.out.tail(1), strconv.Itoa(count)+" y") })
 	next := 1
 	for line := range strings.Lines(follower.out.String()) {
 		if line == strconv.Itoa(next)+" "+filler+"\n" {

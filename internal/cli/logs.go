@@ -79,7 +79,7 @@ func (cmd *logsCmd) searches() bool { return cmd.Since.set || cmd.Grep != "" }
 
 // explainNoLines keeps an empty answer from looking like a complete history.
 func (cmd *logsCmd) explainNoLines(w io.Writer) {
-	fmt.Fprintf(w, "found no such output of %s; hosts keep logs for 7 days by default\n", cmd.Name)
+	fmt.Fprintf(w, "no log lines of %s were found; hosts keep them for 7 days by default\n", cmd.Name)
 }
 
 // reconnectWithin redials the API for up to d and returns nil on timeout. It pauses first, to avoid a

@@ -52,7 +52,7 @@ const (
 	maxLogPatternSteps = 2000 // after repetitions are expanded
 )
 
-// CompileLogPattern compiles a regular expression in RE2 syntax, or returns an errcode.Invalid error.
+// CompileLogPattern compiles a regular expression in RE2 syntax, or returns a [naming.InputError].
 func CompileLogPattern(pattern string) (*regexp.Regexp, error) {
 	if len(pattern) > maxLogPatternBytes {
 		return nil, naming.Invalidf("use a shorter one", "the pattern has %d bytes, and the limit is %d", len(pattern), maxLogPatternBytes)

@@ -15,6 +15,8 @@ import (
 const (
 	exportInterval   = time.Second
 	maxExportBackoff = 30 * time.Second
+	// maxBacklogs is the number of logs with a backlog from which those of removed instances wait. Each takes memory.
+	maxBacklogs = 16
 )
 
 // Collector receives a batch of lines, in which those of one log are adjacent. After an error, the batch is offered
@@ -49,20 +51,24 @@ type exporter struct {
 }
 
 // round sends up to one batch of each log, so that none can starve the others. It reports whether any has more.
-func (e *exporter) round(ctx context.Context) (backlog bool) {
+func (e *exporter) round(ctx context.Context) bool {
 	logs := slices.DeleteFunc(e.store.all(), func(l *Log) bool { state, _ := l.status(); return state.ExportedAll })
 	for l := range e.cursors { // the store may have forgotten it
 		logs = append(logs, l)
 	}
 	slices.SortFunc(logs, func(a, b *Log) int { return strings.Compare(a.ID, b.ID) })
+	backlogs := 0
 	for _, l := range slices.Compact(logs) {
+		if _, source := l.status(); source == nil && e.cursors[l] == nil && backlogs >= maxBacklogs {
+			continue
+		}
 		if e.collect(ctx, l) {
-			backlog = true
+			backlogs++
 			e.flush(ctx)
 		}
 	}
 	e.flush(ctx)
-	return backlog
+	return backlogs > 0
 }
 
 // collect adds a log's next lines to the batch, and reports whether that is full.

@@ -127,13 +127,15 @@ func (l *Log) refreshLocked() error {
 		err = l.numberRotatedFileLocked()
 		numbers, listErr := shim.RotatedNumbers(path)
 		after, _ := os.Stat(path)
-		if err = errors.Join(err, listErr); err == nil && (os.SameFile(info, after) || info == nil && after == nil) {
+		if err := errors.Join(err, listErr); err != nil {
+			current.Close()
+			return err
+		}
+		if os.SameFile(info, after) || info == nil && after == nil { // it was not rotated meanwhile
 			l.setFilesLocked(numbers, current, info)
 			return nil
 		}
-		if current.Close(); err != nil {
-			return err
-		}
+		current.Close()
 	}
 	return errors.New("its file is rotated too quickly")
 }

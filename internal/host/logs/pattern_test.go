@@ -1,6 +1,7 @@
 package logs
 
 import (
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -8,7 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 func TestPattern_SelectsWhatRegexpDoes(t *testing.T) {
@@ -39,8 +40,9 @@ func TestPattern_SelectsWhatRegexpDoes(t *testing.T) {
 
 func TestPattern_RejectsBadInput(t *testing.T) {
 	for _, expr := range []string{"(", "a**", "\xff", strings.Repeat("a", 1025), strings.Repeat(".{1000}", 3)} {
-		if _, err := compilePattern(expr); errcode.CodeOf(err) != errcode.Invalid {
-			t.Errorf("compilePattern(%.20q) = %v, want Invalid", expr, err)
+		var invalid *naming.InputError
+		if _, err := compilePattern(expr); !errors.As(err, &invalid) {
+			t.Errorf("compilePattern(%.20q) = %v, want an InputError", expr, err)
 		}
 	}
 }
