@@ -15,6 +15,9 @@ import (
 // maxChunkBytes limits the data in one message of an action. For a message above 32 KiB, gRPC clears a buffer of 1 MiB.
 const maxChunkBytes = 31 << 10
 
+// bulkChunkBytes replaces it for a write that nearly fills that buffer. Fewer messages then cost less.
+const bulkChunkBytes = 1000 << 10
+
 // perform runs the action of a SessionStart, and returns its exit code. ctx ends with the session.
 func (c *controlClient) perform(ctx context.Context, start *pb.SessionStart, stream *actionStream) (int, error) {
 	switch {
@@ -104,7 +107,11 @@ func (s *actionStream) Read(p []byte) (int, error) {
 
 // Write sends standard output.
 func (s *actionStream) Write(p []byte) (n int, _ error) {
-	for chunk := range slices.Chunk(p, maxChunkBytes) {
+	size := maxChunkBytes
+	if len(p) >= bulkChunkBytes {
+		size = bulkChunkBytes
+	}
+	for chunk := range slices.Chunk(p, size) {
 		if err := s.send(&pb.SessionOutput{Data: chunk}); err != nil {
 			return n, err
 		}

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -187,7 +188,8 @@ func (m *managedVolumes) export(ctx context.Context, name string, force bool, w 
 	if inUse != nil && !force {
 		return inUse
 	}
-	return m.store.Export(ctx, name, w, func() error {
+	bulk := bufio.NewWriterSize(w, bulkChunkBytes)
+	err := m.store.Export(ctx, name, bulk, func() error {
 		switch {
 		case inUse == nil && m.writeCount(name) == before:
 		case force:
@@ -197,6 +199,10 @@ func (m *managedVolumes) export(ctx context.Context, name string, force bool, w 
 		}
 		return nil
 	})
+	if err != nil {
+		return err
+	}
+	return bulk.Flush()
 }
 
 // replace makes an archive the volume's contents. It changes nothing unless it succeeds.

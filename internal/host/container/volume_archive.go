@@ -40,7 +40,7 @@ func (t volumeTree) pack(ctx context.Context, w io.Writer) error {
 		return err
 	}
 	defer root.Close()
-	buffer := bufio.NewWriterSize(w, 31<<10) // one message of a session
+	buffer := bufio.NewWriterSize(w, 31<<10)
 	archive := tar.NewWriter(buffer)
 	err = sourcedir.WriteTree(ctx, archive, root, func(h *tar.Header) {
 		h.Uid, h.Gid = t.owner(h.Uid-int(t.Shift), h.Gid-int(t.Shift))
