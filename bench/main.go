@@ -79,6 +79,7 @@ var benchmarks = []benchmark{
 	{"queue", "durable no-op tasks per second compared with River", benchQueue},
 	{"audit", "cost of authorization and audit records for a mutation", benchAudit},
 	{"commits", "store commit throughput", benchStoreCommits},
+	{"logs", "searching 1 GiB compared with grep", benchLogSearch},
 	{"firstrun", "from a fresh clone to the demo", benchFirstRun},
 }
 
