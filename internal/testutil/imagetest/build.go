@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"strings"
 
@@ -82,10 +83,18 @@ func Program(t TB, program, target string) Layer {
 	libraries, _ := exec.Command("ldd", path).Output() // fails for a static program
 	for word := range strings.FieldsSeq(string(libraries)) {
 		if strings.HasPrefix(word, "/") {
-			layer = append(layer, copyOf(word, word))
+			layer = append(layer, copyOf(word, libraryPath(word)))
 		}
 	}
 	return layer
+}
+
+// libraryPath returns where the loader finds one of this machine's libraries in an image, which has no ld.so.cache.
+func libraryPath(path string) string {
+	if strings.HasPrefix(path, "/lib") || strings.HasPrefix(path, "/usr/lib") {
+		return path
+	}
+	return "/usr/lib/" + filepath.Base(path)
 }
 
 // Busybox returns a base layer with a shell, common tools, and the user "app", whose ID is 101.
