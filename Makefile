@@ -69,13 +69,14 @@ demo-kubernetes: ## install the Helm chart on a local node, and deploy to it und
 	@TAGS=$(ALL_TAGS) scripts/demo-kubernetes.sh
 
 .PHONY: test
-test: ## run the fast tests, which need only Go and no privileges
-	$(GOTEST) -tags '$(TAGS)' ./...
+test: ## run the fast tests, which need only Go and no privileges (limit with PKG=./internal/gateway and RUN=regexp)
+	$(GOTEST) -tags '$(TAGS)' -run '$(value RUN)' $(or $(PKG),./...)
 
 .PHONY: test-integration
 test-integration: ## add the tests with PostgreSQL and other programs, single crash points, and the race detector on core packages
 	@scripts/deps.sh integration
 	$(MAKE) test TAGS=integration
+	go test -C bench -vet=off .
 	$(RACE_ENV) $(GOTEST) $(RACE) $(CORE_RACE_PKGS)
 
 .PHONY: test-smoke

@@ -126,15 +126,11 @@ func TestBuild_ExcludesCrashPointsByDefault(t *testing.T) {
 		t.Fatal(err)
 	}
 	for binary, expected := range map[string]bool{fairlead: false, with: true} {
-		symbols, err := exec.Command("go", "tool", "nm", binary).Output()
-		if err != nil {
-			t.Fatal(err)
-		}
 		text, err := os.ReadFile(binary)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := bytes.Contains(symbols, []byte("testutil/crashpoints.")); got != expected {
+		if got := bytes.Contains(text, []byte("testutil/crashpoints.")); got != expected {
 			t.Errorf("%s contains crashpoints symbols: %v", filepath.Base(binary), got)
 		}
 		if got := bytes.Contains(text, []byte("FAIRLEAD_"+"CRASHPOINTS")); got != expected {

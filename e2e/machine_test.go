@@ -164,7 +164,7 @@ func (m *packageTest) checkSeparateRoles(upgrade string) {
 	m.login("fairlead")
 
 	m.step("separate roles")
-	m.configure("gateway", `listen: "10.0.2.15:80"`) // the node proxy needs port 80 of its own addresses
+	m.configure("gateway", `listen: "10.0.2.15:80"`, "local-network: [10.0.2.0/24]") // the node proxy needs port 80 of its own addresses
 	m.configure("agent", "proxy: true")
 	m.configure("host", "insecure-registry: "+m.registryAddress())
 	for _, role := range []string{"gateway", "host", "prober", "relay", "agent"} {
@@ -359,7 +359,12 @@ func TestMachine_QuickStartOnArm64(t *testing.T) {
 	}
 	fairlead = binary // this process runs no other test
 	steps := slices.DeleteFunc(readTutorial(t, "README.md"), func(s tutorialStep) bool {
-		return strings.HasPrefix(s.command, "make ") || strings.Contains(s.command, "front") // the emulator has no seccomp
+		return strings.HasPrefix(s.command, "make ") || strings.Contains(s.command, "front") // calls by name need an instance's own network
 	})
+	for i, s := range steps {
+		if s.command == "fairlead up" {
+			steps[i].command += " --no-isolate --shared-network" // the emulator lacks IP_TRANSPARENT
+		}
+	}
 	runTutorial(t, steps, t.TempDir())
 }

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"regexp"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -40,7 +41,7 @@ func TestMTLS_OtherMachinesCannotBypassIt(t *testing.T) {
 	t.Parallel()
 	w, network := newFixture(t), newPartitionedNetwork(t)
 	w.up("--min-ready", "200ms")
-	for name, flag := range map[string]string{"open": "--no-mtls", "closed": "--mtls"} {
+	for name, flag := range map[string]string{"plain": "--no-mtls", "closed": "--mtls"} {
 		w.must("deploy", name, flag, "--", testapp, "-listen", ":$(PORT)") // on all addresses
 		var port []string
 		eventually(t, "the program to log its port", func() bool {
@@ -48,7 +49,7 @@ func TestMTLS_OtherMachinesCannotBypassIt(t *testing.T) {
 			return port != nil
 		})
 		curl := append(slices.Clone(network.enter), "curl", "-sS", "--noproxy", "*", "http://"+network.hostIP+port[1])
-		if out, err := exec.Command(curl[0], curl[1:]...).CombinedOutput(); (err == nil) != (name == "open") {
+		if out, err := exec.Command(curl[0], curl[1:]...).CombinedOutput(); !strings.Contains(string(out), "Failed to connect") {
 			t.Errorf("%s, from another network namespace: %v: %s", flag, err, out)
 		}
 	}

@@ -117,7 +117,7 @@ func main() {
 	}()
 	err = server.Serve(l)
 	if listenerClosed.Load() {
-		select {}
+		time.Sleep(24 * time.Hour) // the runtime could take an empty select for a deadlock
 	}
 	if !errors.Is(err, http.ErrServerClosed) {
 		fmt.Println("cannot serve:", err)

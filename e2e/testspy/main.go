@@ -94,7 +94,7 @@ func main() {
 	record(selfReport(self["instance"]) != http.StatusNoContent, "lost access to the instance API")
 	callSibling(os.Args[5])
 	call("/achieved", achieved, nil)
-	select {}
+	time.Sleep(24 * time.Hour) // the runtime could take an empty select for a deadlock
 }
 
 func attack(t target, roots map[string]string) {

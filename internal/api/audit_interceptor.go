@@ -74,7 +74,7 @@ func (a Auditor) describeRequest(ctx context.Context, rule rpcauth.MethodRule, m
 		owner, _ = policyOwner(ctx, a.Store, name) // without it, fewer users may read the record
 	}
 	audit.Annotate(ctx, func(r *audit.Record) {
-		r.Request, r.Service, r.Owner = audit.Redact(m), name, owner
+		r.Request, r.Service, r.Owner = audit.Redact(withoutCredentials(m)), name, owner
 		if run := stringField(m, "run"); rule.Field == "run" && run != name {
 			r.Object = run
 		}

@@ -3,7 +3,6 @@ package api
 import (
 	"cmp"
 	"context"
-	"maps"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -13,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 )
 
 // hideCredentials edits the templates in a response that belong to workloads that the caller may not deploy. workload
@@ -20,7 +20,7 @@ import (
 func (p *permissions) hideCredentials(ctx context.Context, m proto.Message, workload string) {
 	eachTemplate(m, workload, func(t *pb.Template, workload string) {
 		if allowed, _ := p.allows(ctx, rbac.DeployServices, workload); !allowed { // it is not after an error
-			hideInTemplate(t)
+			workloadpb.HideCredentials(t)
 		}
 	})
 }
@@ -92,45 +92,13 @@ func eachTemplate(m proto.Message, workload string, visit func(t *pb.Template, w
 	})
 }
 
-// hideInTemplate replaces the maps and lists that it changes, because the stored records share them.
-func hideInTemplate(t *pb.Template) {
-	t.Env, t.Command, t.ReleaseCommand = hiddenValues(t.GetEnv()), service.HideCredentials(t.GetCommand()), service.HideCredentials(t.GetReleaseCommand())
-	containers := []*pb.Container{t.GetContainer()}
-	probes := []*pb.Probe{t.GetStartupProbe(), t.GetReadinessProbe(), t.GetLivenessProbe()}
-	for _, s := range t.GetSidecars() {
-		s.Env, s.Command = hiddenValues(s.GetEnv()), service.HideCredentials(s.GetCommand())
-		containers = append(containers, s.GetContainer())
-		probes = append(probes, s.GetStartupProbe(), s.GetLivenessProbe())
+// withoutCredentials returns a request whose templates are as a viewer would see them. It does not change m.
+func withoutCredentials(m proto.Message) proto.Message {
+	hasTemplate := false
+	eachTemplate(m, "", func(*pb.Template, string) { hasTemplate = true })
+	if hasTemplate {
+		m = proto.Clone(m)
+		eachTemplate(m, "", func(t *pb.Template, _ string) { workloadpb.HideCredentials(t) })
 	}
-	for _, c := range containers {
-		if c != nil {
-			c.Args = service.HideCredentials(c.GetArgs())
-		}
-	}
-	for _, probe := range probes {
-		if probe != nil {
-			hideInProbe(probe)
-		}
-	}
-}
-
-// hideInProbe hides all arguments, because a database's check often has the password in a form such as -pVALUE.
-func hideInProbe(p *pb.Probe) {
-	if command := p.GetCommand(); len(command) > 1 {
-		p.Command = []string{command[0], service.HiddenText}
-	}
-	if path, _, hasQuery := strings.Cut(p.GetPath(), "?"); hasQuery && service.HasCredential(p.GetPath()) {
-		p.Path = path + "?" + service.HiddenText
-	}
-	p.Headers = hiddenValues(p.GetHeaders())
-}
-
-func hiddenValues(values map[string]string) map[string]string {
-	out := maps.Clone(values)
-	for name, value := range values {
-		if service.IsCredential(name, value) {
-			out[name] = service.HiddenText
-		}
-	}
-	return out
+	return m
 }

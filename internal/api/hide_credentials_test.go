@@ -11,6 +11,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/control/audit"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -51,8 +53,19 @@ func TestAuthorize_RefusesATemplateWithHiddenCredentials(t *testing.T) {
 		if err := checkNothingHidden(request); err != nil {
 			t.Errorf("%v: %v", template, err)
 		}
-		if hideInTemplate(template); strings.Contains(template.String(), "hunter2") || checkNothingHidden(request) == nil {
+		if workloadpb.HideCredentials(template); strings.Contains(template.String(), "hunter2") || checkNothingHidden(request) == nil {
 			t.Errorf("%v shows the credential, or is accepted", template)
 		}
+	}
+}
+
+func TestAudit_RecordsNoCredentialsOfATemplate(t *testing.T) {
+	probe := &pb.Probe{Command: []string{"redis-cli", "-a", "hunter2", "ping"}}
+	request := &pb.DeployRequest{Template: &pb.Template{Command: []string{"serve", "--password", "hunter2"}, ReadinessProbe: probe}}
+	if recorded := string(audit.Redact(withoutCredentials(request))); strings.Contains(recorded, "hunter2") || !strings.Contains(recorded, "redis-cli") {
+		t.Errorf("the record is %s", recorded)
+	}
+	if probe.GetCommand()[2] != "hunter2" {
+		t.Errorf("the request has changed: %v", request)
 	}
 }

@@ -62,7 +62,10 @@ func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*bat
 		b := &batch{resourceAPI: a, dryRun: dryRun, user: a.authorizer.permissions(ctx)}
 		b.ctx = context.WithValue(staging, hostNameWatchKey{}, &b.names)
 		_, b.names.since, _, _ = records.Get(staging, a.Store, kindHostNameChange, apikind.Singleton) // zero is safe
-		if err = stage(b); err == nil && !dryRun {
+		if err = stage(b); err == nil {
+			err = b.checkClosedSites()
+		}
+		if err == nil && !dryRun {
 			err = b.commit(ctx, txn)
 		}
 		// Of the batches that add paths of one host name at the same time, only one succeeds in each round.
@@ -333,7 +336,7 @@ func (b *batch) applySecrets(req *pb.ApplyResourcesRequest) (results []*pb.Resou
 		result := &pb.ResourceResult{Kind: resource.SecretMember, Name: s.GetName(), Action: pb.ResourceResult_ACTION_UPDATED}
 		err := b.change("secret/"+s.GetName(), fairleadv1connect.SecretAPIServiceSetSecretProcedure, s, noDetails, func() error {
 			_, absent := b.Secrets.Get(b.ctx, s.GetName())
-			resp, err := (&secretAPI{b.deps}).SetSecret(b.ctx, s)
+			resp, err := (&secretAPI{b.deps}).setSecret(b.ctx, s, len(req.GetDeploys())+len(req.GetJobs()) > 0)
 			if resp.GetUnchanged() {
 				result.Action = pb.ResourceResult_ACTION_UNCHANGED
 			} else if errors.Is(absent, errcode.NotFound) {

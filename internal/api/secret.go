@@ -16,7 +16,15 @@ type secretAPI struct{ *deps }
 
 // SetSecret adds a version to a secret.
 func (a *secretAPI) SetSecret(ctx context.Context, req *fairleadv1.SetSecretRequest) (*fairleadv1.SetSecretResponse, error) {
-	s, added, err := a.Secrets.Set(ctx, req.GetNamespace(), req.GetName(), req.GetValues(), authorOf(ctx))
+	return a.setSecret(ctx, req, false)
+}
+
+func (a *secretAPI) setSecret(ctx context.Context, req *fairleadv1.SetSecretRequest, withRelease bool) (*fairleadv1.SetSecretResponse, error) {
+	set := a.Secrets.Set
+	if withRelease {
+		set = a.Secrets.SetWithRelease
+	}
+	s, added, err := set(ctx, req.GetNamespace(), req.GetName(), req.GetValues(), authorOf(ctx))
 	if err != nil {
 		return nil, err
 	}

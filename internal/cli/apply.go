@@ -234,23 +234,22 @@ func (set manifestSet) withoutUploadedImages() manifestSet {
 	return set
 }
 
-func (cmd *applyCmd) mayEmptySecrets(set manifestSet) bool {
-	return set.compose != nil && len(set.compose.UnsetVariables) > 0 && !cmd.Yes
-}
+// guardsCompose reports whether the set is a Compose file whose side effects the user has not accepted.
+func (cmd *applyCmd) guardsCompose(set manifestSet) bool { return set.compose != nil && !cmd.Yes }
 
 // preview has the control plane check req without storing it.
 func (cmd *applyCmd) preview(c *invocation, cl *client, set manifestSet, req *fairleadv1.ApplyResourcesRequest) error {
 	req.DryRun = true
 	preview, err := cl.ApplyResources(c.ctx, req)
-	if err != nil || !cmd.mayEmptySecrets(set) {
+	if err != nil || !cmd.guardsCompose(set) {
 		return applyError(err)
 	}
-	if name := set.changedSecret(preview); name != "" {
+	if name := set.changedSecret(preview); name != "" && len(set.compose.UnsetVariables) > 0 {
 		return errcode.New(errcode.Invalid, "set the variables, write ${NAME:-} for one that may be empty, or add --yes",
 			"%s is not set, so the change to secret %s may empty a credential; nothing was changed",
 			strings.Join(set.compose.UnsetVariables, " or "), name)
 	}
-	return nil
+	return set.checkTakeover(c, cl, preview)
 }
 
 // apply uploads the programs, stores everything and then waits for the rollouts.
@@ -259,7 +258,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	// What is pruned may be serving in place of a new service, so it stays until the rollouts have succeeded.
 	pruneLater := req.Prune && len(set.services) > 0
 	uploadsAny := slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" || s.image != nil })
-	if pruneLater || uploadsAny || cmd.mayEmptySecrets(set) {
+	if pruneLater || uploadsAny || cmd.guardsCompose(set) {
 		if err := cmd.preview(c, cl, set, req); err != nil { // an invalid set must not even upload
 			return err
 		}

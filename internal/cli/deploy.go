@@ -103,6 +103,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
+	if err := cmd.Environment.checkSecretEnv(c, cl, liveTemplate(base), req.GetTemplate()); err != nil {
+		return err
+	}
 	c.warnOfRuntime(cmd.Name, req.GetTemplate(), liveTemplate(base))
 	if err := c.useImages(cl, nil, serviceImageUser(req, base)); err != nil {
 		return err

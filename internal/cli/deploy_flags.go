@@ -180,6 +180,14 @@ func (f environmentFlags) apply(t *service.Template) error {
 		}
 	}
 	delete(fromFiles, "PORT") // usual in such files, but chosen by the host
+	for _, s := range t.Secrets {
+		_, inFile := fromFiles[s.Env]
+		isDecided := mentions(f.Secret, s.Env) || mentions(f.Env, s.Env)
+		if inFile && !s.AllKeys && !isDecided {
+			return naming.Invalidf("remove it from the file, or add --secret "+s.Env+"- to use the file's value",
+				"--env-file sets %s, which comes from secret %s", s.Env, s.Name)
+		}
+	}
 	maps.Copy(env, fromFiles)
 	if err := editMap(env, "--env", f.Env); err != nil {
 		return err

@@ -17,7 +17,7 @@ import (
 
 type diffCmd struct {
 	fileFlags
-	ShowEnv bool `help:"Show the values of environment variables."`
+	ShowEnv bool `help:"Show the values of environment variables, and credentials in commands and probes."`
 }
 
 // Run prints the changes that apply would make, and exits with ExitFailed if there are any.

@@ -81,6 +81,9 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 	if err != nil {
 		return err
 	}
+	if err := cmd.Environment.checkSecretEnv(c, cl, base.GetSpec().GetTemplate(), req.GetSpec().GetTemplate()); err != nil {
+		return err
+	}
 	c.warnOfRuntime(cmd.Name, req.GetSpec().GetTemplate(), base.GetSpec().GetTemplate())
 	if err := c.useImages(cl, nil, jobImageUser(req, base)); err != nil {
 		return err

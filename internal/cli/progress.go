@@ -407,6 +407,9 @@ func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
 		printRemoteCommand(inv, s.GetAccess(), prefix, gateway)
 		return
 	}
+	if public, _, _ := strings.Cut(s.GetAccess().GetDetails()["public"], ","); op.tag != "" && public != "" {
+		defer inv.out.line("The tag is as public as the service, at http://%s%s", prefix, strings.Replace(public, "*", "www", 1))
+	}
 	if !secure { // the service's certificate may not cover the tag
 		inv.out.line("%s", strings.Replace(url, host, prefix+host, 1))
 	}

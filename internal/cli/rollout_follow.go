@@ -159,6 +159,8 @@ func (f *rolloutFollower) end(r *fairleadv1.Rollout) (_ rolloutEnd, ended bool) 
 		case f.resumed || stepPercent(r) < f.promotedTo:
 		case reason == service.ReasonAwaitingPromotion: // as the deploy asked
 			return rolloutEnd{"paused", ExitOK}, !f.op.verify
+		case reason == service.ReasonRolloutPaused && f.op.verb == "pause":
+			return rolloutEnd{"paused", ExitOK}, true
 		case reason == service.ReasonRolloutPaused:
 			return rolloutEnd{"paused", ExitFailed}, !f.op.verify
 		case r.GetWaiting():

@@ -141,7 +141,7 @@ func (w *Writer) RenewSecrets(ctx context.Context, application string, plan []se
 		if u.KeptReason != "" || u.Back == 0 {
 			continue
 		}
-		if u.Renewal, err = w.Secrets.Renew(ctx, u.Restored()); err != nil {
+		if u.Renewal, err = w.Secrets.Renew(ctx, u.Restored(), *u.History[0].Template); err != nil {
 			return fmt.Errorf("%s: %w", u.Name, err)
 		}
 		if u.Renewal.Repeats(*u.History[0].Template) {

@@ -34,15 +34,28 @@ func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.
 				err = cmp.Or(err, service.Desired{Instances: instances, Autoscaling: a}.CheckInstanceCount(rev.Template))
 			}
 		}
-		switch {
+		sagas, sagasErr := w.State.Sagas(ctx, r.Service)
+		switch err = cmp.Or(err, sagasErr); {
 		case err != nil:
 			return service.Desired{}, err
+		case !a.Enabled() && isScalingTo(*c.oldState, sagas, instances):
+			return *c.oldState, nil // a new generation would count as applied, because its instances are assigned
 		case !a.Enabled():
 			return c.oldState.Scale(instances, r.Author)
 		case instances != 0:
 			return service.Desired{}, service.ErrCountAndAutoscaling
 		}
 		return c.oldState.Autoscale(a, r.Author)
+	})
+}
+
+// isScalingTo reports whether the latest change is an unfinished scale to a fixed count.
+func isScalingTo(d service.Desired, sagas []saga.Record, instances int) bool {
+	if d.Autoscaling.Enabled() || d.Instances != instances {
+		return false
+	}
+	return slices.ContainsFunc(sagas, func(r saga.Record) bool {
+		return r.Kind == service.WorkScale && r.Generation == d.Generation && r.Open()
 	})
 }
 
@@ -200,8 +213,14 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 			return next, errcode.New(errcode.CodeOf(err), "choose another revision with --to, or deploy again",
 				"cannot roll back to %s: %w", choice.Revision, err)
 		}
+		serving := s.catalog.NewestServing(s.revisions).Template
+		if o.To == "" && choice.Replaces(s.catalog) {
+			if err := serving.CheckKeepsVolumes(next.Template, choice.Revision); err != nil {
+				return next, err
+			}
+		}
 		if !o.OldSecrets && choice.Replaces(s.catalog) {
-			renewal, err := w.Secrets.Renew(ctx, next.Template)
+			renewal, err := w.Secrets.Renew(ctx, next.Template, serving)
 			if err := cmp.Or(err, s.catalog.CheckRenewal(renewal, s.revisions)); err != nil {
 				return next, err
 			}

@@ -118,7 +118,7 @@ var unreachableCauses = map[alert.Reason]string{
 	ReasonPool:       "{service} is a worker pool, which has no port.",
 	ReasonNotExposed: "it is not exposed. To change that, run `fairlead expose {service}`.",
 	ReasonCallerRestricted: "its policy restricts callers. " +
-		"To admit every client of a gateway, run `fairlead expose {service}`.",
+		"To admit every client of a gateway, run `fairlead expose {service}`, with `--visibility cluster-local` if it is deployed that way.",
 	ReasonDefaultDeny: "it is cluster-local, and the region denies by default. " +
 		"To admit every client of an internal listener, run `fairlead expose {service} --visibility cluster-local`.",
 	ReasonCorrupt: "its stored policy or exposure is corrupt. " +

@@ -32,22 +32,39 @@ type Difference struct {
 }
 
 // Diff returns the changes that req would make to base, sorted by field. base is nil for a new
-// service. Environment values are [Redacted] unless showEnv is true.
+// service. Environment values are [Redacted], and other credentials are hidden, unless showEnv is true.
 func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool) []Difference {
 	if base.GetDeleted() {
 		base = nil
 	}
-	before := side{template: base.GetTemplate()}
+	var before side
 	if base != nil {
-		before.fields = Fields(base)
+		before = sideOf(base, Fields)
 	}
-	return compare(req.GetService(), before, side{Fields(applyRequest(base, req)), req.GetTemplate()}, showEnv)
+	return compare(req.GetService(), before, sideOf(applyRequest(base, req), Fields), showEnv)
 }
 
 // side is a workload's settings before or after a change. It is empty if the workload does not exist.
 type side struct {
 	fields   [][2]string
 	template *fairleadv1.Template
+	// safe has the fields without their credentials.
+	safe map[string]string
+}
+
+func sideOf[W interface {
+	proto.Message
+	GetTemplate() *fairleadv1.Template
+}](workload W, fields func(W) [][2]string) side {
+	s := side{fields(workload), workload.GetTemplate(), map[string]string{}}
+	hidden := proto.CloneOf(workload)
+	if t := hidden.GetTemplate(); t != nil {
+		workloadpb.HideCredentials(t)
+	}
+	for _, f := range fields(hidden) {
+		s.safe[f[0]] = f[1]
+	}
+	return s
 }
 
 // envField matches the fields that hold the value of a variable.
@@ -70,8 +87,12 @@ func compare(name string, before, after side, showEnv bool) []Difference {
 		if from == to || to != "" && strings.Contains(from, apikind.Hidden) { // a viewer cannot compare credentials
 			continue
 		}
-		if !showEnv && envField.MatchString(field) {
+		switch {
+		case showEnv:
+		case envField.MatchString(field):
 			from, to = emptyIf(Redacted, from == ""), emptyIf(Redacted, to == "")
+		case strings.Contains(before.safe[field]+after.safe[field], service.HiddenText):
+			from, to = before.safe[field], after.safe[field]
 		}
 		out = append(out, Difference{name, field, from, to})
 	}

@@ -257,9 +257,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 
 // DiffJob is like [Diff] for a job.
 func DiffJob(base *fairleadv1.Job, req *fairleadv1.DeployJobRequest, showEnv bool) []Difference {
-	current, desired := base.GetSpec(), req.GetSpec()
-	return compare(req.GetJob(), side{JobFields(current), current.GetTemplate()},
-		side{JobFields(desired), desired.GetTemplate()}, showEnv)
+	return compare(req.GetJob(), sideOf(base.GetSpec(), JobFields), sideOf(req.GetSpec(), JobFields), showEnv)
 }
 
 // JobFields is like [Fields] for a job.

@@ -10,9 +10,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-// Renew gives t, which was resolved at an earlier deploy, the latest version of each secret. It leaves those whose
-// reference names a version, and configuration, which belongs to the program.
-func (s *Store) Renew(ctx context.Context, t service.Template) (service.Renewal, error) {
+// Renew gives t, which was resolved at an earlier deploy, the current version of each secret. It leaves those whose
+// reference names a version, and configuration, which belongs to the program. serving is the template that t replaces.
+func (s *Store) Renew(ctx context.Context, t, serving service.Template) (service.Renewal, error) {
 	r := service.Renewal{Template: t}
 	err := r.Template.EditContainers(func(_ string, c *service.Template) error {
 		c.Secrets = slices.Clone(c.Secrets)
@@ -20,7 +20,7 @@ func (s *Store) Renew(ctx context.Context, t service.Template) (service.Renewal,
 			if ref.Version != 0 || t.IsConfiguration(ref) {
 				continue
 			}
-			version, err := s.currentVersion(ctx, ref)
+			version, err := s.currentVersion(ctx, ref, serving)
 			if err != nil {
 				return err
 			}
@@ -34,12 +34,14 @@ func (s *Store) Renew(ctx context.Context, t service.Template) (service.Renewal,
 	return r, err
 }
 
-// currentVersion returns the latest version of ref's secret, provided that it still has what ref delivers.
-func (s *Store) currentVersion(ctx context.Context, ref service.SecretRef) (int, error) {
+// currentVersion returns the latest version of ref's secret, provided that it still has what ref delivers. It passes over
+// those of releases that the workload has not served, because such a value may be why the release failed.
+func (s *Store) currentVersion(ctx context.Context, ref service.SecretRef, serving service.Template) (int, error) {
 	secret, _, err := s.load(ctx, ref.Name)
 	if err != nil {
 		return 0, err
 	}
+	secret.dropUnserved(max(ref.ResolvedVersion, versionIn(serving, ref.Name)))
 	version, err := secret.find(service.SecretSelector{Name: ref.Name, Key: ref.Key})
 	switch {
 	case err != nil && ref.Optional:
@@ -51,6 +53,28 @@ func (s *Store) currentVersion(ctx context.Context, ref service.SecretRef) (int,
 		return 0, errcode.New(errcode.Invalid, service.OldSecretsHint, "cannot roll back with the current secrets: %v", err)
 	}
 	return version, nil
+}
+
+// versionIn returns the newest version of a secret that t uses, or zero.
+func versionIn(t service.Template, name string) (version int) {
+	for _, ref := range t.ResolvedSecrets() {
+		if ref.Name == name {
+			version = max(version, ref.ResolvedVersion)
+		}
+	}
+	return version
+}
+
+// dropUnserved removes the last versions, as long as they came with a release and are newer than served.
+func (s *Secret) dropUnserved(served int) {
+	for len(s.Versions) > 1 {
+		last := s.Versions[len(s.Versions)-1]
+		if !last.WithRelease || last.Number <= served {
+			return
+		}
+		s.Versions = s.Versions[:len(s.Versions)-1]
+		s.Latest = s.Versions[len(s.Versions)-1].Number
+	}
 }
 
 // checkDelivers returns an error if the latest version does not suit ref, which selects no key.

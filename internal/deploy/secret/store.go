@@ -58,6 +58,8 @@ type Version struct {
 	Keys   []string  `json:"keys"`
 	By     string    `json:"by,omitempty"`
 	At     time.Time `json:"at"`
+	// WithRelease is set if the version came with a release of workloads. It has not served unless they did.
+	WithRelease bool `json:"withRelease,omitempty"`
 }
 
 // KeysLostSince returns the keys of the given version that the latest one lacks.
@@ -174,6 +176,15 @@ func (s *Store) PullCredentials(ctx context.Context, name string) ([]byte, error
 // longer retained. It adds nothing if the latest version has the same values. If namespace is not
 // empty, an existing secret must be in that namespace.
 func (s *Store) Set(ctx context.Context, namespace, name string, values service.SecretValues, author service.Author) (result Secret, added bool, err error) {
+	return s.set(ctx, namespace, name, values, Version{By: author.By, At: author.At})
+}
+
+// SetWithRelease is [Store.Set] for values that come with a release of workloads.
+func (s *Store) SetWithRelease(ctx context.Context, namespace, name string, values service.SecretValues, author service.Author) (Secret, bool, error) {
+	return s.set(ctx, namespace, name, values, Version{By: author.By, At: author.At, WithRelease: true})
+}
+
+func (s *Store) set(ctx context.Context, namespace, name string, values service.SecretValues, version Version) (result Secret, added bool, err error) {
 	if err := values.Validate(); err != nil {
 		return Secret{}, false, err
 	}
@@ -203,8 +214,8 @@ func (s *Store) Set(ctx context.Context, namespace, name string, values service.
 			return err
 		}
 		records.Put(tx, kindValues, key.Name, 0, valuesRecord{Sealed: sealed})
-		secret.Versions = append(secret.Versions,
-			Version{Number: secret.Latest, Keys: values.Keys(), By: author.By, At: author.At})
+		version.Number, version.Keys = secret.Latest, values.Keys()
+		secret.Versions = append(secret.Versions, version)
 		return s.prune(ctx, tx, secret)
 	})
 	return result, added, err

@@ -9,8 +9,8 @@ import (
 
 var (
 	credentialName = naming.LazyRegexp(`(?i)PASS|(_|\w)PWD|_PW$|SECRET|TOKEN|KEY|CREDENTIAL|SALT|PEPPER|PRIVATE|AUTH(ORIZATION)?$|_DSN|WEBHOOK|LICENSE|COOKIE$`)
-	// credentialValue matches a URL with a user or a query, a connection string with a password, and a private key.
-	credentialValue = naming.LazyRegexp(`(?i)://[^/\s]*@|://\S*\?\S*=|\w:\S+@tcp\(|(password|pwd|secret|token)"?\s*[=:]|PRIVATE KEY`)
+	// credentialValue matches a URL with a user or a query, a connection string with a password, a bearer token and a private key.
+	credentialValue = naming.LazyRegexp(`(?i)://[^/\s]*@|://\S*\?\S*=|\w:\S+@tcp\(|(password|pwd|secret|token|authorization)"?\s*[=:]|\bbearer \S|PRIVATE KEY`)
 	// credentialOption matches an option that takes a credential, and captures that. It also finds one in a shell's script.
 	credentialOption = naming.LazyRegexp(`(?i)(?:^|\s)--?(?:[\w.-]*(?:password|passwd|passphrase|secret|token|(?:api|access|secret)[_-]?key)|` +
 		`(?:[\w.-]*[_.-]|require)?pass|masterauth)(?:=|\s+)["']?([^\s"'-][^\s"']*)`)

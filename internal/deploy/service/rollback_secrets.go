@@ -50,7 +50,7 @@ func (d Desired) WithRenewal(r Renewal, before Desired, revision string, revs []
 
 // CheckRenewal returns an error if a rollback with r would leave the service as it is.
 func (c Catalog) CheckRenewal(r Renewal, revs []Revision) error {
-	if serving := newestRevision(revs, func(r Revision) bool { return c.Serves(r.Name) }); r.Repeats(serving.Template) {
+	if serving := c.NewestServing(revs); r.Repeats(serving.Template) {
 		return OnlySecretsError(serving.Service, r.Secrets)
 	}
 	return nil

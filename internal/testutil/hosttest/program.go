@@ -70,7 +70,7 @@ func runProgram(p Program) error {
 	switch p {
 	case NeverListens:
 		fmt.Println("I do not listen")
-		select {}
+		time.Sleep(24 * time.Hour) // the runtime could take an empty select for a deadlock
 	case WrongPort:
 		return serve("127.0.0.1:0", "hello")
 	case Loopback6:
