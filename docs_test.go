@@ -54,7 +54,7 @@ func inReference(reference, commandLine string) bool {
 		global, _, _ = strings.Cut(global, "\n## ")
 		for _, word := range words[n:] {
 			word, _, _ = strings.Cut(word, "=")
-			flag := regexp.MustCompile("(?m)^- `(-\\w, )?" + regexp.QuoteMeta(word) + "[ ,`]")
+			flag := regexp.MustCompile("(?m)^- `([\\w-]+, )*" + regexp.QuoteMeta(word) + "[ ,`]")
 			if strings.HasPrefix(word, "-") && word != "-" && !flag.MatchString(section+global) {
 				return false
 			}

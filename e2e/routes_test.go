@@ -116,7 +116,7 @@ func TestRoutes_ShareAHostNameAndOutliveControl(t *testing.T) {
 	expect(routed)
 
 	w.control = w.startControl()
-	eventually(t, "the route is deleted", func() bool { return w.run("delete", "httproute/shop").code == 0 })
+	eventually(t, "the route is deleted", func() bool { return w.run("delete", "httproute/shop", "--no-wait").code == 0 })
 	eventually(t, "the gateway has dropped it", func() bool { return strings.HasPrefix(get("/admin"), "200 web") })
 	eventually(t, "the new leader publishes the view", func() bool { return w.run("resolve", "front").code == 0 })
 	w.must("apply", "-f", writeProgram(t, "calls.yaml", strings.Replace(shopRoute, "[{backendRefs:", "[{matches: [{method: PUT}], backendRefs:", 1)))

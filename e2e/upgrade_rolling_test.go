@@ -71,6 +71,9 @@ func TestUpgrade_RollingRestartUnderLoad(t *testing.T) {
 	// The new hosts start these instances, which the previous release's then call by name.
 	u.must("restart", "web")
 	u.must("restart", "secure")
+	if out := u.must("logs", "web", "--grep", "testapp 1 starting").stdout; strings.Count(out, "starting") != 4 {
+		t.Errorf("the logs lack the start of two adopted and two new instances:\n%s", out)
+	}
 	for _, l := range byName {
 		l.waitMore(20)
 		l.finish()

@@ -99,6 +99,9 @@ func writeFlagsMarkdown(w io.Writer, flags []*kong.Flag) {
 		} else if !f.IsBool() {
 			name += " " + f.FormatPlaceHolder()
 		}
+		if f.Tag.Negatable != "" {
+			name += ", --no-" + f.Name
+		}
 		env := ""
 		if len(f.Envs) > 0 {
 			env = " (`" + strings.Join(f.Envs, "`, `") + "`)"

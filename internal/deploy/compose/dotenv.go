@@ -104,12 +104,9 @@ func parseDotenv(r io.Reader, file string, values map[string]string, lookup func
 		return err
 	}
 	err = dotenv.ParseWithFormat(strings.NewReader(text), file, values, lookup, dotenv.DotEnv)
-	_, nameless := values[""]
 	switch {
-	case err == nil && !nameless:
-		return nil
 	case err == nil:
-		return errcode.New(errcode.Invalid, "write one NAME=VALUE on each line", "cannot parse %s: a value has no name", file)
+		return nil
 	case strings.Contains(err.Error(), "unterminated quoted value"): // its line is the file's last
 		return errcode.New(errcode.Invalid, "", "cannot parse %s: a quote is not closed", file)
 	case errorLine().MatchString(err.Error()):

@@ -40,7 +40,7 @@ func TestReadVariables_AgreesWithEnvFile(t *testing.T) {
 func TestReadVariables_RefusesWithoutQuoting(t *testing.T) {
 	for line, want := range map[string]string{
 		"A=x$hunter2": "the value of A", "A=$FAIRLEAD_TOKEN": "the value of A", "A=${hunter2": "invalid ${", `A="hunter2`: "quote",
-		"hunter2!=1": "line 2", "=hunter2": "no name", "A=hunter2\xff": "line 2", "A=hunter2\x00": "line 2",
+		"hunter2!=1": "line 2", "=hunter2": "line 2", "A=hunter2\xff": "line 2", "A=hunter2\x00": "line 2",
 	} {
 		_, err := ReadVariables("env", []byte("B=1\n"+line), []string{"FAIRLEAD_TOKEN=x"}, nil)
 		if errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {

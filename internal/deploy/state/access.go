@@ -73,14 +73,14 @@ func (rd *Reader) AwaitGateways(ctx context.Context, sequence uint64, timeout ti
 	current := func(v view.Version) bool { return v.Incarnation == rd.Store.Incarnation() && v.Counter >= sequence }
 	for {
 		var pending []string
-		connected := false
+		mayAnswer := false
 		for _, g := range service.KnownGateways(members, rd.Gateways.States(), 0) {
 			if serving, persisted := g.TableVersions(); !current(serving) || !current(persisted) {
 				pending = append(pending, g.Name)
-				connected = connected || g.State != nil && g.State.Connected
+				mayAnswer = mayAnswer || g.State == nil || g.State.Connected // it has no state until it finds a new leader
 			}
 		}
-		if !connected || !retry.Sleep(ctx, 20*time.Millisecond) {
+		if !mayAnswer || !retry.Sleep(ctx, 20*time.Millisecond) {
 			return pending, nil
 		}
 	}
