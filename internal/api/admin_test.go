@@ -43,6 +43,7 @@ func (w *fixture) join(k *identity.Keystore, token, name string) error {
 }
 
 func TestJoin_TokenIsSingleUse(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		tok, err := w.admin.CreateToken(w.ctx, &fairleadv1.CreateTokenRequest{Role: "gateway"})
 		if err != nil {
@@ -67,6 +68,7 @@ func TestJoin_TokenIsSingleUse(t *testing.T) {
 }
 
 func TestRenew_RequiresCertificateIdentity(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		k := w.keystore()
 		token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Host, "h1", 0)
@@ -101,6 +103,7 @@ func TestRenew_RequiresCertificateIdentity(t *testing.T) {
 }
 
 func TestToken_ValidationAndExpiry(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		for _, m := range []*fairleadv1.CreateTokenRequest{
 			{Role: "king"},
@@ -133,6 +136,7 @@ func TestToken_ValidationAndExpiry(t *testing.T) {
 }
 
 func TestAdmin_ListsAndRetiresHostsAndGateways(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(service.KindGateway.Name, "gw-a", service.Gateway{Name: "gw-a", Public: "10.0.0.1:80"})
 		w.put(service.KindGateway.Name, "gw-b", service.Gateway{Name: "gw-b"})
@@ -217,6 +221,7 @@ type standbyLeader struct{ Leader }
 func (standbyLeader) Epoch() view.Epoch { return view.Epoch{} }
 
 func TestGetInfo_StandbyHasNoEpoch(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.configure(func(c *Config) { c.Leader = standbyLeader{c.Leader} })
 		a := &adminAPI{w.api.deps}

@@ -14,6 +14,7 @@ import (
 )
 
 func TestDeploy_KeepsTheNamesOfAnApplication(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	for _, tc := range []struct {
 		name, application string
@@ -34,6 +35,7 @@ func TestDeploy_KeepsTheNamesOfAnApplication(t *testing.T) {
 }
 
 func TestRollbackApplication_NeedsThePermissionForEachWorkload(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	for _, name := range []string{"shop-a", "shop-b"} {
 		d := service.Desired{Service: name, Generation: 2, Instances: 1}
@@ -73,6 +75,7 @@ func TestRollbackApplication_NeedsThePermissionForEachWorkload(t *testing.T) {
 
 // A rollback withdraws a release that has not begun, which would leave a workload with the account that it removes.
 func TestRollbackApplication_DeployerCannotWithdrawTheRemovalOfAnAccount(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		account string
 		grant   rbac.Grant
@@ -93,6 +96,7 @@ func TestRollbackApplication_DeployerCannotWithdrawTheRemovalOfAnAccount(t *test
 }
 
 func TestDeploy_ScopeLimitsTheEffectOnAnApplication(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	for _, tc := range []struct {
 		grant, name, command string
@@ -117,6 +121,7 @@ func TestDeploy_ScopeLimitsTheEffectOnAnApplication(t *testing.T) {
 }
 
 func TestAuthorize_DeployerCannotFailTheRemovalOfAnAccount(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	next := service.Template{Application: "pay", Kind: service.JobWorkload}
 	root := next
@@ -162,6 +167,7 @@ func TestAuthorize_DeployerCannotFailTheRemovalOfAnAccount(t *testing.T) {
 }
 
 func TestApply_RenamingAVolumeNeedsConfirmation(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	mounting := func(volume string, generation int32, force bool) error {
 		template := &pb.Template{Command: []string{"db"}, Volumes: []*pb.VolumeMount{{Name: volume, Path: "data"}}}

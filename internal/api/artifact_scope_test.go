@@ -26,6 +26,7 @@ func (w *fixture) serverFor(grants ...rbac.Grant) (*http.Client, string) {
 }
 
 func TestArtifacts_DigestDoesNotGiveAccess(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	admin, bob := w.services, fairleadv1connect.NewServiceAPIServiceClient(w.serverFor(payDeployer, rbac.Grant{Role: rbac.Viewer}))
 	type client = fairleadv1connect.ServiceAPIServiceClient

@@ -67,6 +67,7 @@ func eachLeaf(m protoreflect.Message, text string, visit func(protoreflect.Field
 }
 
 func TestAudit_RequestsDoNotLeakSecrets(t *testing.T) {
+	t.Parallel()
 	const canary, encoded = "hunter2", "aHVudGVyM"
 	checked := 0
 	protoregistry.GlobalFiles.RangeFilesByPackage("fairlead.v1", func(file protoreflect.FileDescriptor) bool {
@@ -99,6 +100,7 @@ func TestAudit_RequestsDoNotLeakSecrets(t *testing.T) {
 }
 
 func TestAudit_RecordsCallsAndFiltersByScope(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, audit.Store{Store: memory.Open(memory.Options{})})
 	w.configure(func(c *Config) { c.Audit = audit.NewRecorder(c.Store, nil) })
 	for _, name := range []string{"index", "web", "pay-api", "shop"} {
@@ -158,6 +160,7 @@ func TestAudit_RecordsCallsAndFiltersByScope(t *testing.T) {
 }
 
 func TestAudit_DenialsAreMeaningful(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, audit.Store{Store: memory.Open(memory.Options{})})
 	w.configure(func(c *Config) { c.Audit = audit.NewRecorder(c.Store, nil) })
 	// The CLI reads this before a workload's first deploy.

@@ -52,6 +52,7 @@ func (w *fixture) setOwner(name, owner string) {
 }
 
 func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.configure(func(c *Config) { c.Region = "eu" })
 	shared := service.Template{
@@ -348,6 +349,7 @@ func parseRequest(t *testing.T, method, text string) (rpcauth.MethodRule, any) {
 }
 
 func TestDeploy_RecordsAttachmentsAndDropsFormerOwner(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.setOwner("index", "search") // left behind by a deleted service
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "index", Template: &fairleadv1.Template{
@@ -363,6 +365,7 @@ func TestDeploy_RecordsAttachmentsAndDropsFormerOwner(t *testing.T) {
 }
 
 func TestDeploy_DoesNotSilentlyGiveATeamWhatWasDetached(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	secret := []service.SecretRef{{Name: "db", Env: "DB", Optional: true}}
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "pay-api", Template: &fairleadv1.Template{Command: []string{"sleep"}}})
@@ -400,6 +403,7 @@ func TestDeploy_DoesNotSilentlyGiveATeamWhatWasDetached(t *testing.T) {
 }
 
 func TestDeploy_DoesNotLoseVariablesToAnAbandonedRelease(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	set := func(key string) {
 		if _, _, err := w.config.Secrets.Set(w.ctx, "", "web.env", service.SecretValues{key: []byte("x")}, service.Author{}); err != nil {
@@ -437,6 +441,7 @@ func TestDeploy_DoesNotLoseVariablesToAnAbandonedRelease(t *testing.T) {
 }
 
 func TestDeployJob_EndsATeamsAccess(t *testing.T) {
+	t.Parallel()
 	// The team may use pay-key anyway, so its removal ends nothing.
 	for name, shared := range map[string]bool{"db": true, "pay-key": false} {
 		w := newFixture(t, memory.Open(memory.Options{}))
@@ -468,6 +473,7 @@ func TestDeployJob_EndsATeamsAccess(t *testing.T) {
 }
 
 func TestDeployJob_FindsTheRunOfAFormerUserAfterARollback(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	spec := job.Spec{Template: service.Template{Command: []string{"true"}}}
 	if _, _, err := w.api.deps.writer.DeployJob(w.ctx, desired.Request{Service: "pay-job"}, spec); err != nil {
@@ -485,6 +491,7 @@ func TestDeployJob_FindsTheRunOfAFormerUserAfterARollback(t *testing.T) {
 }
 
 func TestDeployJob_RefusesTheNameOfARun(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	spec := job.Spec{Template: service.Template{Command: []string{"true"}}}
 	for name, want := range map[string]string{"dev-00002": "", "dev-20260102t030405": "", "dev-2": ownership.Job} {
@@ -496,6 +503,7 @@ func TestDeployJob_RefusesTheNameOfARun(t *testing.T) {
 }
 
 func TestAuthorize_ListsAreFiltered(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	for _, name := range []string{"index", "pay-api", "pay-web", "web"} {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: name})
@@ -533,6 +541,7 @@ func TestAuthorize_ListsAreFiltered(t *testing.T) {
 }
 
 func TestAuthorize_ScopeAppliesToLeasesAndSuggestions(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.configure(func(c *Config) { c.Registry = &fakeRegistry{} })
 	ctx := asUser(w.ctx, payDeployer)
@@ -569,6 +578,7 @@ func (logStream) Receive(m any) error {
 func (logStream) Send(any) error { return nil }
 
 func TestAuthorize_StreamEndsWhenOwnerChanges(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := &fixture{t: t, ctx: t.Context(), st: tabletest.Open(t, memory.Open(memory.Options{}))}
 		defer w.st.Close()

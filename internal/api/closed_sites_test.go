@@ -6,6 +6,7 @@ import (
 )
 
 func TestHostNames_DoNotOpenAProtectedSite(t *testing.T) {
+	t.Parallel()
 	const password = `"protection": {"basicAuth": [{"user": "a", "password": "b"}]}`
 	names := func(list string) string { return deploys("web", `"expectedGeneration": 1, "hostNames": [`+list+`]`) }
 	route := func(name, hosts string, more ...string) string {

@@ -27,6 +27,7 @@ func (w *fixture) deleteRevision(name string) error {
 }
 
 func TestDelete_OrphanedServiceGetsTombstone(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.gateways = []routing.GatewayState{{Name: "gw", Orphaned: []string{"lost"}, Rejected: map[string]string{"lost": routing.ReasonOrphaned + "absent without a tombstone", "bad": "no such group"}}}
 		_, err := w.delete("bad")
@@ -51,6 +52,7 @@ func TestDelete_OrphanedServiceGetsTombstone(t *testing.T) {
 }
 
 func TestDeleteRevision_RejectedWhileReferenced(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		edit   func(w *fixture, c *service.Catalog, r *service.Revision)
 		reason string
@@ -97,6 +99,7 @@ func TestDeleteRevision_RejectedWhileReferenced(t *testing.T) {
 }
 
 func TestDeleteRevision_KeepsFailedDesiredRevision(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, sqliteStore(t))
 	w.seedTwoRevisions()
 	template := workloadpb.TemplateFromProto(w.desiredState().GetTemplate())
@@ -106,6 +109,7 @@ func TestDeleteRevision_KeepsFailedDesiredRevision(t *testing.T) {
 }
 
 func TestDeleteRevision_RemovesUnreferenced(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", LastRevision: 2, Latest: "hello-00002"})

@@ -19,6 +19,7 @@ import (
 )
 
 func TestDeploy_ChecksExpectedGeneration(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		if r := w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"}); r.Generation != 1 || r.Unchanged {
 			t.Errorf("got %v", r)
@@ -46,6 +47,7 @@ func TestDeploy_ChecksExpectedGeneration(t *testing.T) {
 }
 
 func TestDeploy_OneConcurrentWriterWins(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		var wg sync.WaitGroup
@@ -72,6 +74,7 @@ func TestDeploy_OneConcurrentWriterWins(t *testing.T) {
 }
 
 func TestDeploy_InvalidInputChangesNothing(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
 		before := w.dumpStore()
@@ -95,6 +98,7 @@ func TestDeploy_InvalidInputChangesNothing(t *testing.T) {
 }
 
 func TestDeploy_HostNameConflictNamesOwner(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
 		_, err := w.deploy(&fairleadv1.DeployRequest{Service: "other", HostNames: []string{"shop.example.com"}})
@@ -113,6 +117,7 @@ func TestDeploy_HostNameConflictNamesOwner(t *testing.T) {
 }
 
 func TestDeploy_ReusesHostNameOfDeletedService(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(service.KindHostName.Name, "shop.example.com", service.HostNameClaim{Service: "gone"})
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
@@ -124,6 +129,7 @@ func TestDeploy_ReusesHostNameOfDeletedService(t *testing.T) {
 }
 
 func TestDeploy_OneConcurrentHostNameClaimWins(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		names := []string{"a", "b", "c", "d"}
 		errs := make([]error, len(names))
@@ -149,6 +155,7 @@ func TestDeploy_OneConcurrentHostNameClaimWins(t *testing.T) {
 }
 
 func TestDeploy_ContinuesGenerationAfterDelete(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", Instances: 3})
 		del, err := w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "hello"})
@@ -173,6 +180,7 @@ func TestDeploy_ContinuesGenerationAfterDelete(t *testing.T) {
 }
 
 func TestDeploy_UnchangedWritesNothing(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindRevision.Name, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", Template: service.Template{Command: []string{"python3"}}})
@@ -192,6 +200,7 @@ func TestDeploy_UnchangedWritesNothing(t *testing.T) {
 }
 
 func TestScaleAndRestart_IncrementGeneration(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		var wg sync.WaitGroup
@@ -218,6 +227,7 @@ func TestScaleAndRestart_IncrementGeneration(t *testing.T) {
 }
 
 func TestUnknownService_SuggestsClosestName(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		_, err := w.services.GetStatus(w.ctx, &fairleadv1.GetStatusRequest{Service: "helo"})
@@ -233,6 +243,7 @@ func TestUnknownService_SuggestsClosestName(t *testing.T) {
 }
 
 func TestHandler_ServesJSON(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		resp, err := http.Post(w.url+"/fairlead.v1.ServiceAPIService/GetStatus", "application/json", strings.NewReader(`{"service":"hello"}`))
@@ -248,6 +259,7 @@ func TestHandler_ServesJSON(t *testing.T) {
 }
 
 func TestDeploy_WarnsWithoutHostsOrGateways(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	deploy := func(env string, generation int32) string {
 		r, err := w.services.Deploy(w.ctx, &fairleadv1.DeployRequest{

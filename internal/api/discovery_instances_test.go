@@ -14,6 +14,7 @@ import (
 )
 
 func TestSelectInstances_LeastHealthyFirst(t *testing.T) {
+	t.Parallel()
 	all := []engine.InstanceStatus{
 		newInstanceStatus("gone", view.Ineligible, eligibility.Exited, 0),
 		newInstanceStatus("standby", view.Eligible, eligibility.Serving, 0),
@@ -46,6 +47,7 @@ func TestSelectInstances_LeastHealthyFirst(t *testing.T) {
 }
 
 func TestServiceListCache_IsSharedForALimitedTime(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var cache serviceListCache
 		computed := 0

@@ -15,6 +15,7 @@ import (
 )
 
 func TestSetPolicy_DangerousPolicyRequiresForce(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		set := func(name string, p *fairleadv1.ServicePolicy, force bool) error {
 			_, err := w.resources.ApplyResources(w.ctx, &fairleadv1.ApplyResourcesRequest{
@@ -60,6 +61,7 @@ ann policy allowedCallers none → ["service/web"]; guard {"fraction":0.5,"mode"
 }
 
 func TestSetPolicy_MarksSettingsOfRegisteredService(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.setSource("legacy", ownership.Lease)
 	w.put(policy.KindExposure.Name, "legacy", policy.Exposure{Service: "legacy"})

@@ -13,6 +13,7 @@ import (
 )
 
 func TestStatus_ReportsPendingStops(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		stop := service.PendingStop{Instances: []string{"i1", "i2"}, Reason: "the service is deleted", Until: time.Date(2026, 1, 2, 12, 3, 10, 0, time.UTC)}
@@ -30,6 +31,7 @@ func TestStatus_ReportsPendingStops(t *testing.T) {
 }
 
 func TestListRouters_IncludesOutdatedGateways(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindGateway.Name, "gw", service.Gateway{Name: "gw"})

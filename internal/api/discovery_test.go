@@ -125,6 +125,7 @@ func (w *fixture) useDiscovery(b *fakeDiscovery) fairleadv1connect.DiscoveryAPIS
 }
 
 func TestListInstances_ReturnsVerdictsAndGuards(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		b := &fakeDiscovery{
 			observing: true,
@@ -155,6 +156,7 @@ func TestListInstances_ReturnsVerdictsAndGuards(t *testing.T) {
 }
 
 func TestListInstances_ReturnsConfidence(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		var all []engine.InstanceStatus
 		for i, rule := range []eligibility.Rule{eligibility.Serving, eligibility.Starting, eligibility.Exited} {
@@ -185,6 +187,7 @@ func TestListInstances_ReturnsConfidence(t *testing.T) {
 }
 
 func TestExplain_ReportsCapabilityMismatch(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		s := newInstanceStatus("i1", view.Eligible, eligibility.Serving, 1000)
 		s.SignalWarnings = []string{"the profile names probes"}
@@ -198,6 +201,7 @@ func TestExplain_ReportsCapabilityMismatch(t *testing.T) {
 }
 
 func TestExplain_ReportsUnattributedErrors(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		traffic := engine.RevisionTraffic{Revision: "hello-00001", Requests: 50, Errors: 11, InFlight: 3, UnattributedRequests: 40, UnattributedErrors: 10}
 		w.useDiscovery(&fakeDiscovery{observing: true, traffic: []engine.RevisionTraffic{traffic}})
@@ -206,6 +210,7 @@ func TestExplain_ReportsUnattributedErrors(t *testing.T) {
 }
 
 func TestExplainInstance_ReturnsRuleAndEvidence(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		b := &fakeDiscovery{statuses: []engine.InstanceStatus{newInstanceStatus("i1", view.Ineligible, eligibility.FailingRequests, 0)}}
 		w.useDiscovery(b)
@@ -235,6 +240,7 @@ func TestExplainInstance_ReturnsRuleAndEvidence(t *testing.T) {
 }
 
 func TestDecideGuard_RecordsOperator(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		b := &fakeDiscovery{observing: true, guards: []engine.FractionGuardStatus{{ActiveGuard: assemble.ActiveGuard{ZoneStatus: view.ZoneStatus{Group: "g", Zone: "a"}, Decision: assemble.Accepted}, DecidedBy: "ann"}}}
 		client := w.useDiscovery(b)
@@ -259,6 +265,7 @@ func TestDecideGuard_RecordsOperator(t *testing.T) {
 }
 
 func TestListProbers_ReturnsStatus(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		b := &fakeDiscovery{observing: true, probers: []scheduler.ProberState{
 			{Name: "p1", Zone: "a", Connected: true, Targets: 12, CrossZone: 2, AssignmentVersion: 5, LastProbe: time.Now().Add(-time.Minute), SuspectSince: time.Unix(8, 0), SuspectReason: "10 of 12 fail"},
@@ -283,6 +290,7 @@ func TestListProbers_ReturnsStatus(t *testing.T) {
 }
 
 func TestDiffRuntime_ReportsUnreachableSources(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		b := &fakeDiscovery{
 			observing: true,
@@ -311,6 +319,7 @@ func TestDiffRuntime_ReportsUnreachableSources(t *testing.T) {
 }
 
 func TestStatus_IncludesAlertsAndVerdicts(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		b := &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{newInstanceStatus("i1", view.Degraded, eligibility.ElevatedErrors, 400)}}
 		w.useDiscovery(b)
@@ -336,6 +345,7 @@ func TestStatus_IncludesAlertsAndVerdicts(t *testing.T) {
 }
 
 func TestListFlaps_ReportsQuarantines(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		s := newInstanceStatus("i1", view.Ineligible, eligibility.Quarantined, 0)
 		s.QuarantinedUntil = 160
@@ -367,6 +377,7 @@ func TestListFlaps_ReportsQuarantines(t *testing.T) {
 }
 
 func TestExplainInstance_ReturnsRequestStats(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		s := newInstanceStatus("i1", view.Eligible, eligibility.Serving, 1000)
 		s.RequestStats = outcome.Stats{Requests: 105, Errors: 5}
@@ -385,6 +396,7 @@ func TestExplainInstance_ReturnsRequestStats(t *testing.T) {
 }
 
 func TestExplainInstance_ReturnsEvidenceSummary(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		s := newInstanceStatus("i1", view.Eligible, eligibility.Serving, 1000)
 		s.Explanation.Blocker = eligibility.PeersFailToo
@@ -409,6 +421,7 @@ func TestExplainInstance_ReturnsEvidenceSummary(t *testing.T) {
 }
 
 func TestExplainInstance_AcceptsSlot(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		b := &fakeDiscovery{observing: true}
 		for _, id := range []string{"exited", "leaving", "running"} {

@@ -22,6 +22,7 @@ type fixedHosts []fleet.HostState
 func (h fixedHosts) States() []fleet.HostState { return h }
 
 func TestExec_SelectsAndAuthorizesInstance(t *testing.T) {
+	t.Parallel()
 	revision := func(name, user string) service.Revision {
 		return service.Revision{Name: name, Service: "web", UID: name, Template: service.Template{User: user}}
 	}
@@ -56,6 +57,7 @@ func TestExec_SelectsAndAuthorizesInstance(t *testing.T) {
 }
 
 func TestExec_EndsOnceAnAttachmentIsRemoved(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := &fixture{t: t, ctx: t.Context(), st: tabletest.Open(t, memory.Open(memory.Options{}))}
 		defer w.st.Close()

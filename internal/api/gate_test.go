@@ -23,6 +23,7 @@ import (
 )
 
 func TestGate_DeniesBeforeReadingTheRequest(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	const deploy, createToken = fairleadv1connect.ServiceAPIServiceDeployProcedure, fairleadv1connect.AdminAPIServiceCreateTokenProcedure
 	id := func(role identity.Role) identity.ID { return identity.ID{Role: role, Name: "x"} }
@@ -56,6 +57,7 @@ func TestGate_DeniesBeforeReadingTheRequest(t *testing.T) {
 }
 
 func TestGate_LimitsElementsBeforeDecoding(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	for contentType, body := range map[string]string{
 		"application/json":  `{"hostNames": [""` + strings.Repeat(`,""`, 30_000) + `]}`,
@@ -88,6 +90,7 @@ func repeatedField(t *testing.T, n int) string {
 }
 
 func TestGate_LimitsAnonymousCalls(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGate(Auditor{})
 		// join returns how many of n calls from an address are admitted, if each ends with result.
@@ -119,6 +122,7 @@ func TestGate_LimitsAnonymousCalls(t *testing.T) {
 
 // Compressing each message made the export of a volume ten times as slow as tar.
 func TestGate_DoesNotCompressStreams(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 	text := strings.Repeat("x", 100_000)

@@ -20,6 +20,7 @@ import (
 )
 
 func TestHealth_AllCommandsAgree(t *testing.T) {
+	t.Parallel()
 	const (
 		unknown  = fairleadv1.HealthState_HEALTH_STATE_UNKNOWN
 		ready    = fairleadv1.HealthState_HEALTH_STATE_READY
@@ -163,6 +164,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 }
 
 func TestHealth_ExpiredLeaseKeptByGuardIsUnhealthy(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(history.KindInstance.Name, "i1", leasedInstance("i1", "hello"))
 		w.setSource("hello", ownership.Lease)
@@ -179,6 +181,7 @@ func TestHealth_ExpiredLeaseKeptByGuardIsUnhealthy(t *testing.T) {
 }
 
 func TestHealth_RevokedIdentityOfServiceThatIsNotDeployed(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(history.KindInstance.Name, "i1", leasedInstance("i1", "hello"))
 		w.setSource("hello", ownership.Lease)

@@ -17,6 +17,7 @@ import (
 )
 
 func TestAuthorize_OnlyDeployersSeeCredentials(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	template := &pb.Template{
 		Command: []string{"serve", "postgres://app:hunter2@db"}, Env: map[string]string{"DB_PASSWORD": "hunter2", "COLOR": "mauve"},
@@ -44,6 +45,7 @@ func TestAuthorize_OnlyDeployersSeeCredentials(t *testing.T) {
 }
 
 func TestAuthorize_RefusesATemplateWithHiddenCredentials(t *testing.T) {
+	t.Parallel()
 	for _, template := range []*pb.Template{
 		{Command: []string{"serve", "--password", "hunter2"}},
 		{Env: map[string]string{"DB_PASSWORD": "hunter2"}},
@@ -60,6 +62,7 @@ func TestAuthorize_RefusesATemplateWithHiddenCredentials(t *testing.T) {
 }
 
 func TestAudit_RecordsNoCredentialsOfATemplate(t *testing.T) {
+	t.Parallel()
 	probe := &pb.Probe{Command: []string{"redis-cli", "-a", "hunter2", "ping"}}
 	request := &pb.DeployRequest{Template: &pb.Template{Command: []string{"serve", "--password", "hunter2"}, ReadinessProbe: probe}}
 	if recorded := string(audit.Redact(withoutCredentials(request))); strings.Contains(recorded, "hunter2") || !strings.Contains(recorded, "redis-cli") {

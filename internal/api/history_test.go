@@ -15,6 +15,7 @@ import (
 )
 
 func TestHistory_RecordsContractChanges(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		ramp, half := int32(120), int32(4)
@@ -42,6 +43,7 @@ func TestHistory_RecordsContractChanges(t *testing.T) {
 }
 
 func TestHistory_MergesStoreAndArchive(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		var docs []history.ArchivedDocument

@@ -22,6 +22,7 @@ import (
 )
 
 func TestJoin_UnboundTokenCannotUseExistingName(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		known := store.Transaction{ID: "known", Writes: []store.Write{{Key: store.Key{Kind: service.KindHost.Name, Name: "h1"}, Body: []byte(`{"name":"h1"}`)}}}
 		if _, err := w.st.Apply(w.ctx, known); err != nil {
@@ -52,6 +53,7 @@ func TestJoin_UnboundTokenCannotUseExistingName(t *testing.T) {
 }
 
 func TestJoin_IsIdempotent(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Caller, "", 0)
 		if err != nil {
@@ -70,6 +72,7 @@ func TestJoin_IsIdempotent(t *testing.T) {
 }
 
 func TestJoin_WrongRoleDoesNotConsumeToken(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		token, _, err := w.api.Enrollment.CreateToken(w.ctx, identity.Host, "", 0)
 		if err != nil {
@@ -91,6 +94,7 @@ func TestJoin_WrongRoleDoesNotConsumeToken(t *testing.T) {
 }
 
 func TestIssueService_OnlyForAssignedServices(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(service.KindRevision.Name, "web-00001", service.Revision{Name: "web-00001", Service: "web", Slots: []service.Slot{{ID: "web-00001.0", Host: "h1"}}})
 		w.put(service.KindRevision.Name, "web-00002", service.Revision{Name: "web-00002", Service: "web", Leaving: []service.Slot{{ID: "web-00002.0", Host: "h2"}}})
@@ -136,6 +140,7 @@ func TestIssueService_OnlyForAssignedServices(t *testing.T) {
 }
 
 func TestIssueService_DeletionRevokesOnlyThatWorkload(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(service.KindRevision.Name, "web-00001", service.Revision{Name: "web-00001", Service: "web", UID: "B", Slots: []service.Slot{{Host: "h1"}}})
 		host := identity.ContextWithPeer(w.ctx, identity.Peer{ID: identity.ID{Role: identity.Host, Name: "h1"}})
@@ -182,6 +187,7 @@ func TestIssueService_DeletionRevokesOnlyThatWorkload(t *testing.T) {
 }
 
 func TestRenew_HostName(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.configure(func(c *Config) {
 			c.IsRelayHost = func(host string) bool { return host != "control-9.example" }

@@ -37,6 +37,7 @@ func (w *fixture) rawRequest(method, path, contentType, body string) (int, strin
 }
 
 func TestHandler_UnknownPathListsMethods(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	for _, c := range []struct{ method, path, contentType, want string }{
 		{"GET", "/", "", "/fairlead.v1.ServiceAPIService/METHOD"},
@@ -54,6 +55,7 @@ func TestHandler_UnknownPathListsMethods(t *testing.T) {
 }
 
 func TestHandler_RejectsUnknownField(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	for _, contentType := range []string{"application/json", "application/json; charset=utf-8"} {
 		status, text := w.rawRequest("POST", "/fairlead.v1.ServiceAPIService/Deploy", contentType,
@@ -72,6 +74,7 @@ func TestHandler_RejectsUnknownField(t *testing.T) {
 }
 
 func TestHandler_RejectsSettingOfANewerClient(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	template := &pb.Template{Command: []string{"app"}}
 	template.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 9999, protowire.VarintType), 1))

@@ -133,6 +133,7 @@ func (w nameFixture) expectRefusal(source, remedy string) {
 }
 
 func TestName_SettingsDoNotPassToAnotherService(t *testing.T) {
+	t.Parallel()
 	for _, former := range nameSources {
 		for _, next := range nameSources {
 			resumes := former == ownership.Lease && next == ownership.Lease
@@ -189,6 +190,7 @@ func TestName_SettingsDoNotPassToAnotherService(t *testing.T) {
 }
 
 func TestName_DeployDuringDeletionGetsNoSettings(t *testing.T) {
+	t.Parallel()
 	w := newNameFixture(t)
 	w.must(w.create(ownership.Host))
 	w.configure(&policy.Failover{Regions: []string{"us"}})
@@ -198,6 +200,7 @@ func TestName_DeployDuringDeletionGetsNoSettings(t *testing.T) {
 }
 
 func TestName_SettingsDeclaredInAdvanceReachOnlyTheFirstService(t *testing.T) {
+	t.Parallel()
 	for _, first := range nameSources {
 		t.Run(first, func(t *testing.T) {
 			w := newNameFixture(t)
@@ -217,6 +220,7 @@ func TestName_SettingsDeclaredInAdvanceReachOnlyTheFirstService(t *testing.T) {
 }
 
 func TestDelete_RemovesWhatAnotherKindOfServiceLeft(t *testing.T) {
+	t.Parallel()
 	for _, source := range []string{ownership.Static, ownership.Lease, ownership.Orchestrator} {
 		t.Run(source, func(t *testing.T) {
 			w := newNameFixture(t)

@@ -50,6 +50,7 @@ func (w *fixture) summary() *fairleadv1.ServiceSummary {
 }
 
 func TestStatus_InstanceOnUnreachableHost(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
 		w.hosts = []fleet.HostState{hostWithSlots(true, time.Second, "hello-00001.0")}
@@ -73,6 +74,7 @@ func TestStatus_InstanceOnUnreachableHost(t *testing.T) {
 }
 
 func TestStatus_MarksLeavingAndStraySlots(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
 		w.hosts = []fleet.HostState{hostWithSlots(true, 0, "hello-00001.0", "hello-00001.1", "hello-00001.2")}
@@ -87,6 +89,7 @@ func TestStatus_MarksLeavingAndStraySlots(t *testing.T) {
 }
 
 func TestStatus_ReportsUnreachableGateway(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
 		seq := w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello"})
@@ -105,6 +108,7 @@ func TestStatus_ReportsUnreachableGateway(t *testing.T) {
 }
 
 func TestStatus_ReportsQueuedRequests(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
 		w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello", At: time.Unix(7, 0), Current: routing.Route{Splits: []routing.Split{{Hold: true}}}})
@@ -118,6 +122,7 @@ func TestStatus_ReportsQueuedRequests(t *testing.T) {
 }
 
 func TestExplain_SummaryOfExposedServiceIsItsOwnAlert(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(policy.KindExposure.Name, "legacy", policy.Exposure{Service: "legacy", External: true})
 		w.alerts = []alert.Alert{{Reason: "InstanceOverridden"}, {Reason: "ConcurrencySaturated"}}
@@ -126,6 +131,7 @@ func TestExplain_SummaryOfExposedServiceIsItsOwnAlert(t *testing.T) {
 }
 
 func TestExplain_UnenforcedLimitsAreNotTheSummary(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
 		r, version, _, err := records.Get(w.ctx, w.st, service.KindRevision, "hello-00001")
@@ -153,6 +159,7 @@ func TestExplain_UnenforcedLimitsAreNotTheSummary(t *testing.T) {
 }
 
 func TestStatus_ReportsMissingCredits(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedServing()
 		h := hostWithSlots(true, 0, "hello-00001.0", "hello-00001.1")

@@ -10,6 +10,7 @@ import (
 )
 
 func TestScale_RecordsAuthenticatedPrincipal(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		url := w.url + fairleadv1connect.ServiceAPIServiceScaleServiceProcedure

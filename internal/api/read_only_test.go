@@ -74,6 +74,7 @@ func unaryProcedures() (out []string) {
 }
 
 func TestReadOnlyCalls_DoNotReadCachedKindsFromStore(t *testing.T) {
+	t.Parallel()
 	reads := &readLog{Store: memory.Open(memory.Options{})}
 	w := newFixture(t, reads)
 	w.seedTwoRevisions()
@@ -145,6 +146,7 @@ func (w laggingWatcher) Next(ctx context.Context) (store.Commit, error) {
 }
 
 func TestReadOnlyCalls_SeeOtherReplicasWrites(t *testing.T) {
+	t.Parallel()
 	st := &laggingStore{Store: memory.Open(memory.Options{})}
 	leader := newFixture(t, st)
 	leader.configure(func(c *Config) {
@@ -175,6 +177,7 @@ func TestReadOnlyCalls_SeeOtherReplicasWrites(t *testing.T) {
 }
 
 func TestReadOnlyCalls_DoNotWaitForAnOutageToBeDeclared(t *testing.T) {
+	t.Parallel()
 	st := &laggingStore{Store: memory.Open(memory.Options{})}
 	leader := newFixture(t, st)
 	leader.configure(func(c *Config) { c.StoreOutage = func() time.Duration { return 0 } })

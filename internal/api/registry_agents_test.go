@@ -20,6 +20,7 @@ import (
 )
 
 func TestRegister_AgentRules(t *testing.T) {
+	t.Parallel()
 	w, leases := newFixture(t, memory.Open(memory.Options{})), &fakeRegistry{}
 	w.configure(func(c *Config) { c.Registry = leases })
 	registered := func(revision string, agents ...string) policy.Sources {

@@ -39,6 +39,7 @@ func (l *fakeRegistry) Renew(string, string, fleet.SelfReport) error { return ni
 func (l *fakeRegistry) Deregister(string, string) error              { return nil }
 
 func TestRegister_RequiresChallenge(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		l := &fakeRegistry{}
 		w.configure(func(c *Config) { c.Registry = l })
@@ -127,6 +128,7 @@ func TestRegister_RequiresChallenge(t *testing.T) {
 }
 
 func TestStaticService_KeepsEndpointIDs(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		set := func(name string, addresses ...string) ([]policy.Endpoint, error) {
 			spec := &fairleadv1.ServiceSettings{}
@@ -176,6 +178,7 @@ func TestStaticService_KeepsEndpointIDs(t *testing.T) {
 var oneEndpoint = []*fairleadv1.StaticEndpoint{{Address: "a.example:443"}}
 
 func TestStaticService_RejectsUnsupportedContract(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(policy.KindSources.Name, "pay", staticSources("a.example:443"))
 		w.setSource("pay", ownership.Static)
@@ -219,6 +222,7 @@ func (singleInstance) InstanceVerdicts(string) ([]engine.InstanceStatus, bool) {
 }
 
 func TestOwnership_LeaseAndStaticAreExclusive(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		l := &fakeRegistry{}
 		w.configure(func(c *Config) { c.Registry = l })
@@ -242,6 +246,7 @@ func TestOwnership_LeaseAndStaticAreExclusive(t *testing.T) {
 }
 
 func TestSettings_AcceptedBeforeDiscoverySeesAStaticService(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		if err := errors.Join(
 			w.set("pay", &fairleadv1.ServiceSettings{Endpoints: oneEndpoint}),
@@ -255,6 +260,7 @@ func TestSettings_AcceptedBeforeDiscoverySeesAStaticService(t *testing.T) {
 }
 
 func TestStatus_LeasedServiceSuggestsInstances(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.setSource("legacy", ownership.Lease)
 		_, err := w.services.GetStatus(w.ctx, &fairleadv1.GetStatusRequest{Service: "legacy"})
@@ -269,6 +275,7 @@ func leasedInstance(id, name string) registry.Instance {
 }
 
 func TestListServices_IncludesAllSources(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(history.KindInstance.Name, "i1", leasedInstance("i1", "batch"))
@@ -291,6 +298,7 @@ func TestListServices_IncludesAllSources(t *testing.T) {
 }
 
 func TestRegister_ChallengeLimitIsPerCaller(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.configure(func(c *Config) { c.AllowLoopback = true })
 		w.configure(func(c *Config) { c.Registry = &fakeRegistry{} })
@@ -319,6 +327,7 @@ func TestRegister_ChallengeLimitIsPerCaller(t *testing.T) {
 }
 
 func TestRegister_ChallengeDoesNotRevealPortState(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.configure(func(c *Config) { c.Registry = &fakeRegistry{} })
 		server := httptest.NewServer(http.NotFoundHandler())

@@ -159,6 +159,7 @@ func (w resourceFixture) takeAudit() []audit.Record {
 }
 
 func TestResources_StaleVersionNamesTheOtherWriter(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct{ kind, name, first, second string }{
 		{"queue", "mail", `{"maxAttempts": 3}`, `{"maxAttempts": 4}`},
 		{"service", "pay", `{"health": {"ramp": 120}}`, `{"policy": {"owner": "pay"}}`},
@@ -198,6 +199,7 @@ func TestResources_StaleVersionNamesTheOtherWriter(t *testing.T) {
 }
 
 func TestResources_OneBadItemWritesNothing(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	admin, before := rbac.Grant{Role: rbac.Admin}, w.state()
 	for name, tc := range map[string]struct {
@@ -229,6 +231,7 @@ func TestResources_OneBadItemWritesNothing(t *testing.T) {
 }
 
 func TestResources_DryRunReportsButWritesNothing(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	for _, step := range []struct {
 		fields []string
@@ -261,6 +264,7 @@ func TestResources_DryRunReportsButWritesNothing(t *testing.T) {
 }
 
 func TestResources_PagesHaveOnlyWhatTheCallerMayRead(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	for _, name := range []string{"web", "pay-c", "pay-a", "index", "pay-b"} {
 		w.mustApply(resources(`{"name": "` + name + `", "service": {"policy": {"owner": "` + strings.Replace(name, "index", "search", 1) + `"}}}`))
@@ -298,6 +302,7 @@ func TestResources_PagesHaveOnlyWhatTheCallerMayRead(t *testing.T) {
 }
 
 func TestResources_WatchSendsChangesInScope(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(resources(payQueue, mailQueue))
 	stream, err := w.as(payDeployer).client.WatchResources(w.ctx, &pb.WatchResourcesRequest{Kind: "queue"})
@@ -332,6 +337,7 @@ func TestResources_WatchSendsChangesInScope(t *testing.T) {
 }
 
 func TestResources_MergeKeepsWhatOthersHaveSet(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	const health, owner, exposure = `"health": {"ramp": 120}`, `"policy": {"owner": "pay"}`, `"exposure": {"idempotent": true}`
 	for _, step := range []struct {
@@ -350,6 +356,7 @@ func TestResources_MergeKeepsWhatOthersHaveSet(t *testing.T) {
 }
 
 func TestResources_MergeRemovesOnlyTheFieldsOfItsOwnSet(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	const health, callers = `"health": {"ramp": 120}`, `"policy": {"allowedCallers": ["service/web"]}`
 	for _, step := range []struct{ set, spec, want string }{
@@ -367,6 +374,7 @@ func TestResources_MergeRemovesOnlyTheFieldsOfItsOwnSet(t *testing.T) {
 }
 
 func TestResources_RepairingOneSettingKeepsTheOthers(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	const health, others = `"health": {"ramp": 120}`, `"policy": {"allowedCallers": ["service/web"]}, "endpoints": [{"address": "a.example:1"}]`
 	w.mustApply(resources(`{"name": "pay", "service": {` + others + `}}`))
@@ -385,6 +393,7 @@ func TestResources_RepairingOneSettingKeepsTheOthers(t *testing.T) {
 }
 
 func TestResources_PruneRemovesOnlyWhatTheSetCreated(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	queue := func(name string) string { return `{"name": "` + name + `", "queue": {}}` }
 	w.mustApply(resources(queue("by-hand"), queue("adopted")))
@@ -405,6 +414,7 @@ func TestResources_PruneRemovesOnlyWhatTheSetCreated(t *testing.T) {
 }
 
 func TestResources_LaterApplyCancelsDeferredPrune(t *testing.T) {
+	t.Parallel()
 	queue := func(name string) string { return `{"name": "` + name + `", "queue": {}}` }
 	for name, tc := range map[string]struct{ set, declares, want string }{
 		"unrelated set":         {"b", queue("new"), "Queue/dropped deleted"},
@@ -430,6 +440,7 @@ func TestResources_LaterApplyCancelsDeferredPrune(t *testing.T) {
 }
 
 func TestResources_PruneSparesWhatIsRunning(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(`"set": "a"`, payJob, payDeploy)
 	if _, err := w.config.Jobs.Run(w.ctx, "pay-job", jobcontroller.RunRequest{}); err != nil {
@@ -446,6 +457,7 @@ func TestResources_PruneSparesWhatIsRunning(t *testing.T) {
 }
 
 func TestResources_PruneRefusals(t *testing.T) {
+	t.Parallel()
 	volume := `{"container": {"image": "a", "digest": "sha256:` + strings.Repeat("a", 64) + `"}, "volumes": [{"name": "v", "path": "/v"}]}`
 	admin := rbac.Grant{Role: rbac.Admin}
 	for name, tc := range map[string]struct {
@@ -485,6 +497,7 @@ func TestResources_PruneRefusals(t *testing.T) {
 }
 
 func TestResources_ReaderCannotTakeASecretOutOfItsSet(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(`"set": "a"`, paySecret)
 	before := w.state()
@@ -494,6 +507,7 @@ func TestResources_ReaderCannotTakeASecretOutOfItsSet(t *testing.T) {
 }
 
 func TestResources_RolesOfEveryKind(t *testing.T) {
+	t.Parallel()
 	type roles struct {
 		read, write rbac.Role
 		scoped      bool
@@ -546,6 +560,7 @@ func TestResources_RolesOfEveryKind(t *testing.T) {
 }
 
 func TestResources_OneAuditRecordForEachChange(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	for _, step := range []struct {
 		fields []string
@@ -577,6 +592,7 @@ func TestResources_OneAuditRecordForEachChange(t *testing.T) {
 }
 
 func TestResources_CredentialsStayHidden(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	var seen []any
 	for _, step := range []struct {
@@ -613,6 +629,7 @@ func TestResources_CredentialsStayHidden(t *testing.T) {
 }
 
 func TestResources_ReadsOnTheLeaderDoNotReachTheStore(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(payDeploy, resources(payHealth, payQueue, viewerUser, podsBinding, receiver("a")))
 	for _, k := range apikind.All() {
@@ -637,6 +654,7 @@ func TestResources_ReadsOnTheLeaderDoNotReachTheStore(t *testing.T) {
 }
 
 func TestResources_PrivateRevisionStaysPrivateUntilItIsReplaced(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(payDeploy, resources(`{"name": "pay-api", "service": {"policy": {"allowedCallers": ["service/web"]}}}`), `"merge": true`)
 	w.put(service.KindRevision.Name, "pay-api-00001", service.Revision{Name: "pay-api-00001", Service: "pay-api", Number: 1, Digest: "older"})

@@ -70,6 +70,7 @@ const (
 )
 
 func TestRoutes_CheckTheirServices(t *testing.T) {
+	t.Parallel()
 	w, shop := newResourceFixture(t), onHost("shop.example")
 	w.mustApply(deploys("local", `"clusterLocal": true`), resources(vmService))
 	w.mustApply(deploys("web", `"tag": "blue"`), resources(httpRoute("r", shop, toBackend("blue---web"))))
@@ -106,6 +107,7 @@ func TestRoutes_CheckTheirServices(t *testing.T) {
 }
 
 func TestRoutes_WarnOfCallsThatMatchNoRule(t *testing.T) {
+	t.Parallel()
 	const onBoth = `"parentRefs": [{"kind": "Service", "name": "web"}, {"name": "fairlead"}]`
 	w, shop := newResourceFixture(t), onHost("shop.example")
 	w.mustApply(deploys("web", `"instances": 1`))
@@ -126,6 +128,7 @@ func TestRoutes_WarnOfCallsThatMatchNoRule(t *testing.T) {
 }
 
 func TestRoutes_KeepPasswordsAndAge(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	route := func(first, second string) string {
 		return resources(httpRoute("r", onHost("a.example"), `"protection": {"basicAuth": [`+first+`, `+second+`]}`))
@@ -149,6 +152,7 @@ func TestRoutes_KeepPasswordsAndAge(t *testing.T) {
 }
 
 func TestRoutes_Authorization(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(deploys("pay-api", `"hostNames": ["pay.example/api", "given.example"]`))
 	w.mustApply(deploys("web", `"hostNames": ["web.example", "a.b.deep.example", "path.example/x", "*.wild.example"]`), resources(
@@ -194,6 +198,7 @@ func TestRoutes_Authorization(t *testing.T) {
 }
 
 func TestHostNames_TenantCannotLieInWait(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	bob := func(domains string) string {
 		return resources(`{"name": "bob", "user": {"grants": [{"role": "deployer", "services": ["bob-*"], "domains": [` + domains + `]}]}}`)
@@ -241,6 +246,7 @@ func TestHostNames_TenantCannotLieInWait(t *testing.T) {
 }
 
 func TestHostNames_TenantCannotProtectPathsBelowItsWildcard(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	wildcard := func(fields ...string) string {
 		return resources(httpRoute("bob-r", append(fields, onHost("*.wild.example"), toBackend("bob-a"))...))
@@ -257,6 +263,7 @@ func TestHostNames_TenantCannotProtectPathsBelowItsWildcard(t *testing.T) {
 
 // After its commit, a request waits for the gateways, which can take seconds.
 func TestHostNames_WaitAfterCommitBlocksNoOtherChange(t *testing.T) {
+	t.Parallel()
 	w, req := newResourceFixture(t), &pb.ApplyResourcesRequest{}
 	if err := protojson.Unmarshal([]byte("{"+deploys("shop", `"hostNames": ["shop.example"]`)+"}"), req); err != nil {
 		t.Fatal(err)
@@ -281,6 +288,7 @@ func TestHostNames_WaitAfterCommitBlocksNoOtherChange(t *testing.T) {
 
 // The second request commits between the first one's checks and its commit.
 func TestHostNames_ConcurrentClaims(t *testing.T) {
+	t.Parallel()
 	grant := rbac.Grant{Role: rbac.Deployer, Services: []string{"bob-*"}}
 	login := deploys("bob-a", `"hostNames": ["shop.example/login"]`)
 	operatorDeploys := func(host string) func(resourceFixture) {
@@ -324,6 +332,7 @@ func TestHostNames_ConcurrentClaims(t *testing.T) {
 }
 
 func TestHostNames_ManyServicesCanTakePathsOfOneHostAtOnce(t *testing.T) {
+	t.Parallel()
 	w, attempts := newResourceFixture(t), 0
 	req := &pb.ApplyResourcesRequest{Deploys: []*pb.DeployRequest{
 		{Service: "last", Template: &pb.Template{Command: []string{"sleep"}}, HostNames: []string{"shop.example/last"}},
@@ -343,6 +352,7 @@ func TestHostNames_ManyServicesCanTakePathsOfOneHostAtOnce(t *testing.T) {
 }
 
 func TestRoutes_DoNotPassToANewOwner(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	routes := resources(
 		httpRoute("to", onHost("a.example"), toBackend("web")), httpRoute("auth", onHost("b.example"), authenticatedBy("web")),
@@ -381,6 +391,7 @@ func TestRoutes_DoNotPassToANewOwner(t *testing.T) {
 }
 
 func TestRoutes_ArePrunedBeforeTheirServices(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(`"set": "s"`, resources(httpRoute("r", onService("vm"), toBackend("vm")), vmService))
 	w.expectApply("Queue/mail created, HTTPRoute/r deleted, Service/vm deleted", `"set": "s", "prune": true`, resources(mailQueue))
@@ -390,6 +401,7 @@ func TestRoutes_ArePrunedBeforeTheirServices(t *testing.T) {
 }
 
 func TestRoutes_StatusListsPathsThatGoElsewhere(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(deploys("web", `"instances": 1, "hostNames": ["a.example", "b.example/web"]`))
 	w.mustApply(deploys("api", `"instances": 1, "hostNames": ["a.example/api", "b.example/api", "c.example/api"]`))
@@ -413,6 +425,7 @@ func TestRoutes_StatusListsPathsThatGoElsewhere(t *testing.T) {
 }
 
 func TestRoutes_Status(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(deploys("web", `"instances": 1`), resources(httpRoute("old", onHost("a.example"), toBackend("web"))))
 	w.mustApply(resources(httpRoute("new", onHost("a.example"), toBackend("web"))))
@@ -444,6 +457,7 @@ func TestRoutes_Status(t *testing.T) {
 }
 
 func TestRoutes_ProtectTheNextServiceOfAnAuthorizedCaller(t *testing.T) {
+	t.Parallel()
 	route := resources(httpRoute("r", `"hostnames": ["a.example", "web.localhost"]`, `"protection": {"basicAuth": [{"user": "a", "password": "b"}]}`,
 		`"rules": [{"backendRefs": [{"name": "web"}, {"name": "other"}]}]`))
 	deploy := func(w resourceFixture) (*pb.ApplyResourcesResponse, error) {
@@ -494,6 +508,7 @@ func TestRoutes_ProtectTheNextServiceOfAnAuthorizedCaller(t *testing.T) {
 }
 
 func TestRoutes_AreNotedWhenTheirServicesChange(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	has := func(notes []*pb.Condition, reason string) {
 		t.Helper()
@@ -530,6 +545,7 @@ func TestRoutes_AreNotedWhenTheirServicesChange(t *testing.T) {
 }
 
 func TestRoutes_FailOnlyWithoutAValidCertificate(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(resources(httpRoute("r", onHost("a.example"))))
 	for _, tc := range []struct {
@@ -553,6 +569,7 @@ func TestRoutes_FailOnlyWithoutAValidCertificate(t *testing.T) {
 }
 
 func TestSettings_NameAnApplyWithoutASet(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(`"merge": true`, resources(payHealth))
 	resp, err := w.apply(`"merge": true, "set": "s"`, resources(payHealth))
@@ -562,6 +579,7 @@ func TestSettings_NameAnApplyWithoutASet(t *testing.T) {
 }
 
 func TestRoutes_RecordTheDeletionOfProtection(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	closed := httpRoute("closed", onHost("a.example"), `"rules": [{"backendRefs": [{"name": "web"}], "protection": {"maintenance": true}}]`)
 	w.mustApply(deploys("web", `"instances": 1`), resources(httpRoute("open", onHost("b.example"), toBackend("web"))))
@@ -583,6 +601,7 @@ func TestRoutes_RecordTheDeletionOfProtection(t *testing.T) {
 
 // Before a gateway has reported the protection that a restore has lost, only the gateway can keep it.
 func TestRoutes_ScopedUserCannotReplaceLostProtection(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(deploys("web", `"instances": 1`))
 	scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web"}})
@@ -613,6 +632,7 @@ func TestRoutes_ScopedUserCannotReplaceLostProtection(t *testing.T) {
 }
 
 func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(deploys("web", `"instances": 1`))
 	scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web"}})
@@ -662,6 +682,7 @@ func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
 }
 
 func TestRoutes_ScopedUserAddsOnlyOwnAddressesAfterARestore(t *testing.T) {
+	t.Parallel()
 	w := newResourceFixture(t)
 	w.mustApply(deploys("web", `"instances": 1`))
 	w.mustApply(`"deploys": [{"service": "db", "template": {"command": ["app"], "protocol": "tcp"}}]`)
@@ -717,6 +738,7 @@ func TestRoutes_ScopedUserAddsOnlyOwnAddressesAfterARestore(t *testing.T) {
 }
 
 func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {
+	t.Parallel()
 	addresses := []string{"pay.example", "shop.example/pay", "*.cards.example", "pay.corp.example", ":6000"}
 	for _, known := range []string{"reported", "stored", "expired"} {
 		w := newResourceFixture(t)
@@ -769,6 +791,7 @@ func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {
 }
 
 func TestRoutes_ScopedUserCannotWidenARouteAfterARestore(t *testing.T) {
+	t.Parallel()
 	const (
 		prefix = `"path": {"value": "/api"}`
 		header = `"headers": [{"name": "x-team", "value": "web"}]`

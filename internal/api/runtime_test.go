@@ -13,6 +13,7 @@ import (
 
 // These requests do not come from the CLI, which names the runtime itself.
 func TestDeploy_InheritsRuntime(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.put(service.KindHost.Name, "prod-1", fleet.Host{Name: "prod-1", Kubernetes: true})
 	w.put(service.KindHost.Name, "a", fleet.Host{Name: "a"})

@@ -42,6 +42,7 @@ func (w *fixture) hasArtifact(digest string) bool {
 }
 
 func TestUploadArtifact_DuplicateIsReadFully(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		body := bytes.Repeat([]byte("artifact"), 2<<20) // exceeds the socket buffers
 		w.api.Artifacts.MaxSize = int64(len(body))
@@ -63,6 +64,7 @@ func TestUploadArtifact_DuplicateIsReadFully(t *testing.T) {
 }
 
 func TestUploadArtifact_IsAtomic(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		body := bytes.Repeat([]byte("artifact"), 5000)
 		digest, size := digestOf(body), int64(len(body))
@@ -97,6 +99,7 @@ func TestUploadArtifact_IsAtomic(t *testing.T) {
 }
 
 func TestCollectArtifacts_DeletesUnusedAfterGrace(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		var digests []string
 		for i := range 4 {
@@ -129,6 +132,7 @@ func TestCollectArtifacts_DeletesUnusedAfterGrace(t *testing.T) {
 }
 
 func TestCollectArtifacts_StopsOnUnreadableRecord(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		if err := w.upload(&fairleadv1.ArtifactHeader{Digest: digestOf([]byte("x")), Size: 1}, []byte("x")); err != nil {
 			t.Fatal(err)
@@ -143,6 +147,7 @@ func TestCollectArtifacts_StopsOnUnreadableRecord(t *testing.T) {
 }
 
 func TestCollectArtifacts_OldestUnusedFirstOverLimit(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		var digests []string
 		for i := range 5 {

@@ -36,6 +36,7 @@ func describeCalls(r *fairleadv1.ExplainServiceResponse) (out []string) {
 }
 
 func TestExplain_BlamesCalleeOnlyIfTheServiceFails(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	const ready, degraded = fairleadv1.HealthState_HEALTH_STATE_READY, fairleadv1.HealthState_HEALTH_STATE_DEGRADED
 	for name, tc := range map[string]struct {
@@ -74,6 +75,7 @@ func TestExplain_BlamesCalleeOnlyIfTheServiceFails(t *testing.T) {
 }
 
 func TestExplain_CallsAreFilteredByScope(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "pay-api"})
 	w.setOwner("index", "search")

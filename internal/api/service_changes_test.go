@@ -74,6 +74,7 @@ func wantError(t *testing.T, err, code error, reason string) {
 }
 
 func TestSetTraffic_ChecksExpectedGeneration(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		split := []*fairleadv1.TrafficTarget{{Revision: "hello-00001", Percent: 90}, {Revision: "LATEST", Percent: 10}}
@@ -102,6 +103,7 @@ func TestSetTraffic_ChecksExpectedGeneration(t *testing.T) {
 }
 
 func TestSetTraffic_CanBeRepeated(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		req := &fairleadv1.SetTrafficRequest{Service: "hello", Traffic: []*fairleadv1.TrafficTarget{{Revision: "hello-00001", Percent: 100}}}
@@ -122,6 +124,7 @@ func targetsText(all []*fairleadv1.TrafficTarget) string {
 }
 
 func TestRollback_RevisionOnRetiredHostIsNotWarm(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1", Retired: true})
@@ -133,6 +136,7 @@ func TestRollback_RevisionOnRetiredHostIsNotWarm(t *testing.T) {
 }
 
 func TestRollback_EndsAccessToWhatItDetaches(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 2, Template: &fairleadv1.Template{
@@ -148,6 +152,7 @@ func TestRollback_EndsAccessToWhatItDetaches(t *testing.T) {
 }
 
 func TestRollback_MatchesDryRun(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		before := w.dumpStore()
@@ -179,6 +184,7 @@ func TestRollback_MatchesDryRun(t *testing.T) {
 
 // The deployment finishes between Abort's read and its write.
 func TestAbort_RetriesAfterConcurrentChange(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Running, step("finalize", "running", "")))
@@ -203,6 +209,7 @@ func TestAbort_RetriesAfterConcurrentChange(t *testing.T) {
 }
 
 func TestAbort_FinishesAfterCompensation(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		_, err := w.services.AbortService(w.ctx, &fairleadv1.AbortServiceRequest{Service: "hello"})
@@ -230,6 +237,7 @@ func TestAbort_FinishesAfterCompensation(t *testing.T) {
 }
 
 func TestPauseAndResume_ReportCompletion(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		w.put(service.KindSaga.Name, "hello.s2", sagaRecord(2, saga.Running, step("ready", "running", "")))
@@ -268,6 +276,7 @@ func TestPauseAndResume_ReportCompletion(t *testing.T) {
 }
 
 func TestDeploy_NeedsNoTrafficWhenTrafficIsPinned(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		pin := []*fairleadv1.TrafficTarget{{Revision: "hello-00002", Percent: 100}}
@@ -297,6 +306,7 @@ func TestDeploy_NeedsNoTrafficWhenTrafficIsPinned(t *testing.T) {
 }
 
 func TestStatus_ReportsWarmRevision(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		if s := w.status(); s.Warm != "hello-00001" || s.WarmUntil.AsTime().Unix() != 7000 || s.Pinned || s.Paused {
@@ -306,6 +316,7 @@ func TestStatus_ReportsWarmRevision(t *testing.T) {
 }
 
 func TestDeploy_ReplacesTrafficOnlyIfSet(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		split := []*fairleadv1.TrafficTarget{{Revision: "hello-00001", Percent: 90, Tag: "old"}, {Percent: 10}}

@@ -8,6 +8,7 @@ import (
 )
 
 func TestDeploymentState_AnAbortIsNoFailure(t *testing.T) {
+	t.Parallel()
 	afterAbort := service.Desired{Generation: 3, AbortedGeneration: 2}
 	for name, tc := range map[string]struct {
 		desired service.Desired

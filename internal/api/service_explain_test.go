@@ -44,6 +44,7 @@ func (w *fixture) wantExplanation(name string, wants ...string) {
 }
 
 func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		_, err := w.explain("helo")
 		wantError(t, err, errcode.NotFound, `" not found`)
@@ -68,6 +69,7 @@ func TestExplain_CombinesStoredAndObservedState(t *testing.T) {
 }
 
 func TestExplain_UnreadableOrOrphanedService(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		if _, err := w.st.Apply(w.ctx, store.Transaction{ID: "broken", Writes: []store.Write{{Key: store.Key{Kind: service.KindCatalog.Name, Name: "hello"}, Unconditional: true, Body: []byte(`{"traffic":7}`)}}}); err != nil {

@@ -3,6 +3,7 @@ package api
 import "testing"
 
 func TestResources_OmittedCallersStayUnlessTheRegionDeniesByDefault(t *testing.T) {
+	t.Parallel()
 	const callers = `"policy": {"allowedCallers": ["service/web"]}`
 	for mode, want := range map[string]string{"allow": callers, "deny": ""} {
 		w := newResourceFixture(t)

@@ -11,6 +11,7 @@ import (
 
 // A client that has just seen a deploy finish must get that deploy's rollout, whatever the leader has cached.
 func TestGetRollout_IsNeverOlderThanTheStore(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	stored := service.Rollout{Revision: "hello-00003", Generation: 3, Phase: service.PhaseProgressing, Step: 1, Reason: service.ReasonShifting}
 	w.put(service.KindDesired.Name, "hello", service.Desired{Service: "hello", Generation: 3})
@@ -39,6 +40,7 @@ func TestGetRollout_IsNeverOlderThanTheStore(t *testing.T) {
 }
 
 func TestCheck_IsUnfinishedUntilTheSplitIsRequestedAgain(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 	c := service.Catalog{

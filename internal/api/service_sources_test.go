@@ -78,6 +78,7 @@ func (w sourcesFixture) wantShares(step string, err error, want string) {
 func errorOf[T any](_ T, err error) error { return errcode.FromConnect(err) }
 
 func TestSources_BadInputChangesNothing(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))), "a=100 b=0")
 	if err := w.declare("other", listing(vm("c", 1))+`, "aliases": ["Shop.Example.com"]`); err != nil {
@@ -117,6 +118,7 @@ func TestSources_BadInputChangesNothing(t *testing.T) {
 }
 
 func TestSources_MoveCommands(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	const steps = `, "sourceRollout": {"canary": [10, 50]}`
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))+steps), "a=100 b=0")
@@ -143,6 +145,7 @@ func TestSources_MoveCommands(t *testing.T) {
 }
 
 func TestSources_DeploymentJoinsOnlyIfListed(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1))), "a=100")
 	w.healthy("a")
@@ -161,6 +164,7 @@ func TestSources_DeploymentJoinsOnlyIfListed(t *testing.T) {
 }
 
 func TestSources_DeleteKeepsServingAddressesOfAMixedService(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1), `{"name": "agents", "weight": 0, "registered": {}}`)), "a=100 agents=0")
 	w.healthy("a")
@@ -170,6 +174,7 @@ func TestSources_DeleteKeepsServingAddressesOfAMixedService(t *testing.T) {
 }
 
 func TestSources_ListingChangesNoAccessUnasked(t *testing.T) {
+	t.Parallel()
 	w, deployed := newSourcesFixture(t), `{"name": "hosts", "weight": 1, "deployed": {}}`
 	w.mustDeploy(&pb.DeployRequest{Service: "hello"})
 	if err := w.declare("hello", listing(deployed, vm("a", 0))); !errcode.HasReason(err, "NotExposed") {
@@ -198,6 +203,7 @@ func (f fixedClients) Propagation(string) (slo.Report, bool) {
 }
 
 func TestSources_MoveToHostsKeepsFixedPorts(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	sources := listing(vm("a", 1), `{"name": "hosts", "weight": 0, "deployed": {}}`)
 	w.wantShares("create", w.declare("hello", sources+`, "ports": [{"name": "http", "port": 80}, {"name": "admin", "port": 81}]`), "a=100 hosts=0")
@@ -229,6 +235,7 @@ func TestSources_MoveToHostsKeepsFixedPorts(t *testing.T) {
 }
 
 func TestSources_WrongHealthCheckExcusesNoMove(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))), "a=100 b=0")
 	dead, answering := policy.SourceHealth{Instances: 1, Unhealthy: 1}, policy.SourceHealth{Instances: 1, Unhealthy: 1, Answering: 1}
@@ -258,6 +265,7 @@ func TestSources_WrongHealthCheckExcusesNoMove(t *testing.T) {
 }
 
 func TestSources_IdleSourceDoesNotBlockARepair(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	agents := func(revision string) string {
 		return `{"name": "agents", "weight": 1, "registered": {"revision": "` + revision + `"}}`
@@ -268,6 +276,7 @@ func TestSources_IdleSourceDoesNotBlockARepair(t *testing.T) {
 }
 
 func TestSources_ReplacedSourceIsNoRollbackTarget(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))), "a=100 b=0")
 	w.healthy("a", "b")
@@ -280,6 +289,7 @@ func TestSources_ReplacedSourceIsNoRollbackTarget(t *testing.T) {
 }
 
 func TestSources_UnknownHealthIsNotHealthy(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1), vm("b", 0))), "a=100 b=0")
 	unknown := policy.SourceHealth{Instances: 1, Healthy: 1, Unknown: 1}
@@ -302,6 +312,7 @@ func TestSources_UnknownHealthIsNotHealthy(t *testing.T) {
 }
 
 func TestSources_NewAddressesNeedAProber(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		probers []scheduler.ProberState
 		refused bool
@@ -326,6 +337,7 @@ func TestSources_NewAddressesNeedAProber(t *testing.T) {
 }
 
 func TestMTLS_IsNotTurnedOnUnderClientsThatCannotUseIt(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	request := &pb.DeployRequest{Service: "web", Template: &pb.Template{Command: []string{"sleep"}}}
 	w.mustDeploy(request)
@@ -351,6 +363,7 @@ func TestMTLS_IsNotTurnedOnUnderClientsThatCannotUseIt(t *testing.T) {
 }
 
 func TestMTLS_SourceDoesNotGetTrafficFromClientsThatCannotUseIt(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	hosts := func(weight string) string { return `{"name": "hosts", "weight": ` + weight + `, "deployed": {}}` }
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1), hosts("0"))), "a=100 hosts=0")
@@ -372,6 +385,7 @@ func TestMTLS_SourceDoesNotGetTrafficFromClientsThatCannotUseIt(t *testing.T) {
 }
 
 func TestMTLS_TrafficDoesNotMoveToItWhileClientsAreUnknown(t *testing.T) {
+	t.Parallel()
 	w := newSourcesFixture(t)
 	w.seedTwoRevisions()
 	w.put(service.KindRevision.Name, "hello-00001", service.Revision{

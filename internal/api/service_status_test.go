@@ -30,6 +30,7 @@ func (w *fixture) gatewayAt(name string, sequence uint64) routing.GatewayState {
 }
 
 func TestStatus_ReportsTrafficRoutesAndInstances(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", HostNames: []string{"shop.example.com"}})
 		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100, Tag: "blue", Group: "hello-00001"}}})
@@ -73,6 +74,7 @@ func TestStatus_ReportsTrafficRoutesAndInstances(t *testing.T) {
 }
 
 func TestStatus_GatewayOfOtherIncarnationIsBehind(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindGateway.Name, "gw", service.Gateway{Name: "gw"})
@@ -87,6 +89,7 @@ func TestStatus_GatewayOfOtherIncarnationIsBehind(t *testing.T) {
 }
 
 func TestStatus_ReportsErrorAndRetryTime(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		r := sagaRecord(1, saga.Waiting, step("queue", "done", ""), step("install", "", ""))
@@ -104,6 +107,7 @@ func TestStatus_ReportsErrorAndRetryTime(t *testing.T) {
 }
 
 func TestListServices_ReportsRolloutState(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		state := func() string {
@@ -149,6 +153,7 @@ func TestListServices_ReportsRolloutState(t *testing.T) {
 }
 
 func TestListServices_IgnoresOtherRevisionUID(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindRevision.Name, "hello-00001", service.Revision{
@@ -177,6 +182,7 @@ func TestListServices_IgnoresOtherRevisionUID(t *testing.T) {
 }
 
 func TestListEvents_ReturnsNewestInOrder(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", Template: &fairleadv1.Template{Command: []string{"x"}, Env: map[string]string{"A": "secret"}}})
 		w.put(alert.KindEvent.Name, "hello.1", alert.Event{Service: "hello", At: time.Unix(1, 0), Kind: "step", Text: "first"})
@@ -195,6 +201,7 @@ func TestListEvents_ReturnsNewestInOrder(t *testing.T) {
 }
 
 func TestStreamLogs_RejectsUnknownInstance(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		s, err := w.services.StreamLogs(w.ctx, &fairleadv1.StreamLogsRequest{Service: "hello", Instance: "x", Follow: true})
@@ -209,6 +216,7 @@ func TestStreamLogs_RejectsUnknownInstance(t *testing.T) {
 }
 
 func TestStreamLogs_SendsEntries(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.lines = []service.LogLine{{Instance: "i", Revision: "hello-00001", Text: "GET /\xe9"}}
@@ -229,6 +237,7 @@ func TestStreamLogs_SendsEntries(t *testing.T) {
 }
 
 func TestSnapshot_ExcludesServicesWithSamePrefix(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "web-2"})
 		w.put(service.KindRevision.Name, "web-2-00001", service.Revision{Name: "web-2-00001", Service: "web-2"})

@@ -16,6 +16,7 @@ import (
 
 // Settings are converted through JSON, so the compiler does not notice a field that only one side has.
 func TestSettings_FieldsMatch(t *testing.T) {
+	t.Parallel()
 	onlyStored := []string{ // cleared before the conversion
 		"ServicePolicy.disruptionBudget", "ServicePolicy.leftover", "ServicePolicy.ports", "ServicePolicy.aliases", "ServicePolicy.consulTags",
 	}

@@ -20,6 +20,7 @@ func (f fixedUsage) WorkloadUsage(string) map[string]*fairleadv1.ResourceUsage {
 }
 
 func TestListServices_DescribesTheActiveRevisionAndItsUsage(t *testing.T) {
+	t.Parallel()
 	w, usage := newFixture(t, memory.Open(memory.Options{})), &fairleadv1.ResourceUsage{MilliCpu: 5, MemoryBytes: 7}
 	w.configure(func(c *Config) { c.Usage = fixedUsage{usage} })
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})

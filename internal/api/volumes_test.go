@@ -15,6 +15,7 @@ import (
 )
 
 func TestVolumes_RefusesASecondWriter(t *testing.T) {
+	t.Parallel()
 	type mount = service.VolumeMount
 	template := func(v mount) service.Template {
 		v.Path = "/data"
@@ -116,6 +117,7 @@ func (l leaderWithState) ClusterState() *service.ClusterState { return l.state }
 
 // The volume was empty and on h1 when the upload to h2 began.
 func TestRecordImport_KeepsDataThatWasWrittenDuringTheUpload(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		onHost   []string // what h1 has by the end of the upload
 		force    bool

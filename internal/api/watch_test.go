@@ -56,6 +56,7 @@ func (p *watcher) readUntil(text string) {
 func step(name, state, text string) saga.Step { return saga.Step{Name: name, State: state, Text: text} }
 
 func TestWatch_StreamsStepsThenResult(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		p := w.watch(1)
@@ -77,6 +78,7 @@ func TestWatch_StreamsStepsThenResult(t *testing.T) {
 }
 
 func TestWatch_ReportsFailureDetails(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		r := sagaRecord(1, saga.Waiting, step("queue", "done", ""), step("ready", "failed", "exited"))
@@ -92,6 +94,7 @@ func TestWatch_ReportsFailureDetails(t *testing.T) {
 }
 
 func TestWatch_SupersededByDeploy(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		p := w.watch(1)
@@ -107,6 +110,7 @@ func TestWatch_SupersededByDeploy(t *testing.T) {
 }
 
 func TestWatch_SupersededByDelete(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		p := w.watch(1)
@@ -124,6 +128,7 @@ func TestWatch_SupersededByDelete(t *testing.T) {
 }
 
 func TestWatch_ContinuesAcrossPause(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		p := w.watch(1)
@@ -146,6 +151,7 @@ func TestWatch_ContinuesAcrossPause(t *testing.T) {
 }
 
 func TestWatch_UnstartedDeployIsSuperseded(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Template: &fairleadv1.Template{Command: []string{"other"}}})
@@ -158,6 +164,7 @@ func TestWatch_UnstartedDeployIsSuperseded(t *testing.T) {
 }
 
 func TestWatch_FinishedDeployIsNotSuperseded(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Done, step("queue", "done", "")))
@@ -181,6 +188,7 @@ func TestWatch_FinishedDeployIsNotSuperseded(t *testing.T) {
 }
 
 func TestWatch_DeleteFinishesWhenRecordIsGone(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		if _, err := w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "hello"}); err != nil {
@@ -206,6 +214,7 @@ func TestWatch_DeleteFinishesWhenRecordIsGone(t *testing.T) {
 }
 
 func TestWatch_DeleteWaitsForHost(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		if _, err := w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "hello"}); err != nil {
@@ -226,6 +235,7 @@ func TestWatch_DeleteWaitsForHost(t *testing.T) {
 }
 
 func TestWatch_DeleteSupersededByDeploy(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		if _, err := w.services.DeleteService(w.ctx, &fairleadv1.DeleteServiceRequest{Service: "hello"}); err != nil {
@@ -246,6 +256,7 @@ func TestWatch_DeleteSupersededByDeploy(t *testing.T) {
 }
 
 func TestWatch_IgnoresUnrelatedSagas(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Instances: 2})
@@ -267,6 +278,7 @@ func TestWatch_IgnoresUnrelatedSagas(t *testing.T) {
 }
 
 func TestWatch_ScaleIgnoresFailedDeploy(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
@@ -286,6 +298,7 @@ func TestWatch_ScaleIgnoresFailedDeploy(t *testing.T) {
 }
 
 func TestWatch_CommandThatChangedNothingEndsWithTheDeploy(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.seedTwoRevisions()
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 2, Template: &fairleadv1.Template{Command: []string{"three"}}})
@@ -302,6 +315,7 @@ func TestWatch_CommandThatChangedNothingEndsWithTheDeploy(t *testing.T) {
 }
 
 func TestWatch_ScaleFailsIfNeverDeployed(t *testing.T) {
+	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 		w.put(service.KindSaga.Name, "hello.s1", sagaRecord(1, saga.Waiting, step("ready", "failed", "")))
@@ -315,6 +329,7 @@ func TestWatch_ScaleFailsIfNeverDeployed(t *testing.T) {
 
 // The first generation's deploy is suspended when a second is created.
 func TestWatch_FollowsAnEarlierDeployThatContinues(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		kind, step, command string // the revision's command
 		end                 saga.State
@@ -356,6 +371,7 @@ func TestWatch_FollowsAnEarlierDeployThatContinues(t *testing.T) {
 
 // The watch begins late, as it does for all but the first workload of an apply.
 func TestWatch_FailedDeployIsNotHiddenByALaterRepair(t *testing.T) {
+	t.Parallel()
 	for _, state := range []saga.State{saga.Failed, saga.Waiting, saga.Parked} {
 		w := newFixture(t, memory.Open(memory.Options{}))
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
@@ -373,6 +389,7 @@ func TestWatch_FailedDeployIsNotHiddenByALaterRepair(t *testing.T) {
 }
 
 func TestWatch_UnknownGenerationIsNotFound(t *testing.T) {
+	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 	s, err := w.services.WatchDeployment(w.ctx, &fairleadv1.WatchDeploymentRequest{Service: "hello", Generation: 7})

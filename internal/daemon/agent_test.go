@@ -55,6 +55,7 @@ func expiredIdentity(t *testing.T, data, name string) string {
 }
 
 func TestExpiredIdentity_CanOnlyRenew(t *testing.T) {
+	t.Parallel()
 	data, state := tempDataDir(t), t.TempDir()
 	if err := os.MkdirAll(data, 0o700); err != nil {
 		t.Fatal(err)
@@ -119,6 +120,7 @@ func agentRunner(o options.Agent) func(context.Context, options.Process) error {
 }
 
 func TestAgent_ServesSocketAndPort(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	_, api := startControl(t, data, anyPort)
 	if code, _, errs := fairlead(t, data, "set", "pay", "endpoints=[{address: '127.0.0.1:9', zone: z}]"); code != 0 {
@@ -172,6 +174,7 @@ func TestAgent_ServesSocketAndPort(t *testing.T) {
 }
 
 func TestAgent_RejectsInvalidOptions(t *testing.T) {
+	t.Parallel()
 	data, worldReadable := tempDataDir(t), filepath.Join(t.TempDir(), "tokens")
 	if err := os.WriteFile(worldReadable, []byte("web token-of-the-web-1\n"), 0o644); err != nil {
 		t.Fatal(err)

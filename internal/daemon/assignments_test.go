@@ -75,6 +75,7 @@ func hostClaims(t *testing.T, ca *identity.CA) []hostClaim {
 }
 
 func TestHostClaims_AreCheckedAgainstAssignments(t *testing.T) {
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	data := tempDataDir(t)

@@ -9,6 +9,7 @@ import (
 )
 
 func TestOutcomes_FailingClientZoneRaisesAlert(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
 	ops := "http://" + control.waitFor(`ops http://([0-9.:]+)/`)[1]

@@ -21,6 +21,7 @@ import (
 )
 
 func TestCallerPolicy_DeniesUnlistedCaller(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
 	ops := control.waitFor(`ops (http://[0-9.:]+)/`)[1]

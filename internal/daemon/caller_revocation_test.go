@@ -28,6 +28,7 @@ func relayRunner(j options.Join, listen string) func(context.Context, options.Pr
 // The control plane and relays close a revoked caller's streams, and still deny it after they
 // restart.
 func TestRevoke_DisconnectsCaller(t *testing.T) {
+	t.Parallel()
 	data, relayData := tempDataDir(t), tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
 	joining := options.Join{Name: "r1", Control: []string{api}, Token: createToken(t, data, "relay")}
@@ -145,6 +146,7 @@ func subscribeOnce(ctx context.Context, address, identity string) error {
 }
 
 func TestIssueCaller_DuplicateRequiresReissue(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	startControl(t, data, anyPort)
 	issueCaller(t, data, "batch")

@@ -29,6 +29,7 @@ func issueCaller(t *testing.T, data, name string) string {
 }
 
 func TestIdentityRenew_KeepsKey(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	_, api := startControl(t, data, anyPort)
 	dir := issueCaller(t, data, "batch")
@@ -52,6 +53,7 @@ func readFile(t *testing.T, parts ...string) string {
 }
 
 func TestRegister_DeniedForOtherService(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	_, api := startControl(t, data, anyPort)
 	f, err := credential.Open(issueCaller(t, data, "batch"))

@@ -49,6 +49,7 @@ func requireRejectedUnchanged(t *testing.T, start func(context.Context, options.
 }
 
 func TestRoles_RejectIncompatibleDataDirUnchanged(t *testing.T) {
+	t.Parallel()
 	j := options.Join{Name: "a", Control: []string{"127.0.0.1:1"}}
 	for name, start := range map[string]func(context.Context, options.Process) error{
 		"up": upRunner(nil), "control": controlRunner(options.ControlPlane{}),
@@ -73,6 +74,7 @@ func TestRoles_RejectIncompatibleDataDirUnchanged(t *testing.T) {
 }
 
 func TestControl_ChecksFormatOfRestoredDatabase(t *testing.T) {
+	t.Parallel()
 	for _, version := range []int{dataformat.Version - 1, dataformat.Version, dataformat.Version + 1} {
 		data := tempDataDir(t)
 		path := filepath.Join(data, dirControl, fileStore)
@@ -97,6 +99,7 @@ func TestControl_ChecksFormatOfRestoredDatabase(t *testing.T) {
 }
 
 func TestIdentityRenew_FindsControlThroughDataDir(t *testing.T) {
+	t.Parallel()
 	data, dir := tempDataDir(t), t.TempDir()
 	run(t, controlRunner(options.ControlPlane{}), data).waitFor("control is up")
 	for _, args := range [][]string{{"identity", "caller", "batch", "--out", dir}, {"identity", "renew", dir}} {

@@ -158,6 +158,7 @@ func testRoundTrip(t *testing.T, from, to *authzCluster, haveHosts bool) {
 }
 
 func TestExport_EveryKindRoundTrips(t *testing.T) {
+	t.Parallel()
 	from, _ := newPeeredRegions(t)
 	to, _ := newPeeredRegions(t)
 	testRoundTrip(t, from, to, false)

@@ -39,6 +39,7 @@ func serveText(t *testing.T, text string) (address, dir string) {
 }
 
 func TestExpose_StaticAndLeasedServices(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
 	public, internal := porttest.Free(t), porttest.Free(t)

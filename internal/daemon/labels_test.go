@@ -9,6 +9,7 @@ import (
 )
 
 func TestDeploy_LabelsAndProtocolReachView(t *testing.T) {
+	t.Parallel()
 	up, data := spawnUpWithService(t, nil)
 	mustRun(t, data, "deploy", "hello", "--label", "team=greeters", "--visibility", "cluster-local")
 	waitForOutput(t, data, "greeters", "resolve", "hello", "-o", "json")

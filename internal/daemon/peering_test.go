@@ -55,6 +55,7 @@ func newPeeredRegions(t *testing.T) (eu, us *authzCluster) {
 }
 
 func TestPeering_ExportLifecycle(t *testing.T) {
+	t.Parallel()
 	eu, us := newPeeredRegions(t)
 	if got := eu.ca.TrustDomain(); got != "eu.fairlead" {
 		t.Errorf("trust domain = %q", got)

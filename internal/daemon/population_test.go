@@ -10,6 +10,7 @@ import (
 )
 
 func TestRecorder_StoresOnlySignificantChanges(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ subscribers, web, writes int }{
 		"small change":    {101_000, 1, 0},
 		"growth":          {110_000, 1, 1},

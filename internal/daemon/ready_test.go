@@ -89,6 +89,7 @@ func TestReadyz_ListsEachCheck(t *testing.T) {
 }
 
 func TestAdvertiseAddr(t *testing.T) {
+	t.Parallel()
 	name, err := os.Hostname()
 	if err != nil {
 		t.Fatal(err)

@@ -13,6 +13,7 @@ import (
 )
 
 func TestUp_LeaderAndGatewayFollowRegionSignal(t *testing.T) {
+	t.Parallel()
 	data, dir := tempDataDir(t), t.TempDir()
 	key, document := filepath.Join(dir, "key"), filepath.Join(dir, "signal")
 	command := func(line string) string {

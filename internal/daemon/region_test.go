@@ -14,6 +14,7 @@ import (
 )
 
 func TestUp_PublishesStoredRegionAndPolicyAttributes(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(func(o *options.Up) { o.Region = "eu" }), data)
 	r.waitFor(upLine)

@@ -14,6 +14,7 @@ import (
 )
 
 func TestRelay_CertificateNamesAdvertisedHost(t *testing.T) {
+	t.Parallel()
 	data, relayData := tempDataDir(t), tempDataDir(t)
 	control := run(t, controlRunner(options.ControlPlane{RelayHosts: options.HostList{"192.0.2.0/24", "*.example"}}), data)
 	api := control.waitFor(controlLine)[1]

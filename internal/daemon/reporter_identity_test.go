@@ -8,6 +8,7 @@ import (
 )
 
 func TestReporting_ServiceIsOneIdentityAcrossHosts(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"cart", "search"} {
 		for _, host := range []string{"", "h1", "h2"} {
 			peer := identity.Peer{

@@ -146,6 +146,7 @@ func TestRevoke_SurvivesRestore(t *testing.T) {
 }
 
 func TestJoin_UnboundTokenCannotTakeNameInUse(t *testing.T) {
+	t.Parallel()
 	c := newAuthzCluster(t)
 	for _, role := range []string{"host", "gateway", "prober", "relay", "agent", "caller"} {
 		var wg sync.WaitGroup

@@ -66,6 +66,7 @@ func waitForOutput(t *testing.T, data, want string, args ...string) {
 }
 
 func TestGateway_AdvertisesAnotherAddress(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	_, api := startControl(t, data, anyPort)
 	o := options.Gateway{
@@ -84,6 +85,7 @@ func TestGateway_AdvertisesAnotherAddress(t *testing.T) {
 }
 
 func TestRoles_JoinWithTokens(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	_, api := startControl(t, data, anyPort)
 	j := options.Join{Name: "gw-1", Control: []string{api}, Token: createToken(t, data, "gateway")}
@@ -119,6 +121,7 @@ func TestRoles_JoinWithTokens(t *testing.T) {
 }
 
 func TestJoin_RejectsInvalidTokens(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	_, api := startControl(t, data, anyPort)
 	used := createToken(t, data, "gateway")
@@ -139,6 +142,7 @@ func TestJoin_RejectsInvalidTokens(t *testing.T) {
 }
 
 func TestGateway_RejoinsAfterCAChange(t *testing.T) {
+	t.Parallel()
 	data, gatewayData := tempDataDir(t), tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
 	if err := os.MkdirAll(gatewayData, 0o700); err != nil {
@@ -182,6 +186,7 @@ func TestGateway_RejoinsAfterCAChange(t *testing.T) {
 }
 
 func TestRelayHost_CannotCoverAReplica(t *testing.T) {
+	t.Parallel()
 	for _, entry := range []string{"localhost", "127.0.0.0/8", "::1"} {
 		err := run(t, controlRunner(options.ControlPlane{RelayHosts: options.HostList{entry}}), t.TempDir()).wait()
 		if errcode.CodeOf(err) != errcode.Invalid {

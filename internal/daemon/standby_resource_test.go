@@ -40,6 +40,7 @@ func newReplicatedRegion(t *testing.T) (c *authzCluster, leader *role) {
 
 // Unlike in TestExport_EveryKindRoundTrips, the workloads run.
 func TestStandby_EveryKindRoundTrips(t *testing.T) {
+	t.Parallel()
 	from, _ := newPeeredRegions(t)
 	to, _ := newReplicatedRegion(t)
 	us := newRegionControl(t, "us")

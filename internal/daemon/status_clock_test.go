@@ -11,6 +11,7 @@ import (
 )
 
 func TestClockRefusals_ReplaceOnlyTheAlertsThatTheyExplain(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var c clockRefusals
 		expect := func(want string, unreachable ...string) {

@@ -100,6 +100,7 @@ func value(c prometheus.Counter) float64 {
 }
 
 func TestPipeline_HungCollectorDelaysOnlyShutdown(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		hang := exportFunc(func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
 		p, start := newPipeline(hang, nil, slog.New(slog.DiscardHandler), prometheus.NewRegistry()), time.Now()
@@ -124,6 +125,7 @@ func TestPipeline_HungCollectorDelaysOnlyShutdown(t *testing.T) {
 }
 
 func TestExporter_ThrottlesItsLog(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		refusal := errors.New(strings.Repeat("x", 100_000))

@@ -16,6 +16,7 @@ import (
 )
 
 func TestExplain_ReportsFailingLoadsOfWorkload(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	control, api := startControl(t, data, anyPort)
 	if code, _, errs := fairlead(t, data, "set", "pay", "endpoints=[{address: '127.0.0.1:9', zone: z}]"); code != 0 {

@@ -52,6 +52,7 @@ func TestUp_ServesAllRoles(t *testing.T) {
 }
 
 func TestUp_RestartReusesIdentities(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
@@ -70,6 +71,7 @@ func TestUp_RestartReusesIdentities(t *testing.T) {
 }
 
 func TestUp_ReplacesCorruptIdentities(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
@@ -99,6 +101,7 @@ func TestUp_ReplacesCorruptIdentities(t *testing.T) {
 }
 
 func TestUp_RejectsDataDirInUse(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	run(t, upRunner(nil), data).waitFor(upLine)
 	err := run(t, upRunner(nil), data).wait()
@@ -109,6 +112,7 @@ func TestUp_RejectsDataDirInUse(t *testing.T) {
 }
 
 func TestUp_RejectsPortInUse(t *testing.T) {
+	t.Parallel()
 	l, err := net.Listen("tcp", anyPort)
 	if err != nil {
 		t.Fatal(err)
@@ -134,6 +138,7 @@ func TestUp_RejectsPortInUse(t *testing.T) {
 }
 
 func TestUp_RejectsNewerDataFormat(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	if err := os.MkdirAll(filepath.Join(data, dirControl), 0o700); err != nil {
 		t.Fatal(err)
@@ -152,6 +157,7 @@ func TestUp_RejectsNewerDataFormat(t *testing.T) {
 }
 
 func TestUp_RolesRejoinAfterCAChange(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(nil), data)
 	r.waitFor(upLine)
@@ -169,6 +175,7 @@ func TestUp_RolesRejoinAfterCAChange(t *testing.T) {
 }
 
 func TestUp_SupportsLongSocketPath(t *testing.T) {
+	t.Parallel()
 	data := filepath.Join(tempDataDir(t), strings.Repeat("deep/", 30))
 	r := run(t, upRunner(nil), data)
 	r.waitFor("fairlead is up")
@@ -181,6 +188,7 @@ func TestUp_SupportsLongSocketPath(t *testing.T) {
 }
 
 func TestUp_RejectsInvalidZones(t *testing.T) {
+	t.Parallel()
 	for _, zones := range [][]string{{"a", "a"}, {"a", ""}, {"a/b"}} {
 		data := tempDataDir(t)
 		err := run(t, upRunner(func(o *options.Up) { o.Zones = zones }), data).wait()

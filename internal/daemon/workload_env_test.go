@@ -15,6 +15,7 @@ import (
 )
 
 func TestWorkloadEnv_HasServiceIdentity(t *testing.T) {
+	t.Parallel()
 	data := tempDataDir(t)
 	r := run(t, upRunner(func(o *options.Up) { o.Zones = []string{"north"} }), data)
 	api := r.waitFor(`fairlead is up: .*API ([0-9.:]+)`)[1]
@@ -42,6 +43,7 @@ func TestWorkloadEnv_HasServiceIdentity(t *testing.T) {
 
 // The host persists the relay list, so it also applies after a restart during a control-plane outage.
 func TestWorkloadEnv_ListsRelaysFirst(t *testing.T) {
+	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	data, hostData := tempDataDir(t), tempDataDir(t)

@@ -79,6 +79,7 @@ func TestAdopt_IgnoresReusedPID(t *testing.T) {
 }
 
 func TestAdopt_KillsInstancesOfADeletedDirectory(t *testing.T) {
+	t.Parallel()
 	dir, old := killedHost(t)
 	otherDir, other := killedHost(t)
 	if err := os.RemoveAll(dir); err != nil {
@@ -94,6 +95,7 @@ func TestAdopt_KillsInstancesOfADeletedDirectory(t *testing.T) {
 }
 
 func TestAdopt_KillsInstancesOfAMovedDirectoryUnlessItIsInUse(t *testing.T) {
+	t.Parallel()
 	for name, inUse := range map[string]bool{"in use": true, "abandoned": false} {
 		t.Run(name, func(t *testing.T) {
 			dir, old := killedHost(t)
@@ -145,6 +147,7 @@ func TestAdopt_DoesNotBlameAProgramThatDiedWithItsHostAndShim(t *testing.T) {
 }
 
 func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "host")
 	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
 	server := hosttest.TemplateOf(hosttest.Serves).Command
@@ -206,6 +209,7 @@ func TestAdopt_AtANewAddress(t *testing.T) {
 }
 
 func TestReadiness_IgnoresAnotherProgramOnThePort(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	r.assign(t, hosttest.TemplateOf(hosttest.NeverListens))
 	inst := r.await(t, "an instance", func(inst *pb.InstanceReport) bool { return inst.GetPid() != 0 })

@@ -50,6 +50,7 @@ func (c *cachedArtifact) corrupt(t *testing.T, from, to string, shift time.Durat
 }
 
 func TestArtifactCache_VerifiesExecutableAfterChangeOrRestart(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		to      string
 		shift   time.Duration
@@ -78,6 +79,7 @@ func TestArtifactCache_VerifiesExecutableAfterChangeOrRestart(t *testing.T) {
 }
 
 func TestExtractSource_ReplacesCorruptArchive(t *testing.T) {
+	t.Parallel()
 	var archive bytes.Buffer
 	w := tar.NewWriter(&archive)
 	for _, name := range []string{"first", "second"} {

@@ -9,6 +9,7 @@ import (
 )
 
 func TestBackoff_GrowsAndResetsAfterUptime(t *testing.T) {
+	t.Parallel()
 	const ms = time.Millisecond
 	fails := host.Backoffs(0, 0, 0, time.Second, 0, 0, 0, 0, 0, 0)
 	if want := []time.Duration{100 * ms, 200 * ms, 400 * ms, 800 * ms, 1600 * ms, 3200 * ms, 6400 * ms, 12800 * ms, 25600 * ms, 30 * time.Second}; !slices.Equal(fails, want) {

@@ -19,6 +19,7 @@ import (
 )
 
 func TestBallast_AllowsRestartAndStopOnFullDisk(t *testing.T) {
+	t.Parallel()
 	h, err := host.New(config(filepath.Join(t.TempDir(), "host")))
 	if err != nil {
 		t.Fatal(err)
@@ -59,6 +60,7 @@ func TestBallast_AllowsRestartAndStopOnFullDisk(t *testing.T) {
 }
 
 func TestStop_OnReadOnlyDisk(t *testing.T) {
+	t.Parallel()
 	t.Run("serving", func(t *testing.T) { testStopOnFailingDisk(t, syscall.EROFS, false) })
 	t.Run("during a handover", func(t *testing.T) { testStopOnFailingDisk(t, syscall.EROFS, true) })
 }
@@ -66,6 +68,7 @@ func TestStop_OnReadOnlyDisk(t *testing.T) {
 func TestStop_OnFullDiskWithoutBallast(t *testing.T) { testStopOnFailingDisk(t, syscall.ENOSPC, false) }
 
 func TestStop_OnFullDiskOutlastsTheHostProcess(t *testing.T) {
+	t.Parallel()
 	cfg := config(filepath.Join(t.TempDir(), "host"))
 	cfg.KeepInstances = true
 	h, err := host.New(cfg)

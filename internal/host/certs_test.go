@@ -78,6 +78,7 @@ func (r *fixture) instanceCredentials(t *testing.T, inst *pb.InstanceReport) *cr
 }
 
 func TestCerts_InstancesStartDuringIssuerOutage(t *testing.T) {
+	t.Parallel()
 	server := &fakeIssuer{down: true, ca: newCA(t, 0)}
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
 		c.Identities = certs.Issuer{Issue: server.issue, Bundle: server.bundle}
@@ -110,6 +111,7 @@ func TestCerts_InstancesStartDuringIssuerOutage(t *testing.T) {
 }
 
 func TestCerts_RenewedWhenDueOrCAChanges(t *testing.T) {
+	t.Parallel()
 	server := &fakeIssuer{ca: newCA(t, 3*time.Minute)} // due for renewal immediately, because certificates are backdated by five minutes
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
 		c.Identities = certs.Issuer{Issue: server.issue, Bundle: server.bundle}
@@ -153,6 +155,7 @@ func TestCerts_ReachInstanceThatWasStartingWhenIssued(t *testing.T) {
 }
 
 func TestCerts_DeletedServiceDoesNotGetItsSuccessorsKey(t *testing.T) {
+	t.Parallel()
 	server := &fakeIssuer{ca: newCA(t, 0)}
 	old := certs.Instance{ID: "old", Holder: certs.Holder{Service: "hello", RevisionUID: "A"}, Dir: t.TempDir()}
 	successor := certs.Instance{ID: "new", Holder: certs.Holder{Service: "hello", RevisionUID: "B"}, Dir: t.TempDir()}

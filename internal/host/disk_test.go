@@ -8,6 +8,7 @@ import (
 )
 
 func TestDiskCapacity_CountsTheInstanceDirectory(t *testing.T) {
+	t.Parallel()
 	l := idleHost(t).launcher
 	l.userDir = users.InstancesDir(t.TempDir())
 	l.dir.Ballast.FreeSpace = func(f *os.File) (int64, error) {

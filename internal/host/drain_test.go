@@ -16,6 +16,7 @@ import (
 )
 
 func TestDrain_LimitsDrainingRevisions(t *testing.T) {
+	t.Parallel()
 	g := startGateway(t, "one")
 	r := startHost(t)
 	r.setGateways(t, g)
@@ -65,6 +66,7 @@ func TestDrain_LimitsDrainingRevisions(t *testing.T) {
 }
 
 func TestDrain_PlannedStopWaitsForDirectConnections(t *testing.T) {
+	t.Parallel()
 	stop := func(reason string) func(*fixture, service.Assignment) error {
 		return func(r *fixture, a service.Assignment) error {
 			return r.Stop(service.Stop{Slot: a.Slot, Drain: a.Template.ScaleDownDrainTime(), Reason: reason})
@@ -166,6 +168,7 @@ func TestDrain_OfAReplacedProcessContinuesAfterTheHostRestarts(t *testing.T) {
 }
 
 func TestDrain_GivesCallersOfAnExclusiveTCPServiceTimeToPause(t *testing.T) {
+	t.Parallel()
 	r, a := startHost(t), assignment(tenCreditTemplate())
 	a.Template.Protocol, a.Template.Handover = view.TCP, service.HandoverExclusive
 	r.assign(t, a.Template)
@@ -214,6 +217,7 @@ func TestDrain_DirectConnectionsDoNotDelayAHandover(t *testing.T) {
 
 // An exclusive handover starts the next revision once a stopped slot reports no process.
 func TestStop_ReportsProcessThatWasBeingLaunched(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	for delay := range 12 {
 		a := assignment(service.Template{Command: []string{"sleep", "60"}})

@@ -10,6 +10,7 @@ import (
 )
 
 func TestFence_RejectsStaleEpoch(t *testing.T) {
+	t.Parallel()
 	at := func(inc string, n uint64, nonce string) view.Epoch {
 		return view.Epoch{Incarnation: inc, Number: n, Nonce: nonce}
 	}

@@ -22,6 +22,7 @@ import (
 )
 
 func TestStateDir_IsLocked(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	f, err := openStateDir(dir, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -47,6 +48,7 @@ func TestStateDir_IsLocked(t *testing.T) {
 }
 
 func TestStateDir_RemovesTemporaryFiles(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	f, err := openStateDir(dir, slog.New(slog.DiscardHandler))
 	if err != nil {
@@ -73,6 +75,7 @@ func TestStateDir_RemovesTemporaryFiles(t *testing.T) {
 }
 
 func TestStateDir_SkipsCorruptRecord(t *testing.T) {
+	t.Parallel()
 	f, err := openStateDir(t.TempDir(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -99,6 +102,7 @@ func digestOf(b []byte) string {
 }
 
 func TestArtifactCache_FetchesOnce(t *testing.T) {
+	t.Parallel()
 	content := []byte("#!/bin/sh\n")
 	var mu sync.Mutex
 	fetched := 0
@@ -129,6 +133,7 @@ func TestArtifactCache_FetchesOnce(t *testing.T) {
 }
 
 func TestArtifactCache_RejectsWrongDigest(t *testing.T) {
+	t.Parallel()
 	a := newArtifactCache(t.TempDir(), func(_ context.Context, _ string, to io.Writer) error {
 		_, err := to.Write([]byte("something else"))
 		return err
@@ -145,6 +150,7 @@ func TestArtifactCache_RejectsWrongDigest(t *testing.T) {
 }
 
 func TestArtifactCache_CollectsUnused(t *testing.T) {
+	t.Parallel()
 	a := newArtifactCache(t.TempDir(), nil, slog.New(slog.DiscardHandler))
 	for _, name := range []string{"used", "unused"} {
 		if err := os.WriteFile(filepath.Join(a.dir, name), nil, 0o755); err != nil {

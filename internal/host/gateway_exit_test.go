@@ -78,6 +78,7 @@ func strandedCredits(inst *pb.InstanceReport) map[string]int {
 }
 
 func TestCredits_ReclaimedAfterGatewayExit(t *testing.T) {
+	t.Parallel()
 	one, two := startGateway(t, "one"), startGateway(t, "two")
 	peer := startDummyProcess(t)
 	one.process = localProcess(t, peer.Process.Pid)
@@ -117,6 +118,7 @@ func TestCredits_ReclaimedAfterGatewayExit(t *testing.T) {
 }
 
 func TestOpenPeer_RejectsOtherMachineOrNamespace(t *testing.T) {
+	t.Parallel()
 	peer := startDummyProcess(t)
 	opens := func(p *pb.GatewayProcess) bool {
 		h := process.OpenPeer(p.GetBoot(), p.GetNamespace(), int(p.GetPid()))
@@ -142,6 +144,7 @@ func TestOpenPeer_RejectsOtherMachineOrNamespace(t *testing.T) {
 }
 
 func TestCredits_OldGatewayProcessExitIsIgnored(t *testing.T) {
+	t.Parallel()
 	g := startGateway(t, "one")
 	before, after := startDummyProcess(t), startDummyProcess(t)
 	g.process = localProcess(t, before.Process.Pid)

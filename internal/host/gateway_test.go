@@ -190,6 +190,7 @@ func portOf(t *testing.T, inst *pb.InstanceReport) int {
 }
 
 func TestCredits_AreSharedBetweenGateways(t *testing.T) {
+	t.Parallel()
 	one, two := startGateway(t, "one"), startGateway(t, "two")
 	r := startHost(t)
 	r.setGateways(t, one)
@@ -205,6 +206,7 @@ func TestCredits_AreSharedBetweenGateways(t *testing.T) {
 }
 
 func TestStop_WithdrawsAndWaitsForRequests(t *testing.T) {
+	t.Parallel()
 	g := startGateway(t, "one")
 	r := startHost(t)
 	r.setGateways(t, g)
@@ -235,6 +237,7 @@ func TestStop_WithdrawsAndWaitsForRequests(t *testing.T) {
 }
 
 func TestStop_ProceedsAfterDrainTimeout(t *testing.T) {
+	t.Parallel()
 	g := startGateway(t, "one")
 	r := startHost(t)
 	r.setGateways(t, g)
@@ -255,6 +258,7 @@ func TestStop_ProceedsAfterDrainTimeout(t *testing.T) {
 }
 
 func TestStop_WaitsForWithdrawTimeout(t *testing.T) {
+	t.Parallel()
 	g := startGateway(t, "one")
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.WithdrawTimeout = 400 * time.Millisecond })
 	g.mute = true
@@ -273,6 +277,7 @@ func TestStop_WaitsForWithdrawTimeout(t *testing.T) {
 }
 
 func TestPort_IsReservedUntilExitIsAcknowledged(t *testing.T) {
+	t.Parallel()
 	quiet, quick := startGateway(t, "quiet"), startGateway(t, "quick")
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.WithdrawTimeout = 300 * time.Millisecond })
 	r.setGateways(t, quiet, quick)
@@ -293,6 +298,7 @@ func TestPort_IsReservedUntilExitIsAcknowledged(t *testing.T) {
 }
 
 func TestCredits_RegrantedAfterGatewayRestart(t *testing.T) {
+	t.Parallel()
 	g := startGateway(t, "one")
 	r := startHost(t)
 	r.setGateways(t, g)
@@ -311,6 +317,7 @@ func TestCredits_RegrantedAfterGatewayRestart(t *testing.T) {
 }
 
 func TestCredits_StalledGatewayDoesNotBlockOthers(t *testing.T) {
+	t.Parallel()
 	slow, quick := startGateway(t, "slow"), startGateway(t, "quick")
 	r := startHost(t)
 	slow.stall = make(chan struct{})
@@ -331,6 +338,7 @@ func TestCredits_StalledGatewayDoesNotBlockOthers(t *testing.T) {
 }
 
 func TestCredits_SuspendedAfterConnectionRefused(t *testing.T) {
+	t.Parallel()
 	const interval = 500 * time.Millisecond
 	g := startGateway(t, "one")
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.CheckInterval = interval })
@@ -354,6 +362,7 @@ func TestCredits_SuspendedAfterConnectionRefused(t *testing.T) {
 }
 
 func TestCredits_AdoptedInstanceAwaitsAllBalances(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "host")
 	one, two := startGateway(t, "one"), startGateway(t, "two")
 	r := startHostIn(t, dir, nil)
@@ -380,6 +389,7 @@ func TestCredits_AdoptedInstanceAwaitsAllBalances(t *testing.T) {
 }
 
 func TestCredits_SurviveHostRestartWithDeadGateway(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "host")
 	dead, live := startGateway(t, "dead"), startGateway(t, "live")
 	r := startHostIn(t, dir, nil)

@@ -55,6 +55,7 @@ func TestHandover_KeepsTheAddressAndIsUndoneIfItFails(t *testing.T) {
 }
 
 func TestHandover_IsNotUndoneAfterAnOrdinaryStop(t *testing.T) {
+	t.Parallel()
 	t.Run("saved", func(t *testing.T) { testHandoverIsNotUndone(t, false) })
 	t.Run("lost on a full disk", func(t *testing.T) { testHandoverIsNotUndone(t, true) })
 }

@@ -19,6 +19,7 @@ type failingCleanup struct {
 func (d failingCleanup) Cleanup(driver.Ref) error { return d.err }
 
 func TestInstanceRecord_LastsExactlyUntilCleanupSucceeds(t *testing.T) {
+	t.Parallel()
 	h, err := New(Config{Name: "alpha", Dir: t.TempDir(), PortDir: filepath.Join(t.TempDir(), "ports")})
 	if err != nil {
 		t.Fatal(err)

@@ -14,6 +14,7 @@ import (
 )
 
 func TestLogs_OutliveTheirRevisionAndTheHostProcess(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	r := startHostIn(t, dir, nil)
 	a := assignment(service.Template{Command: []string{"sh", "-c", "echo boom $DB_PASSWORD; exit 1"}, Env: map[string]string{"DB_PASSWORD": "plumtree"}})
@@ -42,6 +43,7 @@ func TestLogs_OutliveTheirRevisionAndTheHostProcess(t *testing.T) {
 }
 
 func TestLogs_FloodIsCompressedAndDeleted(t *testing.T) {
+	t.Parallel()
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Logs.MaxBytes = 1 << 20 })
 	r.assign(t, hosttest.TemplateOf(hosttest.FloodsLog))
 	inst := r.awaitLive(t)

@@ -19,6 +19,7 @@ type writerFunc func()
 func (f writerFunc) Write(p []byte) (int, error) { f(); return len(p), nil }
 
 func TestManagedVolumes_NeverLoseOrInventData(t *testing.T) {
+	t.Parallel()
 	dir, err := openStateDir(t.TempDir(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)

@@ -11,6 +11,7 @@ import (
 )
 
 func TestPool_RunsWithoutPort(t *testing.T) {
+	t.Parallel()
 	dir, env := filepath.Join(t.TempDir(), "host"), filepath.Join(t.TempDir(), "env")
 	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
 	gateway := startGateway(t, "g1")

@@ -28,6 +28,7 @@ func testPorts(t *testing.T, dir, holder string, first, last int, now func() tim
 }
 
 func TestClaim_IsUniqueAcrossHosts(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	a := testPorts(t, filepath.Join(dir, "ports"), filepath.Join(dir, "a"), 21000, 21099, time.Now)
 	b := testPorts(t, filepath.Join(dir, "ports"), filepath.Join(dir, "b"), 21000, 21099, time.Now)
@@ -55,6 +56,7 @@ func TestClaim_IsUniqueAcrossHosts(t *testing.T) {
 }
 
 func TestClaim_SkipsBoundPort(t *testing.T) {
+	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -68,6 +70,7 @@ func TestClaim_SkipsBoundPort(t *testing.T) {
 }
 
 func TestClaim_HonorsReuseDelay(t *testing.T) {
+	t.Parallel()
 	now := time.Now()
 	p := testPorts(t, filepath.Join(t.TempDir(), "ports"), t.TempDir(), 21200, 21200, func() time.Time { return now })
 	port, err := p.Claim("first")
@@ -99,6 +102,7 @@ func TestClaim_HonorsReuseDelay(t *testing.T) {
 }
 
 func TestClaim_ReusesAbandonedPorts(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	holder := filepath.Join(dir, "a")
 	now := time.Now()
@@ -135,6 +139,7 @@ func TestClaim_ReusesAbandonedPorts(t *testing.T) {
 }
 
 func TestClaim_IgnoresTruncatedEntry(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "ports")
 	p := testPorts(t, dir, t.TempDir(), 21400, 21400, time.Now)
 	if err := os.WriteFile(filepath.Join(dir, "21400"), []byte(`{"holder":"/to`), 0o644); err != nil {
@@ -146,6 +151,7 @@ func TestClaim_IgnoresTruncatedEntry(t *testing.T) {
 }
 
 func TestRegistry_SkipsPlantedEntries(t *testing.T) {
+	t.Parallel()
 	r := testPorts(t, t.TempDir(), t.TempDir(), 21000, 21003, time.Now)
 	victim := filepath.Join(r.Owner, "victim")
 	if err := errors.Join(
@@ -161,6 +167,7 @@ func TestRegistry_SkipsPlantedEntries(t *testing.T) {
 }
 
 func TestClaim_LimitsReuseDelayFromWrongClock(t *testing.T) {
+	t.Parallel()
 	now := time.Now()
 	p := testPorts(t, filepath.Join(t.TempDir(), "ports"), t.TempDir(), 21210, 21210, func() time.Time { return now })
 	port, err := p.Claim("first")

@@ -21,6 +21,7 @@ func fileProbe(file string) fleet.Probe {
 }
 
 func TestLiveness_RestartsAdoptedInstance(t *testing.T) {
+	t.Parallel()
 	dir, hung := filepath.Join(t.TempDir(), "host"), filepath.Join(t.TempDir(), "hung")
 	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
@@ -43,6 +44,7 @@ func TestLiveness_RestartsAdoptedInstance(t *testing.T) {
 }
 
 func TestStartup_FailureBecomesCrashLoop(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
 	tmpl.Probes.Startup = fileProbe("/")

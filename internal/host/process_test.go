@@ -21,6 +21,7 @@ import (
 )
 
 func TestStartup_DoesNotWaitForThePeriodicCheck(t *testing.T) {
+	t.Parallel()
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.CheckInterval = time.Hour })
 	r.assign(t, hosttest.TemplateOf(hosttest.Prints))
 	r.awaitLive(t)
@@ -50,6 +51,7 @@ func TestLaunch_SetsCleanEnvironment(t *testing.T) {
 }
 
 func TestLaunch_UsesAndPreservesWorkingDirectory(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	tmpl := hosttest.TemplateOf(hosttest.Env)
 	tmpl.Dir = t.TempDir()
@@ -72,6 +74,7 @@ func TestLaunch_UsesAndPreservesWorkingDirectory(t *testing.T) {
 }
 
 func TestReadiness_ReportsWrongListenAddress(t *testing.T) {
+	t.Parallel()
 	for program, want := range map[hosttest.Program]string{
 		hosttest.Loopback6:     "only; bind to 0.0.0.0 or 127.0.0.1",
 		hosttest.OtherLoopback: "listens on 127.0.0.2:",
@@ -88,6 +91,7 @@ func TestReadiness_ReportsWrongListenAddress(t *testing.T) {
 }
 
 func TestReadiness_RequiresReadyPath(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
 	tmpl.Probes.Readiness = fleet.HTTPProbe("/unready")
@@ -98,6 +102,7 @@ func TestReadiness_RequiresReadyPath(t *testing.T) {
 }
 
 func TestReadiness_AcceptsChildProcessSocket(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	inner := hosttest.TemplateOf(hosttest.Serves).Command
 	r.assign(t, service.Template{Command: []string{"sh", "-c", strings.Join(inner[:3], " ") + ` "$PORT"; true`}})
@@ -115,6 +120,7 @@ func TestReadiness_AcceptsChildProcessSocket(t *testing.T) {
 }
 
 func TestLaunch_RejectsDaemon(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	inner := strings.Join(hosttest.TemplateOf(hosttest.Serves).Command[:3], " ")
 	r.assign(t, service.Template{Command: []string{"sh", "-c", `setsid sh -c '` + inner + ` "$PORT" & wait' & sleep 0.5`}})
@@ -175,6 +181,7 @@ func TestRestart_BacksOff(t *testing.T) {
 }
 
 func TestLaunch_ReportsAndRetriesFailure(t *testing.T) {
+	t.Parallel()
 	r, missing := startHost(t), hosttest.TemplateOf(hosttest.Missing)
 	missing.Env = map[string]string{"PATH": t.TempDir()}
 	r.assign(t, missing)
@@ -185,6 +192,7 @@ func TestLaunch_ReportsAndRetriesFailure(t *testing.T) {
 }
 
 func TestAssign_StartsSlotsConcurrently(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	const n = 12
 	var wg sync.WaitGroup
@@ -210,6 +218,7 @@ func TestAssign_StartsSlotsConcurrently(t *testing.T) {
 }
 
 func TestShutdown_StopsInstancesAndKeepsAssignments(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "host")
 	r := startHostIn(t, dir, nil)
 	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
@@ -225,6 +234,7 @@ func TestShutdown_StopsInstancesAndKeepsAssignments(t *testing.T) {
 }
 
 func TestShutdown_KeepInstancesAllowsAdoption(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "host")
 	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
 	r.assign(t, hosttest.TemplateOf(hosttest.Prints))
@@ -287,6 +297,7 @@ func responds(address string) bool {
 }
 
 func TestReadiness_ReplacesInstanceThatStopsListening(t *testing.T) {
+	t.Parallel()
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.NotListeningTimeout = 3 * time.Second })
 	tmpl := hosttest.TemplateOf(hosttest.ClosesListener)
 	tmpl.Drain = 100 * time.Millisecond
@@ -305,6 +316,7 @@ func TestReadiness_ReplacesInstanceThatStopsListening(t *testing.T) {
 }
 
 func TestReadiness_SuspendedProcessIsNotLive(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
 	first := r.awaitLive(t)
@@ -326,6 +338,7 @@ func TestReadiness_SuspendedProcessIsNotLive(t *testing.T) {
 }
 
 func TestReadiness_FailingPathDoesNotRestart(t *testing.T) {
+	t.Parallel()
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Timing.NotListeningTimeout = time.Millisecond })
 	tmpl := hosttest.TemplateOf(hosttest.FlapsReadiness)
 	tmpl.Probes.Readiness = fleet.Probe{Type: fleet.ProbeHTTP, Path: "/ready", Period: 200 * time.Millisecond, FailureThreshold: 1}

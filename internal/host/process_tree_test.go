@@ -15,12 +15,14 @@ import (
 )
 
 func TestProcessTree_ReportsExitStatusDespiteChild(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	r.assign(t, service.Template{Command: []string{"sh", "-c", `setsid sleep 600 & sleep 0.1; exit 3`}})
 	r.awaitDetail(t, "exit status 3")
 }
 
 func TestProcessTree_KillsDetachedDescendant(t *testing.T) {
+	t.Parallel()
 	for name, end := range map[string]func(*testing.T, *fixture, *pb.InstanceReport){
 		"stopped": func(t *testing.T, r *fixture, inst *pb.InstanceReport) {
 			if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {

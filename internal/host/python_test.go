@@ -11,6 +11,7 @@ import (
 )
 
 func TestLaunch_RejectsDoubleFork(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	r.assign(t, service.Template{Command: []string{"python3", "-c", `
 import os, time
@@ -30,6 +31,7 @@ time.sleep(600)`}})
 }
 
 func TestLaunch_FindsCommandInPATH(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	r.assign(t, service.Template{Command: []string{"python3", "-m", "http.server", "$(PORT)"}})
 	inst := r.awaitLive(t)

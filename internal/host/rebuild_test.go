@@ -7,6 +7,7 @@ import (
 )
 
 func TestRecovery_RebuildsSlotFromNewestInstance(t *testing.T) {
+	t.Parallel()
 	const slot = "hello-00001.0"
 	found := func(uid string, generation int32) foundInstance {
 		return foundInstance{rec: instanceRecord{Assignment: service.Assignment{Slot: slot, RevisionUID: uid, RestartGeneration: generation}}}

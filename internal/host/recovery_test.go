@@ -171,6 +171,7 @@ func TestRecovery_ToleratesCorruptMarker(t *testing.T) {
 }
 
 func TestRecovery_ToleratesCorruptGatewayList(t *testing.T) {
+	t.Parallel()
 	for name, files := range map[string][]string{"once": {"gateways.json"}, "twice": {"gateways.json", "gateways.json.1"}} {
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "host")
@@ -196,6 +197,7 @@ func TestRecovery_ToleratesCorruptGatewayList(t *testing.T) {
 }
 
 func TestFence_SurvivesOneCorruptCopy(t *testing.T) {
+	t.Parallel()
 	for _, file := range []string{"fence.json", "fence.json.1"} {
 		t.Run(file, func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "host")
@@ -218,6 +220,7 @@ func TestFence_SurvivesOneCorruptCopy(t *testing.T) {
 }
 
 func TestFence_TwoCorruptCopiesNeedOperator(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "host")
 	r := startHostIn(t, dir, nil)
 	if err := r.ApplyGateways(&pb.GatewayList{Epoch: &pb.Epoch{Incarnation: "world", Number: 7, Nonce: "n"}}); err != nil {
@@ -236,6 +239,7 @@ func TestFence_TwoCorruptCopiesNeedOperator(t *testing.T) {
 }
 
 func TestRecovery_StopRemovesCorruptSlotRecord(t *testing.T) {
+	t.Parallel()
 	dir, old := killedHost(t)
 	file := filepath.Join(dir, "slots", old.GetSlot()+".json")
 	truncateHalf(t, file)

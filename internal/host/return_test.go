@@ -71,6 +71,7 @@ func standby(*pb.HostHello) *pb.AttachResponse {
 }
 
 func TestRun_FindsTheLeaderBehindALoadBalancer(t *testing.T) {
+	t.Parallel()
 	var mu sync.Mutex
 	var peers []string
 	balancer := judge{connected: func(from string) {
@@ -91,6 +92,7 @@ func TestRun_FindsTheLeaderBehindALoadBalancer(t *testing.T) {
 }
 
 func TestRun_AsksLeaderBeforeStartingStoredSlots(t *testing.T) {
+	t.Parallel()
 	hangs := func(*pb.HostHello) *pb.AttachResponse { return nil }
 	for name, tc := range map[string]struct {
 		replicas []judge
@@ -129,6 +131,7 @@ func TestRun_AsksLeaderBeforeStartingStoredSlots(t *testing.T) {
 
 // A disk that was read-only lacks the stops of that time, and looks like one that has lost power.
 func TestRun_ExclusiveSlotNeedsALeaderAfterAnUncleanShutdown(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		handover                     string
 		clean, besideStore, obsolete bool
@@ -193,6 +196,7 @@ func TestRun_ExclusiveSlotNeedsALeaderAfterAnUncleanShutdown(t *testing.T) {
 }
 
 func TestAdopt_LeavesDeletionsToTheBackground(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
 	r.awaitLive(t)

@@ -13,6 +13,7 @@ import (
 )
 
 func TestRedactor(t *testing.T) {
+	t.Parallel()
 	var r redactor
 	for _, value := range []string{
 		"postgres://app:hunter2@db/shop\n", "first line\r\nsecond line\r\n", "on", "abcdef", "defghi",
@@ -35,6 +36,7 @@ func TestRedactor(t *testing.T) {
 }
 
 func TestRedactor_HidesCredentialsButNotConfiguration(t *testing.T) {
+	t.Parallel()
 	stored := map[string]service.SecretValues{
 		"db":             {"value": []byte(`pl"um tree`)},
 		"shop-web.env":   {"TOKEN": []byte("quince"), "LOG_LEVEL": []byte("info")},
@@ -56,6 +58,7 @@ func TestRedactor_HidesCredentialsButNotConfiguration(t *testing.T) {
 }
 
 func TestCache_ServesDuringOutageUntilUnused(t *testing.T) {
+	t.Parallel()
 	value, outage := "before the restore", error(nil)
 	c := secretCache{Dir: t.TempDir(), Fetch: func(context.Context, service.SecretSelector) (service.SecretValues, error) {
 		return service.SecretValues{"value": []byte(value)}, outage
@@ -80,6 +83,7 @@ func TestCache_ServesDuringOutageUntilUnused(t *testing.T) {
 }
 
 func TestWriteFile_IsPrivateAndStaysInRoot(t *testing.T) {
+	t.Parallel()
 	outside := t.TempDir()
 	root, err := os.OpenRoot(t.TempDir())
 	must(t, err)
@@ -106,6 +110,7 @@ func must(t *testing.T, err error) {
 }
 
 func TestRedactor_FindsCredentialsInArgumentsAndCompactJSON(t *testing.T) {
+	t.Parallel()
 	template := service.Template{Command: []string{"serve", "--token=medlar", "--password", "damson", "amqp://u:quince@mq", "--color", "mauve"}}
 	r := new(secretCache).Redactor(template)
 	r.addAssignedCredentials(`{"user":"walnut","password":"almond"}`)

@@ -76,6 +76,7 @@ func discarded(t *testing.T, reg *prometheus.Registry) map[string]float64 {
 }
 
 func TestSelfReport_AuthenticatesAndValidates(t *testing.T) {
+	t.Parallel()
 	reg := prometheus.NewRegistry()
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) { c.Metrics = reg })
 	r.assign(t, hosttest.TemplateOf(hosttest.Env))
@@ -136,6 +137,7 @@ func TestSelfReport_AuthenticatesAndValidates(t *testing.T) {
 }
 
 func TestSelfReport_TokenSurvivesHostRestart(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "host")
 	keep := func(c *host.Config) { c.KeepInstances = true }
 	first := startHostIn(t, dir, keep)
@@ -151,6 +153,7 @@ func TestSelfReport_TokenSurvivesHostRestart(t *testing.T) {
 }
 
 func TestSelfReport_TokensEndWhenThePortIsLost(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "host")
 	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
 	r.assign(t, hosttest.TemplateOf(hosttest.Env))

@@ -9,6 +9,7 @@ import (
 )
 
 func TestSession_AssignmentWaitsForTheSlotsThatItReplaces(t *testing.T) {
+	t.Parallel()
 	var s session
 	for _, step := range []struct {
 		command  string

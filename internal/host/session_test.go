@@ -10,6 +10,7 @@ import (
 // An exclusive handover relies on the host's report once a stop is acknowledged, so the report must
 // already include any instance that restarted just before.
 func TestSession_SendsReportBeforeCommandResult(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	r.assign(t, hosttest.TemplateOf(hosttest.Serves))
 	inst := r.awaitLive(t)

@@ -28,6 +28,7 @@ func (r *fixture) awaitSuccessor(t *testing.T, previous *pb.InstanceReport) *pb.
 }
 
 func TestSlot_KeepsItsPort(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "host")
 	r := startHostIn(t, dir, nil)
 	r.assign(t, hosttest.TemplateOf(hosttest.ClosesListener))
@@ -58,6 +59,7 @@ func TestSlot_KeepsItsPort(t *testing.T) {
 }
 
 func TestSlot_GetsNewPortWhenItsPortIsTaken(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	r.assign(t, hosttest.TemplateOf(hosttest.Prints))
 	first := r.awaitLive(t)
@@ -73,6 +75,7 @@ func TestSlot_GetsNewPortWhenItsPortIsTaken(t *testing.T) {
 }
 
 func TestSlot_PortIsReservedDuringBackoff(t *testing.T) {
+	t.Parallel()
 	r := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
 		c.Timing.InitialBackoff, c.Timing.MaxBackoff = time.Hour, time.Hour
 	})

@@ -11,6 +11,7 @@ import (
 )
 
 func TestSlot_ExclusiveProcessThatStoppedListeningExitsBeforeItsReplacement(t *testing.T) {
+	t.Parallel()
 	a := service.Assignment{Template: service.Template{Handover: service.HandoverExclusive}}
 	old := &instance{rec: instanceRecord{Assignment: a}, state: fleet.InstanceDraining, failedCheck: fleet.ExitNotListening, stopping: true}
 	s := newSlot(slotRecord{Assignment: a})
@@ -26,6 +27,7 @@ func TestSlot_ExclusiveProcessThatStoppedListeningExitsBeforeItsReplacement(t *t
 
 // The leader learns of an exit before the slot is deleted. After a restore, it may at once assign the slot that was replaced.
 func TestSlot_IsNoSuccessorOnceItHasStopped(t *testing.T) {
+	t.Parallel()
 	old, process := service.Assignment{Slot: "old"}, &instance{state: fleet.InstanceDraining}
 	s := newSlot(slotRecord{Assignment: service.Assignment{Slot: "new", Replaces: []service.Stop{{Slot: old.Slot}}}, Stop: &service.Stop{}})
 	s.instances = []*instance{process}
@@ -39,6 +41,7 @@ func TestSlot_IsNoSuccessorOnceItHasStopped(t *testing.T) {
 }
 
 func TestSlot_DoesNotDrainAnInstanceWhoseAddressIsGone(t *testing.T) {
+	t.Parallel()
 	a := service.Assignment{Template: service.Template{Drain: time.Minute}}
 	for errno, want := range map[syscall.Errno]time.Duration{syscall.EADDRNOTAVAIL: failedProbeDrain, syscall.EADDRINUSE: time.Minute} {
 		s := newSlot(slotRecord{Assignment: a})
@@ -50,6 +53,7 @@ func TestSlot_DoesNotDrainAnInstanceWhoseAddressIsGone(t *testing.T) {
 }
 
 func TestSlot_KeepsOnlyLatestFailedLaunch(t *testing.T) {
+	t.Parallel()
 	first, second := &instance{state: fleet.InstanceExited}, &instance{state: fleet.InstanceExited}
 	s := newSlot(slotRecord{})
 	s.instances = []*instance{first, second}

@@ -7,6 +7,7 @@ import (
 )
 
 func TestAssign_RenewsTokenWithoutRestart(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	a := assignment(hosttest.TemplateOf(hosttest.Prints))
 	instances := map[string]bool{}

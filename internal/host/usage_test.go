@@ -13,6 +13,7 @@ import (
 )
 
 func TestUsage_IsExportedWhileTheWorkloadRuns(t *testing.T) {
+	t.Parallel()
 	registry := prometheus.NewRegistry()
 	h := startHostIn(t, filepath.Join(t.TempDir(), "host"), func(c *host.Config) {
 		c.Metrics, c.Timing.UsageInterval = registry, 50*time.Millisecond

@@ -82,6 +82,7 @@ func TestUser_CannotReadStateDirectory(t *testing.T) {
 }
 
 func TestInstanceDir_UnsuitableAncestorIsRefused(t *testing.T) {
+	t.Parallel()
 	for name, create := range map[string]func(string) error{
 		"sticky":         func(dir string) error { return fsutil.MkdirExact(dir, 0o777|os.ModeSticky) },
 		"group-writable": func(dir string) error { return fsutil.MkdirExact(dir, 0o775) },
@@ -102,6 +103,7 @@ func TestInstanceDir_UnsuitableAncestorIsRefused(t *testing.T) {
 }
 
 func TestUser_ErrorsDoNotRevealPrivatePaths(t *testing.T) {
+	t.Parallel()
 	private := filepath.Join(hosttest.InstanceDir(t), "private")
 	if err := errors.Join(os.Mkdir(private, 0o750), os.Mkdir(private+"/there", 0o755), os.Symlink("/bin/true", private+"/there/run")); err != nil {
 		t.Fatal(err)

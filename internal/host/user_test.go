@@ -8,6 +8,7 @@ import (
 )
 
 func TestUser_UnknownIsRejected(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
 	tmpl.User = "nobody-by-this-name"
@@ -16,6 +17,7 @@ func TestUser_UnknownIsRejected(t *testing.T) {
 }
 
 func TestUser_RootRequiresARootHost(t *testing.T) {
+	t.Parallel()
 	r := startHost(t)
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
 	tmpl.User = "root"

@@ -12,6 +12,7 @@ import (
 )
 
 func TestClaimVolumes(t *testing.T) {
+	t.Parallel()
 	type mount = service.VolumeMount
 	record := func(id string, v mount) instanceRecord {
 		template := service.Template{Volumes: []mount{v}}
@@ -51,6 +52,7 @@ func TestClaimVolumes(t *testing.T) {
 }
 
 func TestClaimVolumes_LetsAWorkloadsCommandsWrite(t *testing.T) {
+	t.Parallel()
 	web := service.Revision{Service: "web", Template: service.Template{Volumes: []service.VolumeMount{{Name: "data"}}}}
 	other, db := web, web
 	other.Service, db.Template.Protocol = "other", view.TCP
@@ -81,6 +83,7 @@ func TestClaimVolumes_LetsAWorkloadsCommandsWrite(t *testing.T) {
 }
 
 func TestClaimVolumes_TellsWhetherWaitingHelps(t *testing.T) {
+	t.Parallel()
 	assignment := func(workload, volume string) service.Assignment {
 		template := service.Template{Volumes: []service.VolumeMount{{Name: volume}}}
 		return service.Assignment{Service: workload, Slot: workload + ".0", Template: template}
@@ -107,6 +110,7 @@ func TestClaimVolumes_TellsWhetherWaitingHelps(t *testing.T) {
 }
 
 func TestWrittenVolumes_SavesThoseWithALocalSingleWriter(t *testing.T) {
+	t.Parallel()
 	dir, err := openStateDir(t.TempDir(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
