@@ -30,6 +30,7 @@ type backupFiles struct{ file, recipient, identity, passphrase string }
 
 func newBackupFiles(t *testing.T) backupFiles {
 	dir := t.TempDir()
+	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	key, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)

@@ -21,6 +21,7 @@ type backupAPI struct{ source *backup.Source }
 
 // CreateBackup streams a backup that is encrypted for the request's recipient.
 func (a backupAPI) CreateBackup(ctx context.Context, req *fairleadv1.CreateBackupRequest, stream *connect.ServerStream[fairleadv1.CreateBackupResponse]) error {
+	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	recipients, err := age.ParseRecipients(strings.NewReader(req.GetRecipient()))
 	if err != nil || len(recipients) != 1 {
 		return errcode.New(errcode.Invalid, "use the public key that age-keygen prints, which starts with age1", "the recipient is not one age public key")

@@ -90,6 +90,7 @@ func replace(t *Target) { t.Replace = true }
 
 func create(t *testing.T, s *Source) *backupfile.File {
 	var out bytes.Buffer
+	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	key := must(age.GenerateX25519Identity())
 	check(s.Create(t.Context(), &out, key.Recipient(), false))
 	return must(backupfile.Open(bytes.NewReader(out.Bytes()), int64(out.Len()), key))
@@ -160,6 +161,7 @@ func TestCreate_IsAuditedBeforeAnythingIsSent(t *testing.T) {
 			return 0, errors.New("data was sent before the call was recorded")
 		}
 		return len(p), nil
+		//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	}), must(age.GenerateX25519Identity()).Recipient(), true))
 }
 
@@ -168,6 +170,7 @@ func TestCreate_FailsWithoutSecretKey(t *testing.T) {
 	s, _ := dataDir(t.TempDir()).open(t, "eu")
 	must(s.Keyring.Seal(t.Context(), nil, nil))
 	check(os.Remove(s.Keyring.Path))
+	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	err := s.Create(t.Context(), io.Discard, must(age.GenerateX25519Identity()).Recipient(), true)
 	if errcode.ReasonOf(err) != keyring.ReasonKeyUnreadable {
 		t.Errorf("Create = %v, want %s", err, keyring.ReasonKeyUnreadable)
@@ -256,6 +259,7 @@ func TestCorruptArtifact_FailsBackupAndIsRestored(t *testing.T) {
 	must(s.Bucket.Put(ctx, artifact.BlobName(digest), strings.NewReader("program"), true))
 	file := create(t, s)
 	must(s.Bucket.Put(ctx, artifact.BlobName(digest), strings.NewReader("damaged"), false))
+	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	err := s.Create(ctx, io.Discard, must(age.GenerateX25519Identity()).Recipient(), false)
 	if !errors.Is(err, artifact.ErrCorrupt) || !strings.Contains(err.Error(), digest) || !strings.Contains(err.Error(), "web-00001") {
 		t.Errorf("Create = %v, want an error that names the artifact and its revision", err)

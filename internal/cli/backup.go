@@ -43,6 +43,7 @@ func (cmd *backupCmd) Run(c *invocation) error {
 	}
 	defer cl.close()
 	// The server encrypts for a key that exists only in this process, so it never learns a passphrase.
+	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	session, err := age.GenerateX25519Identity()
 	if err != nil {
 		return err
@@ -85,6 +86,7 @@ func (cmd *backupCmd) recipients() (all []age.Recipient, err error) {
 		return []age.Recipient{recipient}, err
 	}
 	for i, text := range cmd.Recipient {
+		//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil { // the value is not quoted, because it may be a private key
 			return nil, errcode.New(errcode.Invalid, "use the public key that age-keygen prints, which starts with age1",

@@ -62,6 +62,7 @@ func openAndRead(t *testing.T, content []byte, key age.Identity, v Visitor) erro
 }
 
 func TestSave_EncryptsForOperatorAndVerifies(t *testing.T) {
+	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	session, first, second := must(age.GenerateX25519Identity()), must(age.GenerateHybridIdentity()), must(age.GenerateHybridIdentity())
 	want := []Document{{"a", "x", 1, strings.Repeat("\" \n", batchBytes/3)}, {"a", "y", 5, `{ "é":"<>" }`}, {"b", "x", 2, "not JSON"}}
 	stream, dir := newBackup(t, session.Recipient(), want...), t.TempDir()
@@ -94,6 +95,7 @@ func TestSave_EncryptsForOperatorAndVerifies(t *testing.T) {
 }
 
 func TestRead_RefusesDamagedFile(t *testing.T) {
+	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	key := must(age.GenerateX25519Identity())
 	good := newBackup(t, key.Recipient(), Document{"a", "x", 1, "{}"})
 	damaged := [][]byte{append(slices.Clone(good), 0)}

@@ -33,6 +33,7 @@ func (f hookReader) Read([]byte) (int, error) { f(); return 0, io.EOF }
 
 func TestSave_RemovesOnlyAbandonedBackups(t *testing.T) {
 	dir := t.TempDir()
+	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	key, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)

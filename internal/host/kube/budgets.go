@@ -56,7 +56,7 @@ func (d *Driver) listBudgets() (map[types.NamespacedName]int, error) {
 	for _, namespace := range d.cfg.Allow.namespaces() {
 		err := d.owned(d.policy, resourceBudgets, namespace).List(d.ctx, func(object runtime.Object) {
 			b := object.(*policyv1.PodDisruptionBudget)
-			stored[types.NamespacedName{Namespace: b.Namespace, Name: b.Name}] = intstr.ValueOrDefault(b.Spec.MinAvailable, intstr.FromInt(0)).IntValue()
+			stored[types.NamespacedName{Namespace: b.Namespace, Name: b.Name}] = intstr.ValueOrDefault(b.Spec.MinAvailable, intstr.FromInt32(0)).IntValue()
 		})
 		if err != nil && !d.concernsOneNamespace(err) {
 			return nil, err
@@ -91,7 +91,7 @@ func (d *Driver) budgets(slots []service.Assignment) map[types.NamespacedName]*p
 			TypeMeta:   metav1.TypeMeta{APIVersion: policyv1.SchemeGroupVersion.String(), Kind: "PodDisruptionBudget"},
 			ObjectMeta: metav1.ObjectMeta{Namespace: key.Namespace, Name: key.Name, Labels: labels.Merge(selector, labels.Set{LabelWorkload: a.Service})},
 			Spec: policyv1.PodDisruptionBudgetSpec{
-				MinAvailable: new(intstr.FromInt(keep)), Selector: &metav1.LabelSelector{
+				MinAvailable: new(intstr.FromInt32(int32(keep))), Selector: &metav1.LabelSelector{
 					MatchLabels: selector,
 					MatchExpressions: []metav1.LabelSelectorRequirement{
 						{Key: labelOneOff, Operator: metav1.LabelSelectorOpDoesNotExist},

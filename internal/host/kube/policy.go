@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"k8s.io/apimachinery/pkg/api/validate/content"
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -35,10 +36,10 @@ func (c Config) check() error {
 			return errcode.New(errcode.Invalid, "", "invalid namespace %q: %s", namespace, problems[0])
 		}
 	}
-	if problems := validation.IsValidLabelValue(c.ClusterID); len(problems) > 0 || c.ClusterID == "" {
+	if problems := content.IsLabelValue(c.ClusterID); len(problems) > 0 || c.ClusterID == "" {
 		return errcode.New(errcode.Invalid, "use up to 63 letters, digits, dots and dashes", "invalid cluster ID %q", c.ClusterID)
 	}
-	if len(validation.IsValidLabelValue(c.Name)) > 0 || c.Name == service.RuntimeHosts {
+	if len(content.IsLabelValue(c.Name)) > 0 || c.Name == service.RuntimeHosts {
 		return errcode.New(errcode.Invalid, "choose another name", "a Kubernetes runtime cannot be named %q", c.Name)
 	}
 	return nil

@@ -228,7 +228,7 @@ func probe(p fleet.Probe, t service.Template) *corev1.Probe {
 		InitialDelaySeconds: int32(seconds(p.InitialDelay)), PeriodSeconds: int32(seconds(p.Period)), TimeoutSeconds: int32(seconds(p.Timeout)),
 		SuccessThreshold: int32(p.SuccessThreshold), FailureThreshold: int32(p.FailureThreshold),
 	}
-	switch port := intstr.FromInt(t.Container.Port); p.Type {
+	switch port := intstr.FromInt32(int32(t.Container.Port)); p.Type {
 	case fleet.ProbeExec:
 		out.Exec = &corev1.ExecAction{Command: p.Command}
 	case fleet.ProbeTCP:

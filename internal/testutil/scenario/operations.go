@@ -584,6 +584,7 @@ func (c call) applyAndPrune() {
 
 // backUp writes a backup, and returns a function that restores it and the models of deployed services.
 func (w *world) backUp() (restore func()) {
+	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
 	key, err := age.GenerateX25519Identity() // a passphrase takes seconds of CPU time
 	w.check(err)
 	w.check(os.WriteFile(w.path("backup.key"), []byte(key.String()), 0o600))
