@@ -8,16 +8,23 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 )
 
-// CheckDataDir returns an error if a role's subdirectory of dataDir has a format that cannot be migrated. It changes
-// nothing, and skips unreadable ones, which may belong to other users' processes.
+// CheckDataDir returns an error if a role's subdirectory of dataDir cannot be migrated, so that no other is before it.
+// It changes nothing, and skips unreadable ones, which may belong to other users' processes.
 func CheckDataDir(dataDir string) error {
 	for _, dir := range dataformat.RoleDirs(dataDir) {
-		if _, err := formatOf(filepath.Join(dataDir, dir)); errors.Is(err, dataformat.ErrIncompatible) {
+		path := filepath.Join(dataDir, dir)
+		format, err := formatOf(path)
+		if err == nil && format < dataformat.Version {
+			role, _, _ := strings.Cut(dir, "/")
+			_, _, err = convertFiles(role, path, format)
+		}
+		if errors.Is(err, dataformat.ErrIncompatible) || errors.Is(err, errInstancesRun) {
 			return err
 		}
 	}
@@ -85,20 +92,26 @@ func Directory(role, dir string) (Moved, error) {
 
 // prepare runs the steps, and stages their result.
 func prepare(role string, j journal, format int) error {
-	before, err := readFiles(j.dir)
+	before, after, err := convertFiles(role, j.dir, format)
 	if err != nil {
 		return err
 	}
-	after := maps.Clone(before)
+	return j.stage(format, before, after)
+}
+
+// convertFiles returns a role's files as they are, and as the steps would leave them.
+func convertFiles(role, dir string, format int) (before, after files, err error) {
+	if before, err = readFiles(dir); err != nil {
+		return nil, nil, err
+	}
+	after = maps.Clone(before)
 	for _, step := range steps[format-1:] {
 		step.files(role, after)
 	}
 	if before.has("instances") && !after.has("instances") {
-		if err := checkInstancesStopped(filepath.Join(j.dir, "instances")); err != nil {
-			return err
-		}
+		err = checkInstancesStopped(filepath.Join(dir, "instances"))
 	}
-	return j.stage(format, before, after)
+	return before, after, err
 }
 
 // CA copies the CA to dir, which is its default place in dataDir, if an earlier format kept it elsewhere. It reports

@@ -143,9 +143,13 @@ func TestDirectory_RefusesUnchanged(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			dir := filepath.Join(extract(t, 1), hostDir)
+			data := extract(t, 1)
+			dir := filepath.Join(data, hostDir)
 			tc.arrange(t, dir)
 			before := readTree(t, dir)
+			if err := migrate.CheckDataDir(data); tc.want == "still run" && err == nil {
+				t.Error("the other roles would migrate first")
+			}
 			if _, err := migrate.Directory("host", dir); err == nil || !strings.Contains(err.Error(), tc.want) {
 				t.Errorf("got %v, want %q", err, tc.want)
 			}

@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,6 +11,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 )
+
+var errInstancesRun = errors.New("instances of the earlier release still run, and cannot be adopted")
 
 // checkInstancesStopped returns an error if a process still runs for one of the instance records in dir. A host
 // without those records would start a second instance beside it, even of an exclusive service.
@@ -42,6 +45,5 @@ func checkInstancesStopped(dir string) error {
 	if len(running) == 0 {
 		return nil
 	}
-	return fmt.Errorf("instances of the earlier release still run, and cannot be adopted: end the processes %s "+
-		"or, if they are other programs, empty %s", strings.Join(running, " "), dir)
+	return fmt.Errorf("%w: end the processes %s or, if they are other programs, empty %s", errInstancesRun, strings.Join(running, " "), dir)
 }

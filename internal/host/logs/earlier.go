@@ -23,7 +23,7 @@ const (
 	unnumberedExt = ".1"
 	// previousExt names the end of the log of the failed process that an instance replaced.
 	previousExt = ".previous"
-	// These directories have logs that are already redacted.
+	// These directories have logs whose secrets the host no longer has, so it cannot redact them.
 	failedLogsDir = "failed-logs" // INSTANCE_SERVICE_REVISION_UID and INSTANCE.token
 	taskLogsDir   = "task-logs"   // INSTANCE.json, INSTANCE.log and INSTANCE.log.1
 )

@@ -23,7 +23,8 @@ func (r *Rule) closesSite() bool {
 
 func (m Match) takesEverything() bool {
 	hasConditions := m.Method != "" || len(m.Headers)+len(m.Query) > 0
-	return m.PathType == Prefix && (m.Path == "" || m.Path == "/") && !hasConditions
+	isRoot := m.Path == "" || m.Path == "/"
+	return m.PathType == Prefix && isRoot && !hasConditions
 }
 
 // ClosesHost reports whether a rule has an allow list or authentication for every path of a host name.
