@@ -47,7 +47,7 @@ func TestMain(m *testing.M) {
 	reaper.Start()
 	testcache.Disable()
 	os.Setenv("AWS_EC2_METADATA_DISABLED", "true") // tests must not contact the metadata service
-	if dir := os.Getenv(binariesEnv); netns.Inside() {
+	if dir := os.Getenv(binariesEnv); netns.Inside() || os.Getenv(rootlessEnv) != "" {
 		setBinaries(dir)
 		os.Exit(m.Run())
 	}
@@ -68,6 +68,9 @@ func TestMain(m *testing.M) {
 
 // binariesEnv passes the directory of the built programs to tests that run in a child process.
 const binariesEnv = "FAIRLEAD_TEST_BINARIES"
+
+// rootlessEnv is set in the child process that repeats tests without root.
+const rootlessEnv = "FAIRLEAD_TEST_ROOTLESS"
 
 func setBinaries(dir string) {
 	fairlead, testapp, testapp2 = filepath.Join(dir, "fairlead"), filepath.Join(dir, "testapp"), filepath.Join(dir, "v2", "testapp")

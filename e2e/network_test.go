@@ -26,14 +26,19 @@ func mustRun(t *testing.T, command ...string) {
 	}
 }
 
-// dropRoot makes the fixture's commands run as the user nobody, who gets subordinate IDs.
+// dropRoot makes the fixture's commands run without root.
 func (w *fixture) dropRoot() {
-	ids := filepath.Join(hosttest.InstanceDir(w.t), "ids")
-	if err := os.WriteFile(ids, []byte("nobody:900000:65536\n"), 0o644); err != nil {
-		w.t.Fatal(err)
-	}
 	mustRun(w.t, "chown", "65534:65534", w.data)
-	w.enter = []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" /etc/subuid; mount --bind "$0" /etc/subgid
+	w.enter = asNobody(w.t)
+}
+
+// asNobody returns the prefix of a command that runs as the user nobody, with subordinate IDs.
+func asNobody(t *testing.T) []string {
+	ids := filepath.Join(hosttest.InstanceDir(t), "ids")
+	if err := os.WriteFile(ids, []byte("nobody:900000:65536\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	return []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" /etc/subuid; mount --bind "$0" /etc/subgid
 		exec setpriv --reuid 65534 --regid 65534 --clear-groups "$@"`, ids}
 }
 

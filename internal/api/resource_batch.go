@@ -364,6 +364,9 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 			if err := b.checkJobSecrets(b.ctx, j.GetJob(), spec.Template, declared...); err != nil && !req.GetForce() {
 				return err
 			}
+			if err := b.writer.OwnVolumes(b.ctx, j.GetJob(), spec.Template, req.GetForce()); err != nil {
+				return err
+			}
 			_, changed, err := b.writer.DeployJob(b.ctx, request(j.GetJob(), j.GetExpectedGeneration()), spec)
 			if b.templates = append(b.templates, spec.Template); err != nil {
 				return err
@@ -382,8 +385,12 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 			if err := cmp.Or(b.checkVolumesKept(d), b.checkUnforcedDeploy(b.ctx, d, declared...)); err != nil && !req.GetForce() {
 				return err
 			}
+			template := workloadpb.TemplateFromProto(d.GetTemplate())
+			if err := b.writer.OwnVolumes(b.ctx, d.GetService(), template, req.GetForce()); err != nil {
+				return err
+			}
 			resp, err := b.services.deploy(b.ctx, request(d.GetService(), d.GetExpectedGeneration()), d)
-			if out.Deploys, b.templates = append(out.Deploys, resp), append(b.templates, workloadpb.TemplateFromProto(d.GetTemplate())); err != nil {
+			if out.Deploys, b.templates = append(out.Deploys, resp), append(b.templates, template); err != nil {
 				return err
 			}
 			return b.join(resource.WorkloadMember, d.GetService(), req.GetSet(), d.GetExpectedGeneration() == 0)

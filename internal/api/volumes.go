@@ -280,6 +280,7 @@ func (a volumeAPI) DeleteVolume(ctx context.Context, req *pb.DeleteVolumeRequest
 	}
 	var tx records.Tx
 	tx.Add(records.Removal(service.KindVolume, name))
+	tx.Add(records.Removal(desired.KindVolumeOwner, name))
 	return &pb.DeleteVolumeResponse{}, tx.Commit(context.WithoutCancel(ctx), a.Store)
 }
 

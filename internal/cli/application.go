@@ -287,6 +287,9 @@ func (cmd *deleteCmd) deleteApplication(c *invocation, cl *client) error {
 	if err != nil || len(all) == 0 {
 		return cmp.Or(err, noMembersError(cmd.App))
 	}
+	if err := cmd.checkUnrouted(c, cl, all); err != nil {
+		return err
+	}
 	for i, m := range slices.Backward(inReleaseOrder(all)) {
 		one := deleteCmd{Name: m.name, Force: cmd.Force, waitFlags: cmd.waitFlags}
 		if err := one.Run(c, cl); err != nil {
@@ -294,6 +297,26 @@ func (cmd *deleteCmd) deleteApplication(c *invocation, cl *client) error {
 		}
 	}
 	fmt.Fprintf(c.env.Stderr, "The volumes, secrets and queues of application %s are kept.\n", cmd.App)
+	return nil
+}
+
+// checkUnrouted refuses the deletion of an application before it begins, if the control plane would refuse a part of it.
+func (cmd *deleteCmd) checkUnrouted(c *invocation, cl *client, all []member) error {
+	for _, m := range all {
+		if cmd.Force || m.job != nil {
+			continue
+		}
+		status, err := cl.GetStatus(c.ctx, &pb.GetStatusRequest{Service: m.name, OmitInstances: true})
+		if err != nil {
+			return apiError(err)
+		}
+		for _, named := range status.GetNamedBy() {
+			if named.GetReason() == "NamedByRoute" {
+				return errcode.New(errcode.Invalid, "first change or delete the route; to delete the application anyway, add --force",
+					"cannot delete %s: %s names it; nothing was changed", m.name, sanitize(named.GetDetails()["route"]))
+			}
+		}
+	}
 	return nil
 }
 

@@ -300,6 +300,9 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	for i, s := range set.services {
 		members[i].unwatched = !s.isWatched()
 	}
+	if set.compose != nil && !req.GetPrune() {
+		set.mentionOrphans(c, cl, members)
+	}
 	failed = cmp.Or(failed, c.followRelease(cl, op, members))
 	failed = cmp.Or(failed, cmd.followAppliedMoves(c, cl, req, resp))
 	failed = cmp.Or(failed, cmd.settleResults(c, cl, resp.GetResults()))

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
@@ -38,4 +39,30 @@ func (inv *invocation) settle(wait waitFlag, change pendingChange) error {
 		return done, err
 	})
 	return inv.applyExitError(true, err)
+}
+
+// recoveryWait is how long a deploy that changes nothing waits for a service that is down, as during a restart.
+const recoveryWait = 10 * time.Second
+
+// awaitServing fails if the service of a deploy that changed nothing stays down.
+func (inv *invocation) awaitServing(cl *client, op operation) error {
+	if op.wait.NoWait {
+		return nil
+	}
+	limit, start := cmp.Or(op.wait.Wait.limit, recoveryWait), time.Now()
+	return inv.poll("the deployment of "+op.service, "fairlead status "+op.service, func() (bool, error) {
+		status, err := cl.GetStatus(inv.ctx, &pb.GetStatusRequest{Service: op.service, OmitInstances: true})
+		if err != nil {
+			return false, err
+		}
+		health := status.GetHealth()
+		if health.GetState() != pb.HealthState_HEALTH_STATE_DOWN {
+			return true, nil
+		}
+		if time.Since(start) < limit {
+			return false, nil
+		}
+		return false, errcode.New(errcode.Timeout, "run `fairlead explain "+op.service+"`",
+			"%s already has these settings, but it is %s", op.service, sanitize(healthText(health)))
+	})
 }

@@ -366,6 +366,9 @@ func (inv *invocation) reportUnchanged(cl *client, op operation, resp *fairleadv
 			return newRolloutFollower(inv, cl, op).follow(&fairleadv1.DeploymentResult{Rollout: r})
 		}
 	}
+	if err := inv.awaitServing(cl, op); err != nil {
+		return err
+	}
 	if !inv.out.isTable() {
 		return inv.out.printProto(&fairleadv1.DeploymentResult{Outcome: "done", Reason: resp.GetMessage(), Url: resp.GetUrl(), Access: resp.GetAccess()})
 	}

@@ -190,6 +190,7 @@ type fakeServer struct {
 
 	mu             sync.Mutex
 	instances      []fleet.Instance
+	deployed       []fleet.Instance // of finished deploys; those of a service in instances replace them
 	lines          []service.LogLine
 	lag            time.Duration
 	lostSeconds    int // seconds of evidence missing from a replay
@@ -307,7 +308,13 @@ type fakeHosts struct{ p *fakeServer }
 func (h fakeHosts) States() []fleet.HostState {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
-	return []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: hosttest.Pointers(h.p.instances)}}
+	running := slices.Clone(h.p.instances)
+	for _, i := range h.p.deployed {
+		if !slices.ContainsFunc(h.p.instances, func(stated fleet.Instance) bool { return stated.Service == i.Service }) {
+			running = append(running, i)
+		}
+	}
+	return []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: hosttest.Pointers(running)}}
 }
 
 // noCapacity places no tasks, so runs stay unfinished.
@@ -535,6 +542,7 @@ func (p *fakeServer) finishDeploy(d service.Desired) error {
 	if existing, err := p.findRevision(d); err != nil {
 		return err
 	} else if existing != "" {
+		p.runOnly(d.Service, existing)
 		return p.put(service.KindCatalog.Name, d.Service, updatedCatalog(d, before, existing))
 	}
 	name := fmt.Sprintf("%s-%05d", d.Service, d.Generation)
@@ -546,6 +554,7 @@ func (p *fakeServer) finishDeploy(d service.Desired) error {
 		}
 	}
 	r.State = saga.Done
+	p.runOnly(d.Service, name)
 	return errors.Join(
 		p.put(service.KindRevision.Name, name, service.Revision{
 			Name: name, Service: d.Service, Number: d.Generation, State: service.RevisionServing, Template: d.Template, Force: d.Force,
@@ -554,6 +563,16 @@ func (p *fakeServer) finishDeploy(d service.Desired) error {
 		p.put(service.KindCatalog.Name, d.Service, updatedCatalog(d, before, name)),
 		p.put(service.KindSaga.Name, r.ID, r),
 	)
+}
+
+// runOnly replaces a service's instances with one of each of the revisions.
+func (p *fakeServer) runOnly(name string, revisions ...string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.deployed = slices.DeleteFunc(p.deployed, func(i fleet.Instance) bool { return i.Service == name })
+	for _, r := range revisions {
+		p.deployed = append(p.deployed, fleet.Instance{ID: ulid.Make().String(), Slot: r + ".0", Service: name, Revision: r, State: fleet.InstanceLive})
+	}
 }
 
 // updatedCatalog returns c after d is applied, with latest as the latest revision.
@@ -622,6 +641,9 @@ func (p *fakeServer) remove(kind, name string) error {
 // do runs the script command `server`.
 func (p *fakeServer) do(args []string) error {
 	switch args[0] {
+	case "crash":
+		p.runOnly(args[1])
+		return nil
 	case "auto-deploy":
 		p.mu.Lock()
 		defer p.mu.Unlock()

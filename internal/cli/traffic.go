@@ -54,7 +54,9 @@ func (cmd *trafficCmd) Run(c *invocation) error {
 	defer cl.close()
 	op := cmd.operation(cmd.Name, "traffic", 0)
 	op.follow = cmd.Verify
+	before, _ := c.findService(cl, cmd.Name) // only for the note
 	if err = submitAndWait(c, cl, cl.SetTraffic, req, op); err == nil {
+		c.mentionStragglers(cl, before)
 		warnOfListeners(c, cl, cmd.Name) // a route may need a tag that it removes
 	}
 	return err

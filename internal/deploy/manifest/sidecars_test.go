@@ -64,6 +64,7 @@ func TestParse_SidecarProblems(t *testing.T) {
 		{beside("startupProbe: {tcpSocket: {port: 1}}, livenessProbe: {tcpSocket: {port: 2}}"), Unsupported, "livenessProbe.tcpSocket.port"},
 		{beside("readinessProbe: {tcpSocket: {port: 1}}"), NoEffect, "containers[1].readinessProbe"},
 		{beside("volumeMounts: [{name: v, mountPath: /v, subPath: a}]"), Unsupported, "subPath"},
+		{strings.Replace(beside("volumeMounts: [{name: v, mountPath: /v}]"), "{name: v}", "{name: v, emptyDir: {medium: Memory}}", 1), Unsupported, "volumeMounts[0]"},
 		{beside("volumeMounts: [{name: v, mountPath: /proc/v}]"), Invalid, "containers[1]"},
 		{beside("env: [{name: FAIRLEAD_INSTANCE, value: a}]"), Invalid, "containers[1].env[0].name"},
 		{beside("securityContext: {privileged: true}"), Unsupported, "privileged"},

@@ -94,7 +94,7 @@ func (c converter) limitEmptyDir(at string, m volumeMount, v emptyDir) {
 	case v.Medium == "":
 		c.add(NoEffect, at, "the sizeLimit of volume %s has no effect without medium: Memory", m.Name)
 	case c.pod.mountCount(m.Name) > 1:
-		c.add(Differs, at, "volume %s is on disk and has no size limit, because containers share it", m.Name)
+		c.add(Unsupported, at, "volume %s cannot be in memory, because containers share it; to keep it on the instance's disk, remove medium and sizeLimit", m.Name)
 	case !m.ReadOnly:
 		options := cmp.Or(v.MountOptions, "exec")
 		if size > 0 {

@@ -13,6 +13,7 @@ func TestHideCredentials(t *testing.T) {
 		"serve|--api-key=plum|--db-pass|plum":  "serve|(hidden)|--db-pass|(hidden)",
 		"sh|-c|exec serve --auth-token 'plum'": "sh|-c|(hidden)",
 		"serve|postgres://app:plum@db":         "serve|(hidden)",
+		"curl|-H|X-Key: Bearer plum":           "curl|-H|(hidden)",
 		"serve|--no-password|--verbose":        "serve|--no-password|--verbose",
 		"serve|--bypass|cache|--keyspace|shop": "serve|--bypass|cache|--keyspace|shop",
 		"serve|--token-file|/run/token":        "serve|--token-file|/run/token",
