@@ -8,6 +8,7 @@ import (
 )
 
 func TestActiveBackends_ListsOnlyInstancesInUse(t *testing.T) {
+	t.Parallel()
 	rt := newRequestRouter(noViews{}, "")
 	for i := range 10 {
 		offer := &pb.InstanceOffer{Instance: fmt.Sprint("i", i), Service: "s", Group: "g", Revision: "r", Address: "127.0.0.1:1"}

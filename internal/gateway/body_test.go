@@ -70,6 +70,7 @@ var badBodies = map[string]string{
 }
 
 func TestMalformedBody_Returns400AndFreesCredit(t *testing.T) {
+	t.Parallel()
 	for name, bad := range badBodies {
 		for _, moment := range []string{"with the headers", "after a chunk", "after 100 Continue"} {
 			t.Run(name+" "+moment, func(t *testing.T) {
@@ -116,6 +117,7 @@ func TestMalformedBody_Returns400AndFreesCredit(t *testing.T) {
 }
 
 func TestMalformedBody_Returns400WhileQueued(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	g := newGate()
 	r.serve("hello", 1, g)
@@ -133,6 +135,7 @@ func TestMalformedBody_Returns400WhileQueued(t *testing.T) {
 }
 
 func TestMalformedBody_AbortsStartedResponse(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serveRaw(1, func(c net.Conn) {
 		if _, err := http.ReadRequest(bufio.NewReader(c)); err == nil {
@@ -154,6 +157,7 @@ func TestMalformedBody_AbortsStartedResponse(t *testing.T) {
 }
 
 func TestMalformedBody_DoesNotBlockService(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serveRaw(3, func(c net.Conn) {
 		br := bufio.NewReader(c)
@@ -182,6 +186,7 @@ func TestMalformedBody_DoesNotBlockService(t *testing.T) {
 
 // The gateway does not read from the client while the instance is not consuming the upload.
 func TestClientDisconnect_StalledUploadFreesCredit(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serveRaw(1, func(c net.Conn) {
 		if err := c.(*net.TCPConn).SetReadBuffer(4 << 10); err == nil {
@@ -208,6 +213,7 @@ func TestClientDisconnect_StalledUploadFreesCredit(t *testing.T) {
 
 // After an early response, the rest of the request body must not be parsed as another request.
 func TestRequestBody_RemainderIsNotParsedAsRequest(t *testing.T) {
+	t.Parallel()
 	const inside = "GET /inside HTTP/1.1\r\nHost: hello.localhost\r\n\r\n"
 	for name, q := range map[string][2]string{
 		"Content-Length":        {"POST / HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 100000\r\n\r\nx", inside + inside},
@@ -252,6 +258,7 @@ func TestRequestBody_RemainderIsNotParsedAsRequest(t *testing.T) {
 }
 
 func TestTrailers_ForbiddenFieldsAreDropped(t *testing.T) {
+	t.Parallel()
 	got := make(chan http.Header, 1)
 	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {

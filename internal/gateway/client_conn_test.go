@@ -40,6 +40,7 @@ var clientScripts = map[string][]clientWrite{
 }
 
 func TestProxy_MatchesPlainHTTPServer(t *testing.T) {
+	t.Parallel()
 	h := http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		b, err := io.ReadAll(q.Body)
 		if err != nil {

@@ -6,6 +6,7 @@ import (
 )
 
 func TestConcurrencyMeter_CountsTimeInTheIntervalItWasSpent(t *testing.T) {
+	t.Parallel()
 	const ms = time.Millisecond
 	var m concurrencyMeter
 	m.add(1, 0) // lasts 2.5 s

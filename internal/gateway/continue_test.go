@@ -14,6 +14,7 @@ import (
 // A second copy of a body corrupts a large upload. After a small one, the instance parses the copy
 // as another request, and the next client on that connection receives its response.
 func TestExpectContinue_BodyIsSentOnce(t *testing.T) {
+	t.Parallel()
 	const proceed, hints = "HTTP/1.1 100 Continue\r\n\r\n", "HTTP/1.1 103 Early Hints\r\n\r\n"
 	const smuggled = "GET /hidden HTTP/1.1\r\nHost: x\r\n\r\n"
 	var large strings.Builder

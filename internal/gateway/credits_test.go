@@ -37,6 +37,7 @@ func (l *concurrencyTracker) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 // The host moves a single credit between instances under load. No instance may receive concurrent
 // requests, and no request may fail.
 func TestCredits_ConcurrencyLimitIsNeverExceeded(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	h := r.host("h1")
 	r.tables.publish(1, route("hello", 1))
@@ -87,6 +88,7 @@ func TestCredits_ConcurrencyLimitIsNeverExceeded(t *testing.T) {
 }
 
 func TestCreditStream_DisconnectKeepsInstances(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	g := newGate()
 	h := r.serve("hello", 3, g)
@@ -106,6 +108,7 @@ func TestCreditStream_DisconnectKeepsInstances(t *testing.T) {
 }
 
 func TestCreditStream_ResyncRemovesMissingInstances(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	g := newGate()
 	h := r.serve("hello", 2, g)
@@ -125,6 +128,7 @@ func TestCreditStream_ResyncRemovesMissingInstances(t *testing.T) {
 }
 
 func TestCreditStream_NewStreamReplacesOld(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	h := r.serve("hello", 1, respondWith("ok"))
 	r.host("h1")
@@ -138,6 +142,7 @@ func TestCreditStream_NewStreamReplacesOld(t *testing.T) {
 }
 
 func TestCreditStream_DeniesOtherHostName(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, func(c *gateway.Config) {
 		c.PeerName = func(context.Context) (string, error) { return "h2", nil }
 	})
@@ -158,6 +163,7 @@ func TestCreditStream_DeniesOtherHostName(t *testing.T) {
 // While route tables change, every request succeeds on a revision allowed by the table that
 // dispatched it.
 func TestRouting_UsesOnlyAllowedRevisions(t *testing.T) {
+	t.Parallel()
 	for _, shared := range []bool{false, true} {
 		t.Run(fmt.Sprintf("shared=%v", shared), func(t *testing.T) {
 			r := newFixture(t)
@@ -227,6 +233,7 @@ func TestRouting_UsesOnlyAllowedRevisions(t *testing.T) {
 }
 
 func TestRouting_NewTableAppliesImmediately(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	h := r.host("h1")
 	for i := range 2 {

@@ -14,6 +14,7 @@ import (
 )
 
 func TestErrorResponse_DetailsOnlyForLocalClients(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		name, listen, header string
 		details              bool
@@ -65,6 +66,7 @@ func TestErrorResponse_DetailsOnlyForLocalClients(t *testing.T) {
 }
 
 func TestErrorResponse_NoDetailsOnOtherPaths(t *testing.T) {
+	t.Parallel()
 	behindProxy := func(c *gateway.Config) {
 		trustLoopback(c)
 		c.Listeners.ProxyProtocol = true

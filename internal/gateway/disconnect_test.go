@@ -27,6 +27,7 @@ func (g *cancelRecorder) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 }
 
 func TestClientDisconnect_CancelsUpstreamRequest(t *testing.T) {
+	t.Parallel()
 	for name, request := range map[string]string{
 		"without a body":        "GET /slow HTTP/1.1\r\nHost: hello.localhost\r\n\r\n",
 		"with a small body":     "POST /slow HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 5\r\n\r\nhello",
@@ -48,6 +49,7 @@ func TestClientDisconnect_CancelsUpstreamRequest(t *testing.T) {
 
 // With pipelining, net/http starts its own background read for the second request.
 func TestClientDisconnect_CancelsPipelinedRequest(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	g := &cancelRecorder{in: make(chan string), canceled: make(chan string)}
 	r.serve("hello", 1, g)

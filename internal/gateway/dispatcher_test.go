@@ -11,6 +11,7 @@ import (
 )
 
 func TestDispatcher_ReportsARestartAsOneRefusal(t *testing.T) {
+	t.Parallel()
 	d := &Dispatcher{refusing: map[string]time.Duration{}}
 	for _, step := range []struct {
 		at                  time.Duration
@@ -32,6 +33,7 @@ func TestDispatcher_ReportsARestartAsOneRefusal(t *testing.T) {
 }
 
 func TestDispatcher_PausesForASuccessor(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		stopped, isolated bool
 		reason            view.RemovalReason

@@ -6,6 +6,7 @@ import (
 )
 
 func TestEvictHost_StopsRoutingToItsInstances(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, &concurrencyTracker{})
 	if _, body := r.get("hello.localhost", "/"); body != "ok" {

@@ -127,7 +127,6 @@ func (r *region) awaitServedBy(peer string) {
 
 // twoRegions starts peers of which us exports hello to eu. eu has no policy yet.
 func twoRegions(t *testing.T, change ...func(*gateway.Config)) (eu, us *region) {
-	checkLeaks(t)
 	us = startRegion(t, "us", newRegionCA(), &federation.Holder{}, change...)
 	eu = startRegion(t, "eu", newRegionCA(), &federation.Holder{}, change...)
 	us.peerWith(eu, eu.peerAddress())
@@ -160,6 +159,7 @@ func (r *region) callAsPeer(c *credential.Credential) (crossregion.Refusal, erro
 }
 
 func TestFailover_InstanceSeesTheOriginalRequest(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	us.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		n, _ := io.Copy(io.Discard, q.Body)
@@ -187,6 +187,7 @@ func TestFailover_InstanceSeesTheOriginalRequest(t *testing.T) {
 }
 
 func TestFailover_CarriesStreams(t *testing.T) {
+	t.Parallel()
 	t.Run("gRPC", func(t *testing.T) {
 		eu, us := twoRegions(t)
 		us.serveGRPC(func(s grpc.ServerStream) error {
@@ -219,6 +220,7 @@ func TestFailover_CarriesStreams(t *testing.T) {
 }
 
 func TestPeerListener_AcceptsOnlyGatewaysOfThePeer(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	us.serve("hello", 1, named("us"))
 	ap := &region{name: "ap", ca: newRegionCA()}
@@ -253,6 +255,7 @@ func TestPeerListener_AcceptsOnlyGatewaysOfThePeer(t *testing.T) {
 }
 
 func TestFailover_SendsNothingToAnImpostor(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	impostor := startRegion(t, "us", newRegionCA(), us.state)
 	impostor.serve("hello", 1, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the impostor got a request") }))
@@ -264,6 +267,7 @@ func TestFailover_SendsNothingToAnImpostor(t *testing.T) {
 }
 
 func TestFailover_RefusedRequestsAreServedLocally(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	entered, release := make(chan struct{}), make(chan struct{})
 	us.serve("hello", 2, http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
@@ -330,6 +334,7 @@ func (r *region) reportsFailures(service, peer string) bool {
 }
 
 func TestFailover_RequestOverTheSpillCapIsNotHeld(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	us.serve("hello", 1, named("us"))
 	eu.tables.publish(1, route("hello", 1))
@@ -346,6 +351,7 @@ func TestFailover_RequestOverTheSpillCapIsNotHeld(t *testing.T) {
 }
 
 func TestFailover_RequestOverTheExportLimitGetsItsOwnCode(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	us.export(federation.Export{To: []string{"eu"}, MaxRequests: 1})
 	release := make(chan struct{})
@@ -375,6 +381,7 @@ func TestFailover_RequestOverTheExportLimitGetsItsOwnCode(t *testing.T) {
 }
 
 func TestFailover_ReplacedCertificateFailsNoRequest(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	var connections atomic.Int64
 	link := us.rawBackend(func(c net.Conn) {
@@ -416,6 +423,7 @@ func TestFailover_ReplacedCertificateFailsNoRequest(t *testing.T) {
 }
 
 func TestFailover_RestartedPeerGatewayGetsAllTrafficBack(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	us.serve("hello", 1, named("us"))
 	eu.serve("hello", 1, named("eu"))
@@ -437,6 +445,7 @@ func TestFailover_RestartedPeerGatewayGetsAllTrafficBack(t *testing.T) {
 }
 
 func TestFailover_DownInBothRegionsTakesOneHop(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	eu.export(federation.Export{To: []string{"us"}})
 	eu.routeWithoutInstances()
@@ -452,6 +461,7 @@ func TestFailover_DownInBothRegionsTakesOneHop(t *testing.T) {
 }
 
 func TestFailover_QueuedRequestLeavesWhenTheLastInstanceExits(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	us.serve("hello", 1, named("us"))
 	host := eu.serve("hello", 0, named("eu"))
@@ -469,6 +479,7 @@ func TestFailover_QueuedRequestLeavesWhenTheLastInstanceExits(t *testing.T) {
 }
 
 func TestFailover_TaggedRequestsStayLocal(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	us.serve("hello", 1, named("us"))
 	eu.serve("hello", 1, named("eu"))
@@ -496,6 +507,7 @@ func (w dropWriter) Write(p []byte) (int, error) {
 }
 
 func TestFailover_OneWayPartitionFailsNoRequest(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	var dropping atomic.Bool
 	link := us.rawBackend(func(c net.Conn) {
@@ -521,6 +533,7 @@ func TestFailover_OneWayPartitionFailsNoRequest(t *testing.T) {
 }
 
 func TestFailover_GracefulStopOfAPeerGatewayFailsNoRequest(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	second := startRegion(t, "us", us.ca, us.state)
 	us.serve("hello", 4, named("first"))
@@ -543,6 +556,7 @@ func TestFailover_GracefulStopOfAPeerGatewayFailsNoRequest(t *testing.T) {
 }
 
 func TestSignal_MovesTrafficAndWakesClients(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	us.serve("hello", 1, named("us"))
 	eu.serve("hello", 1, named("eu"))

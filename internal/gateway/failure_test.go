@@ -56,6 +56,7 @@ func (r *fixture) serveWithFallback(f func(net.Conn), change ...func(*routing.Ro
 }
 
 func TestRetry_OnlyIdempotentRequests(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		method string
 		body   int
@@ -93,6 +94,7 @@ func TestRetry_OnlyIdempotentRequests(t *testing.T) {
 }
 
 func TestRetry_AllMethodsIfServiceIsIdempotent(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	var seen atomic.Int32
 	r.serveWithFallback(dropper(&seen), func(ro *routing.Route) { ro.Limits.Idempotent = true })
@@ -104,6 +106,7 @@ func TestRetry_AllMethodsIfServiceIsIdempotent(t *testing.T) {
 
 // Both retries are needed when two instances on one host die in quick succession.
 func TestRetry_AtMostTwice(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	var seen atomic.Int32
 	h := r.host("h1")
@@ -124,6 +127,7 @@ func TestRetry_AtMostTwice(t *testing.T) {
 }
 
 func TestRetry_RefusedConnectionsDoNotCount(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	h := r.host("h1")
 	for i := range 20 {
@@ -144,6 +148,7 @@ func TestRetry_RefusedConnectionsDoNotCount(t *testing.T) {
 }
 
 func TestRetry_UnreachableInstancesDoNotCount(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	h := r.host("h1")
 	for i := range 6 { // TCP cannot connect to a multicast address
@@ -160,6 +165,7 @@ func TestRetry_UnreachableInstancesDoNotCount(t *testing.T) {
 }
 
 func TestRefusedConnection_SuspendsInstance(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	dead := porttest.Refusing(t)
 	addr := dead.Address()
@@ -192,6 +198,7 @@ func TestRefusedConnection_SuspendsInstance(t *testing.T) {
 
 // The gateway detects a closed connection before writing to it, so even a POST succeeds.
 func TestPool_SkipsClosedIdleConnection(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	closed := make(chan struct{}, 1)
 	var conns atomic.Int32
@@ -219,6 +226,7 @@ func TestPool_SkipsClosedIdleConnection(t *testing.T) {
 }
 
 func TestPool_ReusesConnections(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	var conns atomic.Int32
 	r.serveWithFallback(func(c net.Conn) {
@@ -268,6 +276,7 @@ func TestPool_ReusesConnections(t *testing.T) {
 }
 
 func TestResponse_MalformedReturns502(t *testing.T) {
+	t.Parallel()
 	for name, response := range map[string]string{
 		"another protocol":      "SSH-2.0-OpenSSH_9.2\r\n",
 		"two lengths":           "HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab",
@@ -292,6 +301,7 @@ func TestResponse_MalformedReturns502(t *testing.T) {
 }
 
 func TestResponse_TruncationReachesClient(t *testing.T) {
+	t.Parallel()
 	for name, response := range map[string]string{
 		"by length": "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nhalf",
 		"chunked":   "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n",
@@ -318,6 +328,7 @@ func TestResponse_TruncationReachesClient(t *testing.T) {
 }
 
 func TestInstanceExit_CancelsRequests(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	g := newGate()
 	h := r.host("h1")
@@ -340,6 +351,7 @@ func TestInstanceExit_CancelsRequests(t *testing.T) {
 }
 
 func TestRequest_AmbiguousFramingIsNormalized(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	heads := make(chan http.Header, 1)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -366,6 +378,7 @@ func TestRequest_AmbiguousFramingIsNormalized(t *testing.T) {
 }
 
 func TestRequest_HeaderSizeIsLimited(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, respondWith("ok"))
 	q := r.request("GET", "hello.localhost", "/", nil)
@@ -389,6 +402,7 @@ func TestRequest_HeaderSizeIsLimited(t *testing.T) {
 }
 
 func TestProxy_DropsHopByHopHeaders(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, trustLoopback)
 	heads := make(chan http.Header, 1)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -426,6 +440,7 @@ func TestProxy_DropsHopByHopHeaders(t *testing.T) {
 }
 
 func TestInstanceExit_AllRequestsFinish(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	g := newGate()
 	h := r.host("h1")
@@ -477,6 +492,7 @@ func crasher(t *testing.T, crashes *atomic.Int32) string {
 }
 
 func TestRetry_SparesTheLastInstance(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ instances, crashes int32 }{{3, 2}, {4, 3}, {8, 3}} {
 		t.Run(fmt.Sprint(c.instances, " instances"), func(t *testing.T) {
 			r := newFixture(t)
@@ -500,6 +516,7 @@ func TestRetry_SparesTheLastInstance(t *testing.T) {
 }
 
 func TestRetry_WaitsForAReplacementBeforeUsingTheLastInstance(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	var crashes atomic.Int32
 	h := r.host("h1")

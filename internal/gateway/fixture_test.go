@@ -109,35 +109,14 @@ func (l *logBuffer) String() string {
 	return l.b.String()
 }
 
-// leakCheckActive is true while a test has a leak check pending.
-var leakCheckActive atomic.Bool
-
-// checkLeaks fails t if it leaves a goroutine behind. Only the outermost call counts, because a later
-// one would blame its own gateway for the goroutines that an earlier gateway is still starting.
-func checkLeaks(t testing.TB) {
-	if leakCheckActive.Swap(true) {
-		return
-	}
-	existing := goleak.IgnoreCurrent()
-	t.Cleanup(func() {
-		defer leakCheckActive.Store(false)
-		goleak.VerifyNone(t, existing)
-	})
-}
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func newFixture(t testing.TB, change ...func(*gateway.Config)) *fixture {
-	t.Helper()
-	checkLeaks(t)
-	return startFixture(t, change...)
-}
-
-// startFixture is like newFixture, but does not check for leaked goroutines.
-func startFixture(t testing.TB, change ...func(*gateway.Config)) *fixture {
 	t.Helper()
 	return startPreparedFixture(t, func(*gateway.Gateway) {}, change...)
 }
 
-// startPreparedFixture is like startFixture, but calls prepare before the gateway runs.
+// startPreparedFixture is like newFixture, but calls prepare before the gateway runs.
 func startPreparedFixture(t testing.TB, prepare func(*gateway.Gateway), change ...func(*gateway.Config)) *fixture {
 	t.Helper()
 	r := &fixture{t: t, tables: &fakeTables{}, dir: t.TempDir(), reg: prometheus.NewRegistry(), logs: &logBuffer{}}

@@ -20,6 +20,7 @@ import (
 )
 
 func TestRestart_KeepsHostPort(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	in := func(c *gateway.Config) { c.Dir = dir }
 	first := newFixture(t, in)
@@ -41,6 +42,7 @@ func TestRestart_KeepsHostPort(t *testing.T) {
 }
 
 func TestNew_RejectsLockedDirectory(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	_, err := gateway.New(gateway.Config{
 		Name: "g2", Session: "s2", Dir: r.dir, Tables: &fakeTables{}, Views: &fakeViews{}, Public: "127.0.0.1:0", HostListen: "127.0.0.1:0",
@@ -51,6 +53,7 @@ func TestNew_RejectsLockedDirectory(t *testing.T) {
 }
 
 func TestGateway_ServesInitialTable(t *testing.T) {
+	t.Parallel()
 	source := &fakeTables{}
 	source.publish(7, route("hello", 1))
 	r := newFixture(t, func(c *gateway.Config) { c.Tables = source })
@@ -65,6 +68,7 @@ func TestGateway_ServesInitialTable(t *testing.T) {
 }
 
 func TestShutdown_DrainsRequests(t *testing.T) {
+	t.Parallel()
 	drained := make(chan struct{})
 	r := newFixture(t, func(c *gateway.Config) {
 		c.Drain = 20 * time.Second
@@ -93,6 +97,7 @@ func TestShutdown_DrainsRequests(t *testing.T) {
 
 // A client cannot know whether a POST was processed if the gateway closes the connection as it is sent.
 func TestShutdown_TellsBusyClientsToReconnect(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, func(c *gateway.Config) { c.Drain, c.ReconnectPeriod = time.Hour, time.Hour })
 	r.serve("hello", 1, respondWith("ok"))
 	conn, err := net.Dial("tcp", r.g.PublicAddr().String())
@@ -122,6 +127,7 @@ func TestShutdown_TellsBusyClientsToReconnect(t *testing.T) {
 }
 
 func TestShutdown_AbortsAfterDrainTimeout(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, func(c *gateway.Config) { c.Drain = 50 * time.Millisecond })
 	g := newGate()
 	r.serve("hello", 1, g)
@@ -138,6 +144,7 @@ func TestShutdown_AbortsAfterDrainTimeout(t *testing.T) {
 }
 
 func TestMetrics_CountByServiceAndStatusClass(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		if q.URL.Path == "/no" {
@@ -162,6 +169,7 @@ func TestMetrics_CountByServiceAndStatusClass(t *testing.T) {
 }
 
 func TestAccessLog_IncludesRoute(t *testing.T) {
+	t.Parallel()
 	var log logBuffer
 	r := newFixture(t, func(c *gateway.Config) { c.AccessLog = slog.New(slog.NewTextHandler(&log, nil)) })
 	r.serve("hello", 1, respondWith("ok"))
@@ -175,6 +183,7 @@ func TestAccessLog_IncludesRoute(t *testing.T) {
 }
 
 func TestValidateRoute_RejectsInvalidRoutes(t *testing.T) {
+	t.Parallel()
 	split := func(p int, group string, allowed ...string) routing.Split {
 		return routing.Split{Revision: "r", Percent: p, Group: group, Allowed: allowed}
 	}
@@ -219,6 +228,7 @@ func tagged(tags ...string) []routing.Split {
 }
 
 func TestRun_ReturnsIfAlreadyCanceled(t *testing.T) {
+	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	g, err := gateway.New(gateway.Config{Name: "g", Session: "s", Dir: t.TempDir(), Tables: &fakeTables{}, Views: &fakeViews{}, Public: "127.0.0.1:0", HostListen: "127.0.0.1:0"})
@@ -231,6 +241,7 @@ func TestRun_ReturnsIfAlreadyCanceled(t *testing.T) {
 }
 
 func TestWaiting_CountsByService(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	g := newGate()
 	r.serve("hello", 1, g)
@@ -250,6 +261,7 @@ func TestWaiting_CountsByService(t *testing.T) {
 }
 
 func TestConnectedHosts_TracksStreams(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.host("b")
 	a := r.host("a")

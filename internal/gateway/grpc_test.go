@@ -73,6 +73,7 @@ func ping(s grpc.ClientStream) error {
 }
 
 func TestGRPC_AllKindsOfCall(t *testing.T) {
+	t.Parallel()
 	one, many := []string{"a"}, []string{"a", strings.Repeat("b", 1<<20), "c"}
 	for name, tc := range map[string]struct{ in, out []string }{
 		"unary": {one, one}, "client stream": {many, one}, "server stream": {one, many}, "bidirectional": {many, many},
@@ -102,6 +103,7 @@ func TestGRPC_AllKindsOfCall(t *testing.T) {
 }
 
 func TestGRPC_StatusIsForwardedAndCounted(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	w := r.startReporting(sameAddress)
 	next := make(chan func(grpc.ServerStream) error, 1)
@@ -126,6 +128,7 @@ func TestGRPC_StatusIsForwardedAndCounted(t *testing.T) {
 }
 
 func TestGRPC_HeaderIsForwardedBeforeAnyMessage(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serveGRPC(func(s grpc.ServerStream) error {
 		s.SendHeader(metadata.Pairs("session", "1"))
@@ -138,6 +141,7 @@ func TestGRPC_HeaderIsForwardedBeforeAnyMessage(t *testing.T) {
 }
 
 func TestGRPC_GatewayErrorsAreStatuses(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		host, protocol, reason string
 		code                   codes.Code
@@ -158,6 +162,7 @@ func TestGRPC_GatewayErrorsAreStatuses(t *testing.T) {
 }
 
 func TestGRPC_InterruptedStreamFreesCredit(t *testing.T) {
+	t.Parallel()
 	for _, want := range []codes.Code{codes.Canceled, codes.Unavailable} {
 		t.Run(want.String(), func(t *testing.T) {
 			r, ended := newFixture(t), make(chan struct{})
@@ -187,6 +192,7 @@ func TestGRPC_InterruptedStreamFreesCredit(t *testing.T) {
 }
 
 func TestGRPC_HandoverEndsStream(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	h := r.serveAt(r.dualBackend(grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, s grpc.ServerStream) error {
 		return echoMessages(s)
@@ -202,6 +208,7 @@ func TestGRPC_HandoverEndsStream(t *testing.T) {
 }
 
 func TestGRPC_DrainWaitsForStream(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, func(c *gateway.Config) { c.Drain = time.Hour })
 	r.serveGRPC(echoMessages)
 	s := r.call(t.Context(), "hello.localhost", bidirectional)
@@ -222,6 +229,7 @@ func TestGRPC_DrainWaitsForStream(t *testing.T) {
 }
 
 func TestGRPC_StreamMayBeIdle(t *testing.T) {
+	t.Parallel()
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
 		r := newFixture(t, func(c *gateway.Config) { c.BodyTimeout = limit })
 		r.serveGRPC(echoMessages)
@@ -239,6 +247,7 @@ func TestGRPC_StreamMayBeIdle(t *testing.T) {
 
 // The client is not a gRPC library, so it does not enforce the deadline itself.
 func TestGRPC_DeadlineIsEnforced(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.useHTTP2()
 	r.serveGRPC(func(s grpc.ServerStream) error {

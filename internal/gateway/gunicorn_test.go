@@ -24,6 +24,7 @@ def app(env, start):
 // gunicorn closes a connection after 2 s of idleness. Each service has its own connection, and pauses
 // for about that long between requests.
 func TestGunicorn_KeepAliveExpiryFailsNoRequest(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	address := startServer(t, "app.py", countingApp, "gunicorn", "--threads", "4", "-b", "fd://3", "app:app")
 	h := r.host("h1")

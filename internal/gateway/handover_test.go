@@ -19,6 +19,7 @@ func (h *fakeHost) handOver(id string) {
 }
 
 func TestHandover_EndsStreamsButLetsRequestsFinish(t *testing.T) {
+	t.Parallel()
 	r, finish := newFixture(t), make(chan struct{})
 	h := r.serve("hello", 3, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		switch q.URL.Path {
@@ -52,6 +53,7 @@ func TestHandover_EndsStreamsButLetsRequestsFinish(t *testing.T) {
 }
 
 func TestHandover_EndsTCPConnections(t *testing.T) {
+	t.Parallel()
 	r, address := newFixture(t, func(c *gateway.Config) { c.AllowTCPPort = func(int) bool { return true } }), porttest.Free(t)
 	h := r.host("h1")
 	h.offer(instance{ID: "a", Service: "db", Revision: "db-00001", Address: r.rawBackend(func(c net.Conn) {

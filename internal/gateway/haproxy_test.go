@@ -191,6 +191,7 @@ func (srv *scenarioServer) playAll(address string, interim bool) []string {
 }
 
 func TestProxy_MatchesHAProxy(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	srv := &scenarioServer{seen: map[uint64][]string{}}
 	backend := r.rawBackend(srv.serve)

@@ -6,6 +6,7 @@ import (
 )
 
 func TestCheckRequest(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct {
 		method, target, host string
 		lengths              []string // declared for an empty body

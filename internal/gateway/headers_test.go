@@ -9,6 +9,7 @@ import (
 )
 
 func TestRewrite_AcceptsClaimsOnlyFromTrustedPeers(t *testing.T) {
+	t.Parallel()
 	trusted := TrustedProxies{netip.MustParsePrefix("10.0.0.0/8")}
 	for _, tc := range []struct {
 		peer, client string
@@ -36,6 +37,7 @@ func TestRewrite_AcceptsClaimsOnlyFromTrustedPeers(t *testing.T) {
 }
 
 func TestTraceID(t *testing.T) {
+	t.Parallel()
 	const id = "0123456789abcdef0123456789abcdef"
 	for field, want := range map[string]string{
 		"00-" + id + "-00000000000000a1-01":      id,
@@ -53,6 +55,7 @@ func TestTraceID(t *testing.T) {
 }
 
 func TestGRPCTimeout(t *testing.T) {
+	t.Parallel()
 	for _, d := range []time.Duration{time.Millisecond, 100 * time.Second, 1e6 * time.Hour} {
 		h := http.Header{}
 		setGRPCTimeout(h, d)

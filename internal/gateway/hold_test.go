@@ -8,6 +8,7 @@ import (
 )
 
 func TestHold_WithoutLeaderUsesTheRunningRevision(t *testing.T) {
+	t.Parallel()
 	t.Run("gateway", func(t *testing.T) {
 		testHoldWithoutLeader(t, func(r *fixture, _ *fakeHost) { r.tables.lost.Store(true) })
 	})
@@ -55,6 +56,7 @@ func testHoldWithoutLeader(t *testing.T, loseLeader func(*fixture, *fakeHost)) {
 }
 
 func TestHold_StaysReleasedWhileTheHostIsDisconnected(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	host := r.host("h1")
 	held := route("hello", 1)
@@ -76,6 +78,7 @@ func TestHold_StaysReleasedWhileTheHostIsDisconnected(t *testing.T) {
 }
 
 func TestRejectStalled_SparesRequestsThatWaitForABusyInstance(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	host := r.host("h1")
 	held := route("held", 1)

@@ -14,6 +14,7 @@ import (
 )
 
 func TestHostIndex_VisibilityWildcardsAndTags(t *testing.T) {
+	t.Parallel()
 	tagged := []routing.Split{{Percent: 100, Tag: "blue"}}
 	table := routing.NewTable(view.Version{}, view.Epoch{}, []routing.Route{
 		{Service: "any", Hosts: []string{"*.example.com"}, Splits: tagged},
@@ -84,6 +85,7 @@ func describeRouter(rt *requestRouter, hosts []string) (out []string) {
 }
 
 func TestApplyTable_MatchesFullBuild(t *testing.T) {
+	t.Parallel()
 	hosts := []string{"a.test", "b.test", "*.test", "s0", "s1.localhost", "s2.fairlead.internal"}
 	random, rt := rand.New(rand.NewPCG(1, 1)), newRequestRouter(noViews{}, "")
 	var table *routing.Table
@@ -110,6 +112,7 @@ func TestApplyTable_MatchesFullBuild(t *testing.T) {
 }
 
 func TestHostIndex_ContestedNames(t *testing.T) {
+	t.Parallel()
 	rt := newRequestRouter(noViews{}, "")
 	rt.applyTable(routing.NewTable(view.Version{}, view.Epoch{}, []routing.Route{
 		{Service: "gone", Sequence: 1, Deleted: true, Hosts: []string{"a.test"}},
@@ -146,6 +149,7 @@ func TestApplyTable_CostDoesNotGrowWithRoutes(t *testing.T) {
 }
 
 func TestHostIndex_AliasWinsOverHostName(t *testing.T) {
+	t.Parallel()
 	const name = "pay.books.svc.cluster.local"
 	ix, owner := newRouteIndex(), &service{name: "pay", sequence: 2, aliases: []string{name}}
 	ix.update([]*service{{name: "other", sequence: 1, hosts: []string{name}}, owner}, nil, nil)

@@ -8,6 +8,7 @@ import (
 )
 
 func TestAttachHost_KeepsTheProcessWhoseInstancesAreAccepted(t *testing.T) {
+	t.Parallel()
 	s := &creditServer{g: &Gateway{log: slog.New(slog.DiscardHandler), metrics: newMetrics(nil), router: newRequestRouter(noViews{}, "")}}
 	attach := func(session string, want bool) (detach func()) {
 		t.Helper()

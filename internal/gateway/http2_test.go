@@ -41,6 +41,7 @@ func (r *fixture) serveAt(address, protocol string, credits int) *fakeHost {
 }
 
 func TestHTTP2_TranslatesBetweenVersions(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct{ client, instance, want string }{
 		{"http", "http2", "HTTP/2.0"}, {"http2", "http", "HTTP/1.1"}, {"http2", "http2", "HTTP/2.0"},
 	} {
@@ -73,6 +74,7 @@ func TestHTTP2_TranslatesBetweenVersions(t *testing.T) {
 }
 
 func TestHTTP2_OpensConnectionsBeyondStreamLimit(t *testing.T) {
+	t.Parallel()
 	r, g := newFixture(t), newGate()
 	r.serveAt(r.dualBackend(g), "http2", 9)
 	var responses []<-chan string
@@ -91,6 +93,7 @@ func TestHTTP2_OpensConnectionsBeyondStreamLimit(t *testing.T) {
 }
 
 func TestHTTP2_QueuedUploadsDoNotBlockTheirConnection(t *testing.T) {
+	t.Parallel()
 	const uploads, size = 40, 1 << 20
 	r, g := newFixture(t), newGate()
 	r.useHTTP2()
@@ -119,6 +122,7 @@ func TestHTTP2_QueuedUploadsDoNotBlockTheirConnection(t *testing.T) {
 }
 
 func TestHTTP2_RetriesOnlyUnprocessedStreams(t *testing.T) {
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		reject func(*http2.Framer) error
 		want   int

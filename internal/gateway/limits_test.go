@@ -14,6 +14,7 @@ import (
 )
 
 func TestIdleTimeout_FreesCredit(t *testing.T) {
+	t.Parallel()
 	for code, handler := range map[string]http.HandlerFunc{
 		"slow-reader": func(w http.ResponseWriter, _ *http.Request) { io.Copy(w, endlessReader{}) },
 		"deadline": func(w http.ResponseWriter, q *http.Request) {
@@ -48,6 +49,7 @@ func TestIdleTimeout_FreesCredit(t *testing.T) {
 }
 
 func TestIdleTimeout_RestartsWithProgress(t *testing.T) {
+	t.Parallel()
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
 		r := newFixture(t)
 		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -64,6 +66,7 @@ func TestIdleTimeout_RestartsWithProgress(t *testing.T) {
 }
 
 func TestUpgrades_HaveTheirOwnLimitAndDelayDrain(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, func(c *gateway.Config) { c.MaxUpgrades = 3 })
 	mux := http.NewServeMux()
 	mux.HandleFunc("/socket", webSocketEcho)
@@ -91,6 +94,7 @@ func TestUpgrades_HaveTheirOwnLimitAndDelayDrain(t *testing.T) {
 }
 
 func TestSaturation_ReportsBusyInstances(t *testing.T) {
+	t.Parallel()
 	r, g := newFixture(t), newGate()
 	r.serve("hello", 1, g)
 	first := r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/", nil))
@@ -107,6 +111,7 @@ func TestSaturation_ReportsBusyInstances(t *testing.T) {
 }
 
 func TestSaturation_ReportsCreditsThatOtherGatewaysHold(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 0, respondWith("ok"))
 	ctx, cancel := context.WithCancel(t.Context())

@@ -15,6 +15,7 @@ import (
 // Some clients read the response only after sending the whole body. The unread body must not cause a
 // reset or be parsed as another request.
 func TestLinger_SendingClientGetsOneResponse(t *testing.T) {
+	t.Parallel()
 	for name, framing := range map[string]string{
 		"Content-Length": "Content-Length: 1000000000\r\n\r\n",
 		"chunked":        "Transfer-Encoding: chunked\r\n\r\n3b9aca00\r\n",
@@ -39,6 +40,7 @@ func TestLinger_SendingClientGetsOneResponse(t *testing.T) {
 
 // A close-delimited body would look complete after a graceful close.
 func TestResponse_TruncatedHTTP10IsReset(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serveWithFallback(func(c net.Conn) {
 		if _, err := http.ReadRequest(bufio.NewReader(c)); err == nil {

@@ -17,6 +17,7 @@ import (
 )
 
 func TestProxyProtocol_HAProxy(t *testing.T) {
+	t.Parallel()
 	s := serve(t, ListenerConfig{ProxyProtocol: true}, "127.0.0.1/32")
 	client := &http.Client{Timeout: time.Minute, Transport: &http.Transport{
 		DialContext:     (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 9)}}).DialContext,

@@ -46,6 +46,7 @@ func serve(t *testing.T, cfg ListenerConfig, trusted string) *Listeners {
 }
 
 func TestPlainListeners(t *testing.T) {
+	t.Parallel()
 	const (
 		trusted, untrusted = "127.0.0.0/8", "10.0.0.0/8"
 
@@ -87,6 +88,7 @@ func TestPlainListeners(t *testing.T) {
 }
 
 func TestProxyProtocol_SilentPeerDoesNotBlockAccept(t *testing.T) {
+	t.Parallel()
 	const request = "PROXY TCP4 192.0.2.7 192.0.2.1 1234 80\r\nGET / HTTP/1.0\r\n\r\n"
 	addr := serve(t, ListenerConfig{ProxyProtocol: true}, "127.0.0.0/8").Addr(HTTPListener)
 	silent := dial(t, addr, "")

@@ -10,6 +10,7 @@ import (
 )
 
 func TestBuiltInNames_OnlyForLocalClients(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, trustLoopback, func(c *gateway.Config) {
 		c.Listeners.ProxyProtocol, c.Listeners.Internal, c.Listeners.LocalNetworks = true, "127.0.0.1:0", networks("198.51.100.0/24")
 	})

@@ -39,6 +39,7 @@ var echoClient = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 })
 
 func TestMTLS_OtherIdentityReceivesNoRequest(t *testing.T) {
+	t.Parallel()
 	ca, other := mtlstest.NewCA(t, identity.CAOptions{}), mtlstest.NewCA(t, identity.CAOptions{})
 	now := time.Now().Add(-2 * identity.DefaultLifetime)
 	aging := mtlstest.NewCA(t, identity.CAOptions{Now: func() time.Time { return now }})
@@ -98,6 +99,7 @@ func TestMTLS_OtherIdentityReceivesNoRequest(t *testing.T) {
 }
 
 func TestMTLS_RevocationClosesUpgradedConnection(t *testing.T) {
+	t.Parallel()
 	ca, revoked := mtlstest.NewCA(t, identity.CAOptions{}), &identity.RevocationList{}
 	r := newFixture(t, withMTLS(ca, revoked))
 	cfg := mtlstest.ServerTLS(ca.Issue("service/hello"))
@@ -133,6 +135,7 @@ func TestMTLS_RevocationClosesUpgradedConnection(t *testing.T) {
 }
 
 func TestMTLS_PolicyChangeRetiresPlaintextConnections(t *testing.T) {
+	t.Parallel()
 	ca := mtlstest.NewCA(t, identity.CAOptions{})
 	for _, protocol := range []view.Protocol{view.HTTP, view.HTTP2} {
 		t.Run(string(protocol), func(t *testing.T) {

@@ -110,6 +110,7 @@ func (r *fixture) startReporting(control func(address string) string) *fakeInges
 func sameAddress(address string) string { return address }
 
 func TestOutcomes_ReportedPerInstance(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, func(c *gateway.Config) { c.Zone = "north" })
 	w := r.startReporting(sameAddress)
 	r.serve("hello", 5, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -147,6 +148,7 @@ func TestOutcomes_ReportedPerInstance(t *testing.T) {
 }
 
 func TestOutcomes_IncludeBytes(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	w := r.startReporting(sameAddress)
 	const requestSize, responseSize = 30_000, 50_000
@@ -166,6 +168,7 @@ func TestOutcomes_IncludeBytes(t *testing.T) {
 }
 
 func TestOutcomes_IncludeRefusedConnections(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	w := r.startReporting(sameAddress)
 	address := porttest.Refusing(t).Address()
@@ -183,6 +186,7 @@ func TestOutcomes_IncludeRefusedConnections(t *testing.T) {
 }
 
 func TestOutcomes_ExcludeClientCancellation(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	w := r.startReporting(sameAddress)
 	started := make(chan struct{}, 1)
@@ -214,6 +218,7 @@ func TestOutcomes_ExcludeClientCancellation(t *testing.T) {
 }
 
 func TestOutcomes_DroppedWhenServerStalls(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	stalled := r.rawBackend(func(c net.Conn) { // accepts connections but never responds
 		_, _ = bufio.NewReader(c).ReadByte()
@@ -231,6 +236,7 @@ func TestOutcomes_DroppedWhenServerStalls(t *testing.T) {
 
 // The instances differ in priority, so a penalty does not apply.
 func TestOutliers_EjectedWhileDisconnected(t *testing.T) {
+	t.Parallel()
 	v := weightedView(1, map[string]int{"good": 1000, "bad": 1000})
 	for i := range v.Endpoints {
 		v.Endpoints[i].Zone = v.Endpoints[i].ID
@@ -254,6 +260,7 @@ func TestOutliers_EjectedWhileDisconnected(t *testing.T) {
 }
 
 func TestOutcomes_OnlyUpstreamTruncationFails(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	w := r.startReporting(sameAddress)
 	const size = 8 << 20

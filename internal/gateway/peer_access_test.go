@@ -26,6 +26,7 @@ func failedOverRegions(t *testing.T, change ...func(*gateway.Config)) (eu, us *r
 }
 
 func TestFailover_ProtectionOfTheReceivingRegionHolds(t *testing.T) {
+	t.Parallel()
 	eu, us := failedOverRegions(t)
 	admin, office, staging := prefixRule("/admin", "hello"), prefixRule("/office", "hello"), prefixRule("/", "hello")
 	admin.Protection, admin.Request.Remove = &rules.Protection{Users: users("ann", "secret")}, []string{"Authorization"}
@@ -63,6 +64,7 @@ func TestFailover_ProtectionOfTheReceivingRegionHolds(t *testing.T) {
 }
 
 func TestFailover_VisibilityAndCallersOfTheReceivingRegionHold(t *testing.T) {
+	t.Parallel()
 	w := newWorkloads(t)
 	eu, us := failedOverRegions(t, w.configure, func(c *gateway.Config) { c.Listeners.Internal = "127.0.0.1:0" })
 	us.views.publish(&view.Service{Name: "hello", Attributes: view.Attributes{Callers: []string{"service/web"}}})

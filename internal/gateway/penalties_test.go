@@ -13,6 +13,7 @@ import (
 )
 
 func TestPenalty_RejectingInstanceIsAvoidedWithoutControlPlane(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	h := r.host("h1")
 	h.offer(instance{ID: "good", Service: "hello", Revision: "hello-00001", Address: r.backend(named("good"))}, 4)
@@ -70,6 +71,7 @@ func TestOutcomes_FailureCodesAndOverdueRequests(t *testing.T) {
 }
 
 func TestRouteHealth_IsReportedAndFollowed(t *testing.T) {
+	t.Parallel()
 	views := &fakeViews{}
 	r := newFixture(t, func(c *gateway.Config) { c.Views = views })
 	w, h := r.startReporting(sameAddress), r.host("h1")

@@ -74,6 +74,7 @@ func basic(name, password string) string {
 }
 
 func TestProtection(t *testing.T) {
+	t.Parallel()
 	const from, auth = "X-Forwarded-For", "Authorization"
 	type step struct {
 		fields []string
@@ -161,6 +162,7 @@ func TestProtection(t *testing.T) {
 }
 
 func TestProtection_BelievesOnlyTrustedProxies(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, respondWith("ok"))
 	r.protect(rules.Protection{AllowFrom: networks("192.0.2.0/24")})
@@ -169,6 +171,7 @@ func TestProtection_BelievesOnlyTrustedProxies(t *testing.T) {
 }
 
 func TestProtection_ForgetsReplacedPassword(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, respondWith("ok"))
 	for password, want := range [2]int{http.StatusOK, http.StatusUnauthorized} {
@@ -180,6 +183,7 @@ func TestProtection_ForgetsReplacedPassword(t *testing.T) {
 }
 
 func TestForwardAuth(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, rulestest.Handler("hello"))
 	p := rules.Protection{ForwardAuth: &rules.ForwardAuth{
@@ -251,6 +255,7 @@ func TestForwardAuth(t *testing.T) {
 }
 
 func TestBodyLimit(t *testing.T) {
+	t.Parallel()
 	const limit = 100 << 10
 	r := newFixture(t)
 	complete := make(chan int64, 10)
@@ -287,6 +292,7 @@ func TestBodyLimit(t *testing.T) {
 }
 
 func TestProtection_GRPC(t *testing.T) {
+	t.Parallel()
 	ann := users("ann", "secret")
 	for name, tc := range map[string]struct {
 		rules.Protection

@@ -9,6 +9,7 @@ import (
 )
 
 func TestProxy_ForwardsRequest(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 2, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		b, _ := io.ReadAll(q.Body)

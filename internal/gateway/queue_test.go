@@ -58,6 +58,7 @@ func (r *fixture) doAsync(ctx context.Context, q *http.Request) <-chan string {
 }
 
 func TestClientDisconnect_LeavesQueue(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	g := newGate()
 	r.serve("hello", 1, g)
@@ -89,6 +90,7 @@ func TestClientDisconnect_LeavesQueue(t *testing.T) {
 // net/http does not detect a disconnect while the body is unread, so the gateway polls the socket.
 // This works only if the client's FIN is not queued behind unsent data.
 func TestClientDisconnect_LeavesQueueDuringUpload(t *testing.T) {
+	t.Parallel()
 	for _, head := range []string{
 		"Content-Length: 10000000", "Transfer-Encoding: chunked", "Content-Length: 100000\r\nExpect: 100-continue",
 	} {
@@ -111,6 +113,7 @@ func TestClientDisconnect_LeavesQueueDuringUpload(t *testing.T) {
 }
 
 func TestQueue_FullReturns503(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	g := newGate()
 	h := r.serve("hello", 1, g)
@@ -140,6 +143,7 @@ func TestQueue_FullReturns503(t *testing.T) {
 }
 
 func TestQueue_NoInstancesReturns504(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	ro := route("hello", 1)
 	ro.Limits.FirstByte = 50 * time.Millisecond
@@ -153,6 +157,7 @@ func TestQueue_NoInstancesReturns504(t *testing.T) {
 }
 
 func TestQueue_WaitCountsTowardFirstByteTimeout(t *testing.T) {
+	t.Parallel()
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
 		r := newFixture(t)
 		g := newGate()
@@ -178,6 +183,7 @@ func TestQueue_WaitCountsTowardFirstByteTimeout(t *testing.T) {
 }
 
 func TestQueue_ReroutesOnNewTable(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 0, respondWith("one"))
 	h := r.host("h2")
@@ -197,6 +203,7 @@ func TestQueue_ReroutesOnNewTable(t *testing.T) {
 }
 
 func TestQueue_ServesEveryRequest(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 3, respondWith("ok"))
 	var wg sync.WaitGroup
@@ -213,6 +220,7 @@ func TestQueue_ServesEveryRequest(t *testing.T) {
 }
 
 func TestSlowBody_IsNotDispatched(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, shortBodyTimeout)
 	r.serve("hello", 1, respondWith("ok"))
 	c, err := net.Dial("tcp", r.g.PublicAddr().String())

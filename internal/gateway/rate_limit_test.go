@@ -16,6 +16,7 @@ func newProtection(p *rules.Protection) *protection {
 }
 
 func TestRateLimit_FloodNeitherResetsNorLocksOut(t *testing.T) {
+	t.Parallel()
 	p, now := newProtection(&rules.Protection{RateLimit: &rules.RateLimit{Requests: 1, Per: time.Minute, Burst: 2}}), time.Now()
 	p.maxClients = 100
 	limited := netip.MustParseAddr("192.0.2.1")
@@ -32,6 +33,7 @@ func TestRateLimit_FloodNeitherResetsNorLocksOut(t *testing.T) {
 }
 
 func TestPasswords_VerifiedOnesDoNotWaitForHashing(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		hash, _ := bcrypt.GenerateFromPassword([]byte("secret"), bcrypt.MinCost)
 		c, p := newPasswordChecker(), newProtection(&rules.Protection{Users: map[string]string{"ann": string(hash)}})

@@ -18,6 +18,7 @@ func trustLoopback(c *gateway.Config) {
 }
 
 func TestRequest_ClientCannotStripGatewayHeaders(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, trustLoopback)
 	heads := make(chan http.Header, 1)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { heads <- q.Header.Clone() }))
@@ -54,6 +55,7 @@ func TestRequest_ClientCannotStripGatewayHeaders(t *testing.T) {
 }
 
 func TestUpgrade_NegotiatesProtocolWithoutH2C(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ requested, seen, switches string }{
 		{"h2c, websocket", "websocket", "WebSocket"},
 		{"websocket, H2C", "websocket", "websocket"},
@@ -97,6 +99,7 @@ func TestUpgrade_NegotiatesProtocolWithoutH2C(t *testing.T) {
 }
 
 func TestRequest_AmbiguousFramingEndsConnection(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, respondWith("ok"))
 	for _, head := range []string{
@@ -111,6 +114,7 @@ func TestRequest_AmbiguousFramingEndsConnection(t *testing.T) {
 }
 
 func TestRequest_MalformedIsRejected(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, respondWith("ok"))
 	resp, body := r.get("hello.localhost:evil.test", "/")
@@ -118,6 +122,7 @@ func TestRequest_MalformedIsRejected(t *testing.T) {
 }
 
 func TestRequest_TargetIsUnchanged(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { io.WriteString(w, q.RequestURI) }))
 	for _, target := range []string{"/a%2fb/../c", "//a/%41", "/a|b{c}?d=%zz;e", "/a?", "/%C3%A9", "/é"} {

@@ -26,6 +26,7 @@ func (r *fixture) serveText(text string, stalls bool) {
 }
 
 func TestResponse_StalledHeadersReturn504(t *testing.T) {
+	t.Parallel()
 	const partial, silent = "did not finish sending response headers", "did not respond within"
 	for name, c := range map[string]struct{ sent, want string }{
 		"nothing":               {"", silent},
@@ -52,6 +53,7 @@ func TestResponse_StalledHeadersReturn504(t *testing.T) {
 }
 
 func TestResponse_TruncatedHeadersReturn502(t *testing.T) {
+	t.Parallel()
 	for _, sent := range []string{"HTTP/1.1 200", "HTTP/1.1 200 OK\r\n", "HTTP/1.1 200 OK\r\nContent-Le", "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n"} {
 		r := newFixture(t)
 		r.serveText(sent, false)
@@ -62,6 +64,7 @@ func TestResponse_TruncatedHeadersReturn502(t *testing.T) {
 }
 
 func TestResponse_Endless1xxReturn502(t *testing.T) {
+	t.Parallel()
 	for _, line := range []string{"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n", "HTTP/1.1 100 Continue\r\n\r\n"} {
 		r := newFixture(t)
 		r.serveRaw(5, func(c net.Conn) {
@@ -90,6 +93,7 @@ func TestResponse_Endless1xxReturn502(t *testing.T) {
 }
 
 func TestResponse_AllowsMany1xx(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serveText(strings.Repeat("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n", 1000)+"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", false)
 	if resp, body := r.get("hello.localhost", "/"); resp.StatusCode != 200 || body != "ok" {
@@ -102,6 +106,7 @@ func TestResponse_AllowsMany1xx(t *testing.T) {
 }
 
 func TestResponse_TrimsSpaceBeforeColon(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ sent, body string }{
 		"hop-by-hop header": {"Keep-Alive : 5\r\nContent-Length: 2\r\n\r\nok", "ok"},
 		"end-to-end header": {"X-Any : 1\r\nX-Any: 2\r\nContent-Length: 2\r\n\r\nok", "ok"},
@@ -122,6 +127,7 @@ func TestResponse_TrimsSpaceBeforeColon(t *testing.T) {
 }
 
 func TestResponse_SpaceInHeaderNameReturns502(t *testing.T) {
+	t.Parallel()
 	for _, field := range []string{"Content-Length : 2", "Transfer-Encoding : chunked", "Content Length: 2", "Content- Length : 2", "Content-Length: 2\r\nContent-Length : 3", "Content-Length\t: 2", " : 2"} {
 		r := newFixture(t)
 		r.serveText("HTTP/1.1 200 OK\r\n"+field+"\r\n\r\nok", true)
@@ -132,6 +138,7 @@ func TestResponse_SpaceInHeaderNameReturns502(t *testing.T) {
 }
 
 func TestResponse_MalformedChunksAbortResponse(t *testing.T) {
+	t.Parallel()
 	const head = "HTTP/1.1 200 OK\r\nX-Theirs: 1\r\nTransfer-Encoding: chunked\r\n\r\n"
 	for name, sent := range map[string]string{
 		"non-numeric size":           head + "ZZ\r\n",
@@ -158,6 +165,7 @@ func TestResponse_MalformedChunksAbortResponse(t *testing.T) {
 }
 
 func TestRetry_FailureBeforeBody(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serveWithFallback(func(c net.Conn) {
 		if _, err := readRequest(bufio.NewReader(c)); err == nil {
@@ -172,6 +180,7 @@ func TestRetry_FailureBeforeBody(t *testing.T) {
 }
 
 func TestResponse_HeadersDoNotWaitForBody(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ sent, body string }{
 		"headers only":                {"", ""},
 		"a chunk's length":            {"5\r\n", ""},
@@ -196,6 +205,7 @@ func TestResponse_HeadersDoNotWaitForBody(t *testing.T) {
 }
 
 func TestTrailers_UndeclaredAfterShortBody(t *testing.T) {
+	t.Parallel()
 	for _, declared := range []string{"", "Trailer: X-Other\r\n", "Trailer: X-Sum\r\n"} {
 		r := newFixture(t)
 		r.serveText("HTTP/1.1 200 OK\r\n"+declared+"Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum: 1\r\n\r\n", true)
@@ -207,6 +217,7 @@ func TestTrailers_UndeclaredAfterShortBody(t *testing.T) {
 }
 
 func TestResponse_InstanceCannotForgeGatewayHeaders(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		for _, k := range []string{"Fairlead-Error", "Fairlead-Revision", "Fairlead-Table"} {

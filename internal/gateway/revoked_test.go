@@ -10,6 +10,7 @@ import (
 )
 
 func TestOffer_RevokedSlotReceivesNoRequests(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	revoke := func(index int) {
 		web := route("web", 1)

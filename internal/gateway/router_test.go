@@ -14,12 +14,14 @@ func respondWith(text string) http.Handler {
 }
 
 func TestRouting_NoTableReturns503(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	resp, body := r.get("hello.localhost", "/")
 	wantResponse(t, resp, body, 503, "no-table", "no route table: none was received from the control plane and no cached copy could be read")
 }
 
 func TestRouting_UnknownHostListsKnownHosts(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	var routes []routing.Route
 	for i := range 25 {
@@ -40,6 +42,7 @@ func TestRouting_UnknownHostListsKnownHosts(t *testing.T) {
 }
 
 func TestRouting_NoTrafficAndDeletedServices(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.tables.publish(1, routing.Route{Service: "quiet"}, routing.Route{Service: "old", Deleted: true, Hosts: []string{"www.old.example"}})
 	resp, body := r.get("quiet.localhost", "/")
@@ -51,6 +54,7 @@ func TestRouting_NoTrafficAndDeletedServices(t *testing.T) {
 }
 
 func TestRouting_ByHostNameAndTag(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	h := r.host("h1")
 	h.offer(instance{ID: "a", Service: "hello", Revision: "hello-00001", Address: r.backend(respondWith("one"))}, 4)
@@ -74,6 +78,7 @@ func TestRouting_ByHostNameAndTag(t *testing.T) {
 
 // A recreated service reuses revision names, so leftover instances differ only by revision UID.
 func TestRouting_ExcludesOtherRevisionUID(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	h := r.host("h1")
 	ro := route("hello", 1)
@@ -99,6 +104,7 @@ func TestRouting_ExcludesOtherRevisionUID(t *testing.T) {
 }
 
 func TestRouting_SplitsByPercentage(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	h := r.host("h1")
 	ro := routing.Route{Service: "hello"}

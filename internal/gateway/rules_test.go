@@ -51,6 +51,7 @@ func (r *fixture) RoundTrip(q *http.Request) (*http.Response, error) {
 }
 
 func TestRules(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	shop, api := r.serveRuleBackends()
 	r.tables.publish(2, shop, api, ruleEntry(rulestest.Set(), "shop.example.com"))
@@ -69,6 +70,7 @@ func (r *fixture) wantServed(want map[[2]string]string) {
 }
 
 func TestRules_ShareHostNamesWithServices(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	shop, api := r.serveRuleBackends()
 	shop.Hosts, api.Hosts = []string{"shop.example.com"}, []string{"shop.example.com/api", "only.example.org/v1"}
@@ -104,6 +106,7 @@ func TestRules_ShareHostNamesWithServices(t *testing.T) {
 }
 
 func TestRules_ProtectionCannotBeBypassed(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	shop, api := r.serveRuleBackends()
 	shop.Hosts, api.Hosts = []string{"shop.example.com", "www.example.com", "shop.example.com/admin/x"}, []string{"shop.example.com/private"}
@@ -133,6 +136,7 @@ func TestRules_ProtectionCannotBeBypassed(t *testing.T) {
 }
 
 func TestRules_TimeoutsAndRetries(t *testing.T) {
+	t.Parallel()
 	const short = 20 * time.Millisecond
 	for name, c := range map[string]struct {
 		rule rules.Rule
@@ -171,6 +175,7 @@ func TestRules_TimeoutsAndRetries(t *testing.T) {
 }
 
 func TestRules_ProtectionOfAWholeService(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	shop, api := r.serveRuleBackends()
 	shop.Hosts, api.Hosts = []string{"shop.example.com", "shop.corp.test"}, []string{"api.example.com"}
@@ -191,6 +196,7 @@ func TestRules_ProtectionOfAWholeService(t *testing.T) {
 }
 
 func TestRules_SlowUploadIsNoFailureOfTheInstance(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	w := r.startReporting(sameAddress)
 	r.serve("hello", 2, http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) { io.Copy(io.Discard, q.Body) }))
@@ -213,6 +219,7 @@ func TestRules_SlowUploadIsNoFailureOfTheInstance(t *testing.T) {
 }
 
 func TestRules_OnlyAnExceptionInItsRouteOpensAProtectedPath(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	shop, api := r.serveRuleBackends()
 	api.Hosts = []string{"closed.test/api"}
@@ -245,6 +252,7 @@ func TestRules_OnlyAnExceptionInItsRouteOpensAProtectedPath(t *testing.T) {
 }
 
 func TestRules_OverlappingProtectionsCombine(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	shop, api := r.serveRuleBackends()
 	with := func(path string, p rules.Protection) rules.Rule {

@@ -106,6 +106,7 @@ func withViews(views ...*view.Service) func(*gateway.Config) {
 }
 
 func TestSession_FollowsItsInstanceWhileThatIsRoutable(t *testing.T) {
+	t.Parallel()
 	const host = "hello.localhost"
 	r, other := newFixture(t, withViews(affinityView("hello"))), newFixture(t, withViews(affinityView("hello")))
 	h := r.offerPairs("hello")
@@ -145,6 +146,7 @@ func TestSession_FollowsItsInstanceWhileThatIsRoutable(t *testing.T) {
 }
 
 func TestSession_AcrossTheBackEndsOfARule(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		affinity *rules.Affinity
 		ownValue bool
@@ -188,6 +190,7 @@ func TestSession_AcrossTheBackEndsOfARule(t *testing.T) {
 }
 
 func TestSession_ServicesShareAHostName(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, withViews(affinityView("shop"), affinityView("api")))
 	r.offerPairs("shop", "api")
 	shop, api, c := canary("shop", 50), canary("api", 50), r.sessionClient()
@@ -203,6 +206,7 @@ func TestSession_ServicesShareAHostName(t *testing.T) {
 }
 
 func TestSession_StaysOnAStandbyRevision(t *testing.T) {
+	t.Parallel()
 	for _, client := range []string{"gateway", "gateway with sources", "node proxy"} {
 		for name, affinity := range map[string]*rules.Affinity{"service": nil, "cookie": {Cookie: "cart"}, "header": {Header: "X-Session"}} {
 			t.Run(client+"/"+name, func(t *testing.T) {
@@ -300,6 +304,7 @@ func TestSession_StaysOnAStandbyRevision(t *testing.T) {
 }
 
 func TestSession_MovesAfterARetryOrALongWait(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, withViews(affinityView("hello")))
 	h, c, release := r.host("h1"), r.sessionClient(), make(chan struct{})
 	var dropping atomic.Value
@@ -352,6 +357,7 @@ func TestSession_MovesAfterARetryOrALongWait(t *testing.T) {
 }
 
 func TestSession_WebSocket(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, withViews(affinityView("hello")), func(c *gateway.Config) {
 		c.TrustedProxies = append(c.TrustedProxies, netip.MustParsePrefix("127.0.0.0/8"))
 	})
@@ -370,6 +376,7 @@ func TestSession_WebSocket(t *testing.T) {
 
 // A caller's first request goes through a gateway, which wakes the service. Its later ones go to the instance.
 func TestSession_StartsAtAnActivator(t *testing.T) {
+	t.Parallel()
 	for name, affinity := range map[string]*rules.Affinity{"of the service": nil, "cookie": {Cookie: "cart"}, "header": {Header: "X-Session"}} {
 		t.Run(name, func(t *testing.T) {
 			asleep := affinityView("hello")
@@ -414,6 +421,7 @@ func newDispatcher(t *testing.T, v *view.Service) *gateway.Dispatcher {
 
 // The pods or tasks of one request group can have several revisions.
 func TestRouteHealth_CallerAvoidsARevisionsOnlyInstance(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	v := &view.Service{Name: "shop"}
 	v.Protocol = view.HTTP
@@ -442,6 +450,7 @@ func TestRouteHealth_CallerAvoidsARevisionsOnlyInstance(t *testing.T) {
 }
 
 func TestSession_CallerAgreesWithGateway(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.offerPairs("shop", "api")
 	rule, dispatchers := prefixRule("/", "shop"), map[string]*gateway.Dispatcher{}

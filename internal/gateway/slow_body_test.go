@@ -28,6 +28,7 @@ func respondAfterBody(c net.Conn) {
 }
 
 func TestSlowBody_PauseReturns408(t *testing.T) {
+	t.Parallel()
 	for name, head := range map[string]string{
 		"chunked":  chunkedPost + "1\r\na\r\n",
 		"streamed": "POST / HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 100000\r\n\r\na",
@@ -48,6 +49,7 @@ func TestSlowBody_PauseReturns408(t *testing.T) {
 }
 
 func TestSlowBody_PauseDoesNotCountAgainstRequestTimeout(t *testing.T) {
+	t.Parallel()
 	for name, parts := range map[string][2]string{
 		"streamed": {chunkedPost + "1\r\na\r\n", "0\r\n\r\n"},
 		"buffered": {"POST / HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 2\r\n\r\na", "b"},
@@ -68,6 +70,7 @@ func TestSlowBody_PauseDoesNotCountAgainstRequestTimeout(t *testing.T) {
 }
 
 func TestSlowBody_TrickleReturns408(t *testing.T) {
+	t.Parallel()
 	const timeout = 3 * time.Second // much longer than any pause, even on a busy machine
 	r := newFixture(t, func(c *gateway.Config) { c.BodyTimeout = timeout })
 	r.serveRaw(1, respondAfterBody)
@@ -90,6 +93,7 @@ func TestSlowBody_TrickleReturns408(t *testing.T) {
 }
 
 func TestSlowBody_AllowedAfterResponseStarts(t *testing.T) {
+	t.Parallel()
 	withFirstByteLimit(t, pauseUploadAfterResponseStarts)
 }
 

@@ -83,6 +83,7 @@ func (m *mixed) wantShares(want map[string]int) {
 func closedAddress(t *testing.T) string { return porttest.Refusing(t).Address() }
 
 func TestSources_Shares(t *testing.T) {
+	t.Parallel()
 	type percents = map[string]int
 	all := percents{"deployed": 20, "pods": 20, "vms": 60}
 	replaceVMs := func(n int, address func(*mixed) string) func(*mixed, *view.Service) {
@@ -146,6 +147,7 @@ func TestSources_Shares(t *testing.T) {
 }
 
 func TestSources_LastRetryUsesAnotherSource(t *testing.T) {
+	t.Parallel()
 	m := newMixed(t)
 	m.addresses["vms"] = m.rawBackend(func(c net.Conn) { c.Read(make([]byte, 1)) })
 	m.publishRoute(false)
@@ -161,6 +163,7 @@ func TestSources_LastRetryUsesAnotherSource(t *testing.T) {
 }
 
 func TestSources_RequestWaitsForViewOrRoute(t *testing.T) {
+	t.Parallel()
 	for want, deployedFirst := range map[string]bool{"vms": true, "deployed": false} {
 		t.Run(want, func(t *testing.T) {
 			m := newMixed(t)
@@ -183,6 +186,7 @@ func TestSources_RequestWaitsForViewOrRoute(t *testing.T) {
 }
 
 func TestSources_WaitingRequestSpillsWhenItsSourceIsLost(t *testing.T) {
+	t.Parallel()
 	m := newMixed(t)
 	m.publishRoute(true)
 	m.host.exited("deployed")
@@ -203,6 +207,7 @@ func TestSources_WaitingRequestSpillsWhenItsSourceIsLost(t *testing.T) {
 }
 
 func TestSources_NoRequestFailsDuringChanges(t *testing.T) {
+	t.Parallel()
 	m := newMixed(t)
 	release := make(chan struct{})
 	m.addresses["vms"] = m.backend(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -253,6 +258,7 @@ func TestSources_NoRequestFailsDuringChanges(t *testing.T) {
 }
 
 func TestSources_FailOverOnlyWhenAllAreLost(t *testing.T) {
+	t.Parallel()
 	eu, us := twoRegions(t)
 	weighted := func(r *region, podAddress string) {
 		m := &mixed{fixture: r.fixture, addresses: map[string]string{"vms": closedAddress(t), "pods": podAddress}}
@@ -278,6 +284,7 @@ func TestSources_FailOverOnlyWhenAllAreLost(t *testing.T) {
 }
 
 func TestSources_ProtocolAndHostName(t *testing.T) {
+	t.Parallel()
 	m := newMixed(t)
 	m.addresses["pods"] = "http://" + m.backend(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Host) }))
 	m.publishRoute(false)
@@ -293,6 +300,7 @@ func TestSources_ProtocolAndHostName(t *testing.T) {
 }
 
 func TestAliases_OnlyOnInternalListener(t *testing.T) {
+	t.Parallel()
 	m := newMixed(t, func(c *gateway.Config) { c.Listeners.Internal = "127.0.0.1:0" })
 	m.tables.publish(1, route("hello", 1))
 	const alias = "hello.books.svc.cluster.local"
@@ -309,6 +317,7 @@ func TestAliases_OnlyOnInternalListener(t *testing.T) {
 }
 
 func TestView_TakesShareFromFailedRevision(t *testing.T) {
+	t.Parallel()
 	m := newMixed(t)
 	canary := revision("hello", 2)
 	m.host.offer(instance{ID: "canary", Service: "hello", Revision: canary, Address: m.addresses["pods"]}, 4)

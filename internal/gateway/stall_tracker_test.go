@@ -6,6 +6,7 @@ import (
 )
 
 func TestStallTracker_AccumulatesUntilResponse(t *testing.T) {
+	t.Parallel()
 	start := time.Unix(1_700_000_000, 0)
 	at := func(seconds float64) time.Time { return start.Add(time.Duration(seconds * float64(time.Second))) }
 	var s stallTracker

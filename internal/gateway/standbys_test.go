@@ -14,6 +14,7 @@ import (
 )
 
 func TestStandbys_FollowHostsDuringAnOutage(t *testing.T) {
+	t.Parallel()
 	// The view has the primary a, and the standbys b and c. Each has its own host, and B succeeds b at another address.
 	id := func(name string) string {
 		return name + strings.Repeat(strings.ToLower(name), naming.InstanceIDLength-1)

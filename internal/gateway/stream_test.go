@@ -79,6 +79,7 @@ type endlessReader struct{}
 func (endlessReader) Read(p []byte) (int, error) { return len(p), nil }
 
 func TestStreaming_PreservesBodies(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 4, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		h := sha256.New()
@@ -112,6 +113,7 @@ func TestStreaming_PreservesBodies(t *testing.T) {
 }
 
 func TestStreaming_IsFullDuplex(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		rc := http.NewResponseController(w)
@@ -152,6 +154,7 @@ func TestStreaming_IsFullDuplex(t *testing.T) {
 }
 
 func TestStreaming_FlushesImmediately(t *testing.T) {
+	t.Parallel()
 	for name, head := range map[string]string{
 		"events":         "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n",
 		"unknown length": "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n",
@@ -202,6 +205,7 @@ func TestStreaming_FlushesImmediately(t *testing.T) {
 }
 
 func TestStreaming_EventStreamMayBeIdle(t *testing.T) {
+	t.Parallel()
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
 		r := newFixture(t)
 		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -220,6 +224,7 @@ func TestStreaming_EventStreamMayBeIdle(t *testing.T) {
 }
 
 func TestStreaming_UploadOutlivesFirstByteTimeout(t *testing.T) {
+	t.Parallel()
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
 		r := newFixture(t)
 		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -241,6 +246,7 @@ func TestStreaming_UploadOutlivesFirstByteTimeout(t *testing.T) {
 }
 
 func TestExpectContinue_IsForwarded(t *testing.T) {
+	t.Parallel()
 	var asked atomic.Int32
 	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -273,6 +279,7 @@ func TestExpectContinue_IsForwarded(t *testing.T) {
 }
 
 func TestExpectContinue_BodyIsSentAfterTimeout(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serveWithFallback(func(c net.Conn) {
 		if _, err := readRequest(bufio.NewReader(c)); err == nil {
@@ -287,6 +294,7 @@ func TestExpectContinue_BodyIsSentAfterTimeout(t *testing.T) {
 }
 
 func TestEarlyHints_AreForwarded(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		w.Header().Set("Link", "</style.css>")
@@ -306,6 +314,7 @@ func TestEarlyHints_AreForwarded(t *testing.T) {
 }
 
 func TestTrailers_AreForwardedBothWays(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		io.Copy(io.Discard, q.Body)
@@ -323,6 +332,7 @@ func TestTrailers_AreForwardedBothWays(t *testing.T) {
 }
 
 func TestStreaming_SlowReaderDoesNotBlockOthers(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 2, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		if q.URL.Path == "/big" {
@@ -382,6 +392,7 @@ func dialSocket(t *testing.T, r *fixture) *websocket.Conn {
 }
 
 func TestWebSocket_IsCountedUntilClosed(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 2, http.HandlerFunc(webSocketEcho))
 	c := dialSocket(t, r)
@@ -417,6 +428,7 @@ func TestWebSocket_IsCountedUntilClosed(t *testing.T) {
 
 // The instance sends the first message after the first-byte timeout has passed.
 func TestWebSocket_OutlivesFirstByteTimeout(t *testing.T) {
+	t.Parallel()
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
 		r := newFixture(t)
 		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -460,6 +472,7 @@ func TestWebSocket_OutlivesFirstByteTimeout(t *testing.T) {
 }
 
 func TestWebSocket_ClosesOnInstanceExitOrShutdown(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, func(c *gateway.Config) { c.Drain = 50 * time.Millisecond })
 	h := r.serve("hello", 2, http.HandlerFunc(webSocketEcho))
 	c := dialSocket(t, r)
@@ -480,6 +493,7 @@ func TestWebSocket_ClosesOnInstanceExitOrShutdown(t *testing.T) {
 }
 
 func TestUpgrade_RejectionIsForwarded(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		w.WriteHeader(http.StatusUpgradeRequired)
@@ -494,6 +508,7 @@ func TestUpgrade_RejectionIsForwarded(t *testing.T) {
 }
 
 func TestEarlyResponse_ReachesClient(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serveWithFallback(func(c net.Conn) {
 		br := bufio.NewReader(c)
@@ -520,6 +535,7 @@ func TestEarlyResponse_ReachesClient(t *testing.T) {
 
 // The instance neither reads the body nor closes the connection.
 func TestEarlyResponse_ReleasesPermit(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t)
 	r.serveWithFallback(func(c net.Conn) {
 		if _, err := http.ReadRequest(bufio.NewReader(c)); err != nil {

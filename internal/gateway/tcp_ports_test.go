@@ -13,6 +13,7 @@ import (
 )
 
 func TestTCPPort_IsRetriedAndEndsAtDrainTimeout(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, func(c *gateway.Config) { c.AllowTCPPort, c.Drain = func(int) bool { return true }, 50*time.Millisecond })
 	address := porttest.Free(t)
 	taken, err := net.Listen("tcp", address)

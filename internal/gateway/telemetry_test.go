@@ -25,6 +25,7 @@ func (l *logBuffer) entry(t *testing.T) (fields map[string]any) {
 }
 
 func TestAccessLog_IncludesClientAndTrace(t *testing.T) {
+	t.Parallel()
 	var log logBuffer
 	r := newFixture(t, logAccessTo(&log), trustLoopback)
 	r.serve("hello", 1, respondWith("ok"))
@@ -39,6 +40,7 @@ func TestAccessLog_IncludesClientAndTrace(t *testing.T) {
 }
 
 func TestMetrics_AreRemovedWithRevision(t *testing.T) {
+	t.Parallel()
 	const name = "fairlead_gateway_requests_total"
 	r := newFixture(t)
 	h := r.serve("hello", 1, respondWith("ok"))

@@ -6,6 +6,7 @@ import (
 )
 
 func TestUploadTimer_EnforcesMinimumRate(t *testing.T) {
+	t.Parallel()
 	type read struct {
 		n       int
 		elapsed time.Duration

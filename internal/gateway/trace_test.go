@@ -52,6 +52,7 @@ func traceParentOf(s sdktrace.ReadOnlySpan) string {
 }
 
 func TestTrace_HasSpanForEachWaitAndAttempt(t *testing.T) {
+	t.Parallel()
 	spans := tracetest.NewSpanRecorder()
 	r := newFixture(t, traceTo(spans))
 	var first atomic.Pointer[string]
@@ -91,6 +92,7 @@ func TestTrace_HasSpanForEachWaitAndAttempt(t *testing.T) {
 }
 
 func TestTrace_RecordsFailures(t *testing.T) {
+	t.Parallel()
 	for _, tc := range []struct{ method, host, want string }{
 		{"GET", "hello.localhost", "internal queue wait, client GET 500, server GET hello 500"},
 		{"BREW", "other.localhost", "server _OTHER"},
@@ -106,6 +108,7 @@ func TestTrace_RecordsFailures(t *testing.T) {
 }
 
 func TestTrace_ReplacesInvalidParent(t *testing.T) {
+	t.Parallel()
 	var log logBuffer
 	spans := tracetest.NewSpanRecorder()
 	r := newFixture(t, traceTo(spans), logAccessTo(&log))
@@ -121,6 +124,7 @@ func TestTrace_ReplacesInvalidParent(t *testing.T) {
 }
 
 func TestTrace_ClientCannotExceedLimit(t *testing.T) {
+	t.Parallel()
 	spans := tracetest.NewSpanRecorder()
 	r := newFixture(t, traceTo(spans), func(c *gateway.Config) { c.TraceLimit = 1 })
 	r.serve("hello", 1, http.HandlerFunc(echoTraceContext))
@@ -154,6 +158,7 @@ func TestTrace_ClientCannotExceedLimit(t *testing.T) {
 }
 
 func TestTrace_CrossesRegions(t *testing.T) {
+	t.Parallel()
 	spans := tracetest.NewSpanRecorder()
 	eu, us := twoRegions(t, traceTo(spans))
 	us.serve("hello", 1, http.HandlerFunc(echoTraceContext))

@@ -10,6 +10,7 @@ import (
 )
 
 func TestTunnel_HalfClosedLastsWhileDataFlows(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const limit, messages = time.Minute, 100
 		near, far := net.Pipe()

@@ -71,6 +71,7 @@ func (r *fixture) awaitResponseFrom(name string) {
 }
 
 func TestAbandonedRequest_FailsUnresponsiveInstance(t *testing.T) {
+	t.Parallel()
 	for name, request := range map[string]string{
 		"without a body":        hangRequest,
 		"with a small body":     "POST /hang HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 5\r\n\r\nhello",
@@ -95,6 +96,7 @@ func TestAbandonedRequest_FailsUnresponsiveInstance(t *testing.T) {
 }
 
 func TestAbandonedRequest_DoesNotFailSlowInstance(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		after   time.Duration
 		request string
@@ -127,6 +129,7 @@ func TestAbandonedRequest_DoesNotFailSlowInstance(t *testing.T) {
 }
 
 func TestAbandonedRequest_HTTP2ControlFramesAreNoAnswer(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, func(c *gateway.Config) { c.AbandonedAfter = abandonAfter })
 	a := &hangingBackend{in: make(chan struct{})}
 	r.serveAt(r.dualBackend(a), "http2", 1)
@@ -158,6 +161,7 @@ func droppingAddress(t *testing.T) string {
 }
 
 func TestAbandonedRequest_FailsInstanceThatAcceptsNoConnection(t *testing.T) {
+	t.Parallel()
 	r := newFixture(t, func(c *gateway.Config) { c.AbandonedAfter = abandonAfter })
 	w := r.startReporting(sameAddress)
 	r.serveAt(droppingAddress(t), "http", 1)

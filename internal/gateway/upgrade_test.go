@@ -12,6 +12,7 @@ import (
 
 // An incomplete upgrade returns 504 and frees its credit, on new and reused connections.
 func TestUpgrade_TimesOutWithoutResponse(t *testing.T) {
+	t.Parallel()
 	for name, reply := range map[string]string{
 		"nothing":              "",
 		"only early hints":     strings.Repeat("HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n", 3),

@@ -101,6 +101,7 @@ func (r *fixture) countResponses(n int) map[string]int {
 
 // The gateway has restarted while the host's process is down.
 func TestViews_StandInForHostsUntilOneConnects(t *testing.T) {
+	t.Parallel()
 	source := &fakeViews{}
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	r.tables.publish(1, route("hello", 1))
@@ -141,6 +142,7 @@ func TestViews_StandInForHostsUntilOneConnects(t *testing.T) {
 
 // The machine has rejoined under another name, while the service got no request that could have been refused.
 func TestViews_ReusedAddressSuspendsADisconnectedHostsInstance(t *testing.T) {
+	t.Parallel()
 	for _, informant := range []string{"host", "view"} {
 		source := &fakeViews{}
 		r := newFixture(t, func(c *gateway.Config) { c.Views = source })
@@ -166,6 +168,7 @@ func TestViews_ReusedAddressSuspendsADisconnectedHostsInstance(t *testing.T) {
 }
 
 func TestViews_ControlEligibilityAndWeight(t *testing.T) {
+	t.Parallel()
 	source := &fakeViews{cached: []*view.Service{weightedView(1, map[string]int{"a": 0, "b": 1000})}} // cached before startup
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	h := r.host("h1")
@@ -200,6 +203,7 @@ func TestViews_ControlEligibilityAndWeight(t *testing.T) {
 }
 
 func TestViews_ControlZonePreference(t *testing.T) {
+	t.Parallel()
 	source := &fakeViews{}
 	r := newFixture(t, func(c *gateway.Config) { c.Views, c.Zone = source, "x" })
 	h := r.host("h1")
@@ -227,6 +231,7 @@ func TestViews_ControlZonePreference(t *testing.T) {
 }
 
 func TestViews_CannotOverrideRouteTable(t *testing.T) {
+	t.Parallel()
 	source := &fakeViews{}
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	h := r.host("h1")
@@ -241,6 +246,7 @@ func TestViews_CannotOverrideRouteTable(t *testing.T) {
 }
 
 func TestViews_SubscriptionsFollowRouteTable(t *testing.T) {
+	t.Parallel()
 	source := &fakeViews{}
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	r.tables.publish(1, route("a", 1), routing.Route{Service: "gone", Deleted: true})
@@ -256,6 +262,7 @@ func TestViews_SubscriptionsFollowRouteTable(t *testing.T) {
 }
 
 func TestFailOpen_WhenEligibleInstanceIsNotOffered(t *testing.T) {
+	t.Parallel()
 	source := &fakeViews{cached: []*view.Service{weightedView(1, map[string]int{"a": 0, "b": 1000})}}
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	h := r.host("h1")
@@ -272,6 +279,7 @@ func TestFailOpen_WhenEligibleInstanceIsNotOffered(t *testing.T) {
 }
 
 func TestFailOpen_WhenEligibleInstanceHasNoCredits(t *testing.T) {
+	t.Parallel()
 	source := &fakeViews{cached: []*view.Service{weightedView(1, map[string]int{"a": 0, "b": 1000})}}
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	h := r.host("h1")
@@ -285,6 +293,7 @@ func TestFailOpen_WhenEligibleInstanceHasNoCredits(t *testing.T) {
 }
 
 func TestGateway_RejectsTCPService(t *testing.T) {
+	t.Parallel()
 	source := &fakeViews{}
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	h := r.host("h1")
@@ -304,6 +313,7 @@ func TestGateway_RejectsTCPService(t *testing.T) {
 }
 
 func TestSignal_ReportsReplacedAndUnreadyInstances(t *testing.T) {
+	t.Parallel()
 	source, began := &fakeViews{}, time.Now()
 	r := newFixture(t, func(c *gateway.Config) { c.Views = source })
 	r.tables.publish(1, route("hello", 1))
@@ -353,6 +363,7 @@ func TestSignal_ReportsReplacedAndUnreadyInstances(t *testing.T) {
 }
 
 func TestStop_AcceptsDNSClientsAfterAnnouncingIt(t *testing.T) {
+	t.Parallel()
 	source, announced := &fakeViews{}, make(chan time.Time, 1)
 	const delay = 300 * time.Millisecond // the drain time limits it
 	r := newFixture(t, func(c *gateway.Config) {

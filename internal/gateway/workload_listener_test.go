@@ -127,6 +127,7 @@ func greeter(greeting string) func(net.Conn) {
 }
 
 func TestWorkloads_OnlyAllowedCallersAreServed(t *testing.T) {
+	t.Parallel()
 	w := newWorkloads(t)
 	r, _, _ := w.start(view.HTTP)
 	h := r.host("h1")
@@ -163,6 +164,7 @@ func TestWorkloads_OnlyAllowedCallersAreServed(t *testing.T) {
 }
 
 func TestWorkloads_RequestWaitsForAnInstance(t *testing.T) {
+	t.Parallel()
 	for _, protocol := range []view.Protocol{view.HTTP, view.HTTP2} {
 		t.Run(string(protocol), func(t *testing.T) {
 			w := newWorkloads(t)
@@ -188,6 +190,7 @@ func TestWorkloads_RequestWaitsForAnInstance(t *testing.T) {
 }
 
 func TestWorkloads_ConnectionOutlivesTheWakeUp(t *testing.T) {
+	t.Parallel()
 	w := newWorkloads(t)
 	r, _, v := w.start(view.TCP)
 	d, h := w.dispatcher(v), r.host("h1")
@@ -222,6 +225,7 @@ func TestWorkloads_ConnectionOutlivesTheWakeUp(t *testing.T) {
 }
 
 func TestWorkloads_OpenConnectionsAreCheckedAgain(t *testing.T) {
+	t.Parallel()
 	for _, change := range []string{"policy", "revocation", "retired root"} {
 		t.Run(change, func(t *testing.T) {
 			w := newWorkloads(t)
@@ -247,6 +251,7 @@ func TestWorkloads_OpenConnectionsAreCheckedAgain(t *testing.T) {
 }
 
 func TestDispatcher_GatewayIdentityIsOnlyForActivators(t *testing.T) {
+	t.Parallel()
 	w := newWorkloads(t)
 	for id, c := range map[string]struct {
 		server string
@@ -266,6 +271,7 @@ func TestDispatcher_GatewayIdentityIsOnlyForActivators(t *testing.T) {
 }
 
 func TestFailover_CarriesTCP(t *testing.T) {
+	t.Parallel()
 	w := newWorkloads(t)
 	eu, us := twoRegions(t, w.configure, func(c *gateway.Config) { c.Drain = 100 * time.Millisecond })
 	publish := func(r *region, admitPercent int) {
