@@ -91,6 +91,10 @@ type Attributes struct {
 	Rules string `json:"rules,omitempty"`
 	// SessionAffinity is set if a cookie keeps the requests of a session on one instance.
 	SessionAffinity bool `json:"sessionAffinity,omitempty"`
+	// Compression is set if gateways compress responses.
+	Compression bool `json:"compression,omitempty"`
+	// StreamRequests is set if proxies forward request bodies as they arrive.
+	StreamRequests bool `json:"streamRequests,omitempty"`
 	// Application is the application in which the service is deployed, if any. Only a deployed template sets it.
 	Application string `json:"application,omitempty"`
 	// Claimant is set if the name went to whoever asked first, because the service is not deployed and lists no sources.

@@ -36,6 +36,8 @@ type attempt struct {
 	responded    bool      // the final response header arrived
 	refused      bool      // the instance refused the connection, or the region the request
 	released     bool      // the credit has been released
+	openEnded    bool      // the response is a stream that ends only when someone cancels it
+	closed       bool
 }
 
 // runAttempt sends the request to its assigned instance and reports whether to retry it.
@@ -43,6 +45,7 @@ func (x *exchange) runAttempt() (retry bool) {
 	a := &attempt{exchange: x, backend: x.entry.inst.UserData.(*backend), start: time.Now()}
 	x.g.router.active.begin(a.backend)
 	defer x.g.router.active.end(a.backend)
+	defer a.limit()()
 	defer a.close()
 	if x.entry.Avoid = a.backend.inst; x.tunnel != nil {
 		return !a.connect() && x.allowRetry()
@@ -58,7 +61,6 @@ func (x *exchange) runAttempt() (retry bool) {
 	if x.crossing != nil {
 		a.call.ConnectTimeout = crossregion.Timeout
 	}
-	defer a.limit()()
 	err := a.roundTrip()
 	x.watchdog.clear(instanceTimeout)
 	a.refused = a.call.Delivery() == upstream.Unreachable && errors.Is(err, syscall.ECONNREFUSED)
@@ -76,11 +78,38 @@ func (a *attempt) limit() (release func()) {
 	return release
 }
 
-// close ends the request at the instance, and only then frees the credit.
+// close ends the request at the instance, and only then frees the credit. A program does not stop work just because
+// its client has left, so the credit may stay in use after close has returned. Further calls do nothing.
 func (a *attempt) close() {
+	if a.closed {
+		return
+	}
+	a.closed = true
+	deadline := a.start.Add(a.exchange.svc.firstByteTimeout())
+	if a.openEnded || !a.call.Working() || !a.isLimited() || time.Until(deadline) <= 0 {
+		a.release()
+		return
+	}
+	go func() {
+		// Some servers close a connection as soon as the client does, but let its handler run on. So a limit
+		// that the user chose holds only if they cannot tell.
+		a.call.AwaitInstance(deadline, a.backend.queue.attributes().Concurrency == 0)
+		a.release()
+	}()
+}
+
+// isLimited reports whether the attempt counts toward a limit on its instance's requests.
+func (a *attempt) isLimited() bool {
+	if a.backend == nil || a.toActivator() { // the next gateway counts it
+		return false
+	}
+	return !a.exchange.g.forCaller || a.backend.queue.attributes().Concurrency > 0
+}
+
+func (a *attempt) release() {
 	a.call.Close()
 	a.releaseCredit()
-	if a.upgrading {
+	if a.upgrading && a.backend != nil {
 		a.backend.endUpgrade()
 	}
 }
@@ -126,9 +155,6 @@ func (a *attempt) selectProtocol() bool {
 func (a *attempt) roundTrip() error {
 	x, b := a.exchange, a.backend
 	a.readsBefore, a.responsesBefore = b.pool.Reads(), b.queue.responses.Load()
-	a.call.VerifyIdle = !x.idempotent() || x.body.stream != nil || x.failures.total() > 0
-	a.call.Simple = x.body.stream == nil && x.info.upgrade == "" && len(x.body.buffered) <= upstream.MaxSimpleBody
-	a.call.OnInterim = x.interim.forward
 	var req http.Request
 	a.buildRequest(&req)
 	x.watchdog.set(instanceTimeout, x.deadline)
@@ -150,9 +176,7 @@ func (a *attempt) roundTrip() error {
 
 // handleResponse validates a response and sends it to the client.
 func (a *attempt) handleResponse(resp *http.Response) error {
-	switch err := checkResponseHeaders(resp.Header); {
-	case err != nil:
-		return fmt.Errorf("%w: %w", upstream.ErrMalformed, err)
+	switch {
 	case resp.StatusCode == http.StatusSwitchingProtocols:
 		return a.switchProtocols(resp)
 	case resp.StatusCode < http.StatusOK || resp.StatusCode > 999:

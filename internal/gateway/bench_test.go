@@ -8,8 +8,11 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"net/url"
+	"strconv"
 	"sync"
+	"syscall"
 	"testing"
+	"time"
 )
 
 // staticBackend sends a fixed response at minimal cost, so that benchmarks measure the proxy.
@@ -35,9 +38,13 @@ func staticBackend(c net.Conn) {
 // load sends b.N requests over conns connections with minimal overhead.
 func load(b *testing.B, addr, host string, conns int) {
 	b.Helper()
-	request := []byte("GET /hello HTTP/1.1\r\nHost: " + host + "\r\nUser-Agent: bench\r\nAccept: */*\r\n\r\n")
+	request := []byte("GET /hello HTTP/1.1\r\nHost: " + host + "\r\n" +
+		"User-Agent: Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/140.0.0.0 Safari/537.36\r\n" +
+		"Accept: text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8\r\nAccept-Language: en-US,en;q=0.9\r\n" +
+		"Accept-Encoding: gzip, deflate, br\r\nCookie: session=4f2a9c1e8b7d6a5f; theme=dark\r\n\r\n")
 	var wg sync.WaitGroup
 	b.ResetTimer()
+	before := cpuTime()
 	for i := range conns {
 		n := b.N / conns
 		if i < b.N%conns {
@@ -66,7 +73,14 @@ func load(b *testing.B, addr, host string, conns int) {
 	}
 	wg.Wait()
 	b.StopTimer()
+	b.ReportMetric(float64(cpuTime()-before)/float64(b.N), "cpu-ns/op") // with the client and the back end
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "req/s")
+}
+
+func cpuTime() time.Duration {
+	var usage syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
 // readFast reads a response with a 13-byte body.
@@ -77,7 +91,7 @@ func readFast(br *bufio.Reader) (status int, err error) {
 			return 0, err
 		}
 		if i == 0 {
-			fmt.Sscanf(string(line[9:12]), "%d", &status)
+			status, _ = strconv.Atoi(string(line[9:12]))
 		}
 		if len(line) <= 2 {
 			_, err = br.Discard(13)

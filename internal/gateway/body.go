@@ -1,7 +1,7 @@
 package gateway
 
 import (
-	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -9,8 +9,12 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"strings"
+	"sync"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
+	"github.com/fairlead-platform/fairlead/internal/gateway/spool"
+	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 )
 
 var (
@@ -18,48 +22,66 @@ var (
 	errBodyTooLarge = errors.New("the request body exceeds its route's limit")
 )
 
-// requestBody supplies a request's body to each attempt. A small body of known length is read before
-// an instance is assigned, and any other is streamed.
+// requestBody supplies a request's body to each attempt. Any number of them can send one that is whole.
 type requestBody struct {
-	x        *exchange
-	buffered []byte
-	stream   *uploadStream
+	x      *exchange
+	inline []byte
+	upload *upload // nil unless the body is read in the background
+	// whole is set if all of the body, with length bytes, was received before the first attempt.
+	whole  bool
+	length int64
+}
 
-	// The remaining fields apply to streams.
+// upload reads a body into a pipe on its own goroutine, so that an attempt can end while the client is idle and the
+// next one loses no data.
+type upload struct {
+	x      *exchange
+	source io.Reader
+	pipe   *spool.Pipe
+
 	awaitsContinue bool          // the client sends the body after 100 Continue
 	requestTimeout time.Duration // restarts whenever the upload progresses
 	connection     []string      // the client's Connection header
 	trailer        http.Header   // the declared trailers; nil if there can be none
+	finalTrailer   http.Header   // those that were received; set before the pipe ends
+
+	starting sync.Once
+	running  sync.WaitGroup
 }
 
-// prepare buffers the body or starts to stream it. It returns uploadTimeout or errBadBody on failure.
+// prepare receives the body or starts to stream it. On failure, it returns the cause for [exchange.failCanceled].
 func (b *requestBody) prepare() error {
 	x, r := b.x, b.x.r
 	if r.ContentLength == 0 {
 		return nil
 	}
-	b.awaitsContinue = strings.EqualFold(r.Header.Get("Expect"), "100-continue")
-	if r.ContentLength > 0 && r.ContentLength <= uploadBufferSize && !b.awaitsContinue && r.Trailer == nil {
-		return b.buffer()
+	facts := uploadFacts{
+		length: r.ContentLength, contentType: r.Header.Get("Content-Type"), hasTrailer: r.Trailer != nil,
+		fastClient: x.g.forCaller, relayed: x.crossing != nil, awaitsContinue: httpserver.ExpectsContinue(r),
+		service: x.svc.attributes(),
 	}
-	_ = http.NewResponseController(x.w).EnableFullDuplex() // supported by both HTTP versions
-	b.requestTimeout, b.connection = x.firstByteTimeout(), r.Header["Connection"]
-	if r.Trailer != nil || len(r.TransferEncoding) > 0 {
-		b.trailer = http.Header{}
-		b.copyTrailers(b.trailer)
+	mode := facts.mode()
+	switch mode {
+	case inlineUpload:
+		return b.readInline()
+	case streamedUpload:
+		b.upload = x.newUpload(spool.Unbudgeted, facts.awaitsContinue)
+		if !facts.awaitsContinue { // otherwise the instance may refuse the body
+			b.upload.start()
+		}
+		return nil
 	}
-	source := r.Body
-	if p := x.bodyLimit; p != nil {
-		source = http.MaxBytesReader(nil, source, p.MaxBodyBytes)
+	b.upload = x.newUpload(maxBufferedRequest, facts.awaitsContinue)
+	delete(r.Header, "Expect")
+	b.upload.start()
+	if err := b.upload.await(mode); err != nil {
+		return err
 	}
-	b.stream = newUploadStream(source, x.g.cfg.BodyTimeout, b)
-	if !b.awaitsContinue {
-		b.stream.Start()
-	}
+	b.length, b.whole = b.upload.pipe.Written()
 	return nil
 }
 
-func (b *requestBody) buffer() error {
+func (b *requestBody) readInline() error {
 	x := b.x
 	limit := x.g.cfg.BodyTimeout + timeAtMinUploadRate(x.r.ContentLength)
 	rc := http.NewResponseController(x.w)
@@ -71,90 +93,167 @@ func (b *requestBody) buffer() error {
 		return errBadBody
 	}
 	_ = rc.SetReadDeadline(time.Time{})
-	b.buffered = data
+	b.inline = data
+	b.length = int64(len(data))
+	b.whole = true
 	return nil
 }
 
-// Starting asks a waiting client for the body, before the stream's first read.
-func (b *requestBody) Starting() {
-	if b.awaitsContinue {
-		b.x.interim.sendContinue()
+// newUpload returns an upload that holds up to limit bytes of the request's body.
+func (x *exchange) newUpload(limit int64, awaitsContinue bool) *upload {
+	r := x.r
+	u := &upload{
+		x: x, source: r.Body, pipe: x.g.buffers.NewReplayPipe(limit),
+		awaitsContinue: awaitsContinue, requestTimeout: x.firstByteTimeout(), connection: r.Header["Connection"],
+	}
+	if r.Trailer != nil || len(r.TransferEncoding) > 0 {
+		u.trailer = http.Header{}
+		u.copyTrailers(u.trailer)
+	}
+	if p := x.bodyLimit; p != nil {
+		u.source = http.MaxBytesReader(nil, r.Body, p.MaxBodyBytes)
+	}
+	return u
+}
+
+func (u *upload) start() {
+	u.starting.Do(func() { u.running.Go(u.run) })
+}
+
+func (u *upload) run() {
+	if u.awaitsContinue {
+		u.x.interim.sendContinue()
+	}
+	buffer := takeCopyBuffer(u.x.r.ContentLength)
+	defer buffer.release()
+	timer := uploadTimer{timeout: u.x.g.cfg.BodyTimeout}
+	for {
+		start := time.Now()
+		u.x.watchdog.set(uploadTimeout, start.Add(timer.nextReadTimeout()))
+		n, err := u.source.Read(buffer.space)
+		timer.record(n, time.Since(start))
+		u.received(err)
+		if err == io.EOF && u.x.r.Trailer != nil {
+			u.finalTrailer = http.Header{}
+			u.copyTrailers(u.finalTrailer)
+		}
+		if u.pipe.Append(buffer.space[:n], err) != nil || err != nil {
+			return
+		}
 	}
 }
 
-// Reading limits the wait for the client, before each read.
-func (b *requestBody) Reading(deadline time.Time) { b.x.watchdog.set(uploadTimeout, deadline) }
-
-// Received keeps upload time from counting against the instance, and cancels a failed upload. It is
-// called after each read, before the attempt gets the result.
-func (b *requestBody) Received(err error) {
-	d := &b.x.watchdog
-	d.postpone(instanceTimeout, time.Now().Add(b.requestTimeout))
+// received keeps upload time from counting against the instance, and cancels a failed upload. It is
+// called after each read, before an attempt gets the result.
+func (u *upload) received(err error) {
+	d := &u.x.watchdog
+	d.postpone(instanceTimeout, time.Now().Add(u.requestTimeout))
 	d.clear(uploadTimeout)
 	if err == nil || err == io.EOF {
 		return
 	}
 	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
 		d.cancel(errBodyTooLarge)
-	} else if _, network := errors.AsType[net.Error](err); network || errors.Is(err, io.ErrUnexpectedEOF) || b.x.r.ProtoMajor == 2 {
+	} else if _, network := errors.AsType[net.Error](err); network || errors.Is(err, io.ErrUnexpectedEOF) || u.x.r.ProtoMajor == 2 {
 		d.cancel(nil) // the connection or stream is gone
 	} else {
 		d.cancel(fmt.Errorf("%w: %w", errBadBody, err))
 	}
 }
 
-func (b *requestBody) copyTrailers(dst http.Header) {
-	for name, values := range b.x.r.Trailer {
-		if allowedTrailer(name, b.connection) && !namesField(b.x.vouched, name) {
+// await waits until the body has ended, has filled its pipe or has turned out to be a stream.
+func (u *upload) await(mode uploadMode) error {
+	var probe <-chan time.Time
+	if mode == probedUpload {
+		probe = time.After(streamProbeTime)
+	}
+	for {
+		select {
+		case <-u.pipe.Settled():
+			return context.Cause(u.x.ctx)
+		case <-u.x.ctx.Done():
+			return context.Cause(u.x.ctx)
+		case <-probe:
+			if n, _ := u.pipe.Written(); n < streamProbeBytes {
+				u.pipe.SetLimit(spool.Unbudgeted)
+				return nil
+			}
+		}
+	}
+}
+
+func (u *upload) copyTrailers(dst http.Header) {
+	for name, values := range u.x.r.Trailer {
+		if allowedTrailer(name, u.connection) && !namesField(u.x.vouched, name) {
 			dst[name] = values
 		}
 	}
 }
 
+// uploadReader is one attempt's reader of an upload.
+type uploadReader struct {
+	io.ReadCloser
+	upload  *upload
+	trailer http.Header // filled in at the end of the body; may be nil
+}
+
+func (r *uploadReader) Read(p []byte) (int, error) {
+	r.upload.start()
+	n, err := r.ReadCloser.Read(p)
+	if err == io.EOF && r.trailer != nil {
+		maps.Copy(r.trailer, r.upload.finalTrailer)
+	}
+	return n, err
+}
+
 var chunked = []string{"chunked"}
 
-// attach sets the body of an attempt's request.
+// attach sets the body of an attempt's request. A whole one has a length, without which many programs read nothing.
 func (b *requestBody) attach(out *http.Request) {
-	out.ContentLength = b.x.r.ContentLength
+	u := b.upload
+	if u == nil {
+		if out.ContentLength = b.length; b.length > 0 {
+			out.Body = upstream.NewInlineBody(b.inline)
+		}
+		return
+	}
 	switch {
-	case b.buffered != nil:
-		// net/http recognizes this type, and sends it in one write with the header.
-		out.Body = io.NopCloser(bytes.NewReader(b.buffered))
-	case b.trailer != nil:
-		trailer := maps.Clone(b.trailer)
-		out.ContentLength, out.Trailer = -1, trailer
-		out.Body = b.stream.Open(func() { b.copyTrailers(trailer) })
-	case b.stream != nil:
-		out.Body = b.stream.Open(nil)
+	case b.whole && len(u.finalTrailer) == 0:
+		out.ContentLength = b.length
+	case u.trailer != nil:
+		out.ContentLength = -1
+		out.Trailer = maps.Clone(u.trailer)
+	default:
+		out.ContentLength = b.x.r.ContentLength
 	}
 	if out.ContentLength < 0 {
 		out.TransferEncoding = chunked
 	}
+	if out.ContentLength != 0 {
+		out.Body = &uploadReader{u.pipe.Open(), u, out.Trailer}
+	}
 }
 
 // rewind prepares for another attempt, and reports whether the body can be sent again.
-func (b *requestBody) rewind() bool { return b.stream == nil || b.stream.Rewind() }
+func (b *requestBody) rewind() bool { return b.upload == nil || b.upload.pipe.Rewind() }
 
 // complete reports whether the whole body has been received.
 func (b *requestBody) complete() bool {
-	return b.x.r.ContentLength == 0 || b.buffered != nil || b.stream != nil && b.stream.Complete()
+	if b.whole || b.upload == nil {
+		return b.whole || b.x.r.ContentLength == 0
+	}
+	_, complete := b.upload.pipe.Written()
+	return complete
 }
 
-// endsConnection reports whether what follows on an HTTP/1 connection must not be parsed as a
-// request.
-func (b *requestBody) endsConnection() bool {
-	return ambiguousFraming(b.x.r) || b.x.r.ProtoMajor == 1 && !b.complete()
-}
-
-// stop ends all reading from the client.
+// stop ends all reading from the client, and frees the body.
 func (b *requestBody) stop() {
 	if !b.complete() {
 		_ = http.NewResponseController(b.x.w).SetReadDeadline(longAgo)
-		if c, ok := http1Conn(b.x.r); ok && !b.x.result.aborted {
-			c.uploading.Store(true)
-		}
 	}
-	if b.stream != nil {
-		b.stream.Stop()
+	if u := b.upload; u != nil {
+		u.starting.Do(func() {})
+		u.pipe.Close()
+		u.running.Wait()
 	}
 }

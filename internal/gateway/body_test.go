@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 const chunkedPost = "POST / HTTP/1.1\r\nHost: hello.localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -74,7 +76,7 @@ func TestMalformedBody_Returns400AndFreesCredit(t *testing.T) {
 	for name, bad := range badBodies {
 		for _, moment := range []string{"with the headers", "after a chunk", "after 100 Continue"} {
 			t.Run(name+" "+moment, func(t *testing.T) {
-				r := newFixture(t)
+				r := newFixture(t, withAttributes(view.Attributes{StreamRequests: moment == "after a chunk"}))
 				seen := make(chan struct{}, 1)
 				r.serveRaw(1, func(c net.Conn) {
 					br := bufio.NewReader(c)
@@ -118,7 +120,7 @@ func TestMalformedBody_Returns400AndFreesCredit(t *testing.T) {
 
 func TestMalformedBody_Returns400WhileQueued(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t)
+	r := newFixture(t, streamRequests)
 	g := newGate()
 	r.serve("hello", 1, g)
 	first := r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/", nil))
@@ -136,7 +138,7 @@ func TestMalformedBody_Returns400WhileQueued(t *testing.T) {
 
 func TestMalformedBody_AbortsStartedResponse(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t)
+	r := newFixture(t, streamRequests)
 	r.serveRaw(1, func(c net.Conn) {
 		if _, err := http.ReadRequest(bufio.NewReader(c)); err == nil {
 			fmt.Fprint(c, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf")
@@ -223,7 +225,7 @@ func TestRequestBody_RemainderIsNotParsedAsRequest(t *testing.T) {
 		"sent with the headers": {"POST / HTTP/1.1\r\nHost: hello.localhost\r\nContent-Length: 100000\r\n\r\n" + inside, inside},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newFixture(t)
+			r := newFixture(t, streamRequests)
 			var smuggled atomic.Int32
 			r.serveRaw(5, func(c net.Conn) {
 				br := bufio.NewReader(c)

@@ -2,12 +2,10 @@ package gateway
 
 import (
 	"context"
-	"io"
 	"net"
 	"net/http"
 	"runtime"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -15,9 +13,7 @@ import (
 // clientConn is a client's socket, beneath any TLS or PROXY protocol layer.
 type clientConn struct {
 	*net.TCPConn
-	// uploading is set if the response ended before the request body did.
-	uploading atomic.Bool
-	streams   atomic.Int32 // HTTP/2 requests in progress
+	streams atomic.Int32 // HTTP/2 requests in progress
 	// These are set only by a ConnServer.
 	handler http.Handler
 	onClose func()
@@ -38,20 +34,14 @@ func (c *clientConn) Write(p []byte) (int, error) {
 	return c.TCPConn.Write(p)
 }
 
-// Close first discards an unfinished upload, for up to lingerTimeout. Closing a socket with unread
-// data sends a reset, which can destroy the response before the client reads it.
 func (c *clientConn) Close() error {
 	if c.onClose != nil {
 		defer c.onClose()
 	}
-	if c.uploading.Swap(false) && c.CloseWrite() == nil && c.SetReadDeadline(time.Now().Add(lingerTimeout)) == nil {
-		_, _ = io.Copy(io.Discard, c.TCPConn)
-	}
 	return c.TCPConn.Close()
 }
 
-// closed reports whether either side has closed the connection. net/http detects this only after it
-// has read all input.
+// closed reports whether either side has closed the connection, even if there is unread input.
 func (c *clientConn) closed() (closed bool) {
 	raw, err := c.SyscallConn()
 	if err != nil {

@@ -110,7 +110,7 @@ type Config struct {
 	Zone string
 	// BodyTimeout is the longest allowed pause in a request body. It is also the grace period before
 	// the minimum upload rate applies. Neither limit applies once the response starts. The default is
-	// 20s.
+	// 60s.
 	BodyTimeout time.Duration
 	// TrustedProxies lists the networks whose forwarding headers are accepted.
 	TrustedProxies TrustedProxies
@@ -149,7 +149,7 @@ func (c *Config) validateAndSetDefaults() error {
 }
 
 // DefaultBodyTimeout is the default for [Config.BodyTimeout].
-const DefaultBodyTimeout = 20 * time.Second
+const DefaultBodyTimeout = 60 * time.Second
 
 // DefaultMaxUpgrades is the default for [Config.MaxUpgrades].
 const DefaultMaxUpgrades = 1000
@@ -165,11 +165,10 @@ const (
 // Limits for each request.
 const (
 	maxHeaderBytes      = 64 << 10
-	copyBufferSize      = 32 << 10 // bytes
-	max1xxBytes         = 1 << 20  // of all informational responses together
-	defaultRetries      = 2        // excluding attempts that sent nothing
-	maxUnsentAttempts   = 64       // high, because many instances can exit at once
-	maxFailedHandshakes = 16       // lower, because each costs CPU time on both sides
+	max1xxBytes         = 1 << 20 // of all informational responses together
+	defaultRetries      = 2       // excluding attempts that sent nothing
+	maxUnsentAttempts   = 64      // high, because many instances can exit at once
+	maxFailedHandshakes = 16      // lower, because each costs CPU time on both sides
 )
 
 const (
@@ -177,7 +176,7 @@ const (
 	replacementWait      = 5 * time.Second        // for a second instance, before a retry goes to the last one
 	headerTimeout        = 10 * time.Second
 	clientIdleTimeout    = 2 * time.Minute
-	lingerTimeout        = 5 * time.Second // for discarding a client's input before closing
-	disconnectInterval   = time.Second     // between checks of a client's socket
 	metricsPruneInterval = 15 * time.Second
+	// The time between checks of a client's socket grows with the age of its request.
+	minDisconnectInterval, maxDisconnectInterval = 100 * time.Millisecond, time.Second
 )

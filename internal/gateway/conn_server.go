@@ -8,39 +8,34 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 )
 
 // ConnServer serves HTTP/1.1 and HTTP/2 on connections that were accepted elsewhere, each with its own
 // handler. It does not close idle connections, because a client's next request could cross the close.
 type ConnServer struct {
-	server   *http.Server
-	conns    chan net.Conn
-	closed   chan struct{}
+	server   *httpserver.Server
 	draining atomic.Bool
 }
 
 // NewConnServer returns a running server. Call Close to stop it.
 func NewConnServer(log *slog.Logger) *ConnServer {
-	s := &ConnServer{conns: make(chan net.Conn), closed: make(chan struct{})}
-	s.server = newHTTPServer(log, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s := &ConnServer{}
+	cfg := serverConfig(log, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.draining.Load() {
 			w.Header().Set("Connection", "close") // in HTTP/2, this sends GOAWAY
 		}
 		r.Context().Value(clientConnKey{}).(*clientConn).handler.ServeHTTP(w, r)
 	}))
-	s.server.ReadHeaderTimeout, s.server.IdleTimeout = 0, 0
-	go func() { _ = s.server.Serve(connListener{s, sync.OnceFunc(func() { close(s.closed) })}) }() // it fails only on shutdown
+	cfg.HeaderTimeout, cfg.IdleTimeout = 0, 0
+	s.server = httpserver.New(cfg)
 	return s
 }
 
 // Serve serves conn in the background, and calls done when it is closed.
 func (s *ConnServer) Serve(conn *net.TCPConn, h http.Handler, done func()) {
-	c := &clientConn{TCPConn: conn, handler: h, onClose: sync.OnceFunc(done)}
-	select {
-	case s.conns <- c:
-	case <-s.closed:
-		c.Close()
-	}
+	s.server.ServeConn(context.Background(), &clientConn{TCPConn: conn, handler: h, onClose: sync.OnceFunc(done)})
 }
 
 // idleGrace is how long a draining server waits for a request with which to tell a client to reconnect.
@@ -55,25 +50,4 @@ func (s *ConnServer) Drain(ctx context.Context) {
 }
 
 // Close closes all connections, except for upgraded ones.
-func (s *ConnServer) Close() { _ = s.server.Close() } // its listener cannot fail
-
-type connListener struct {
-	*ConnServer
-	close func()
-}
-
-func (l connListener) Accept() (net.Conn, error) {
-	select {
-	case c := <-l.conns:
-		return c, nil
-	case <-l.closed:
-		return nil, net.ErrClosed
-	}
-}
-
-func (l connListener) Close() error {
-	l.close()
-	return nil
-}
-
-func (connListener) Addr() net.Addr { return &net.TCPAddr{} }
+func (s *ConnServer) Close() { s.server.Close() }

@@ -34,7 +34,7 @@ func TestExpectContinue_BodyIsSentOnce(t *testing.T) {
 		{name: "late after early hints", body: smuggled, early: hints, late: proceed},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			r := newFixture(t)
+			r := newFixture(t, streamRequests)
 			r.serveRaw(1, func(c net.Conn) {
 				br := bufio.NewReader(c)
 				for {

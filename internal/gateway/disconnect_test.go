@@ -47,7 +47,6 @@ func TestClientDisconnect_CancelsUpstreamRequest(t *testing.T) {
 	}
 }
 
-// With pipelining, net/http starts its own background read for the second request.
 func TestClientDisconnect_CancelsPipelinedRequest(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t)

@@ -64,7 +64,7 @@ var unexportedMetrics = sync.OnceValue(func() *metrics { return newMetrics(nil) 
 func NewDispatcher(cfg DispatcherConfig, v *view.Service) *Dispatcher {
 	g := &Gateway{
 		cfg: Config{BodyTimeout: noTimeout, MaxUpgrades: math.MaxInt, AbandonedAfter: DefaultAbandonedAfter},
-		log: cfg.Log, start: time.Now(), router: newRequestRouter(nil, cfg.Zone), forCaller: true,
+		log: cfg.Log, start: time.Now(), router: newRequestRouter(nil, cfg.Zone), forCaller: true, buffers: callerBuffers,
 		metrics: &metrics{retries: cfg.Retries, unanswered: unexportedMetrics().unanswered, handshakeFailures: unexportedMetrics().handshakeFailures},
 	}
 	g.router.handshaker, g.router.start, g.router.onRefused = cfg.MTLS, g.start, cfg.OnRefused

@@ -96,7 +96,7 @@ func grpcCodeFor(status int) codes.Code {
 	switch status {
 	case http.StatusUnauthorized:
 		return codes.Unauthenticated
-	case http.StatusRequestEntityTooLarge, http.StatusTooManyRequests:
+	case http.StatusRequestEntityTooLarge, http.StatusRequestHeaderFieldsTooLarge, http.StatusTooManyRequests:
 		return codes.ResourceExhausted
 	case http.StatusForbidden:
 		return codes.PermissionDenied

@@ -37,6 +37,8 @@ type exchange struct {
 	tunnel   *tcpTunnel    // nil for a request
 	trace    *requestTrace // nil if tracing is off
 	session  *session      // nil without session affinity
+	// compressor is nil unless the gateway compresses the response.
+	compressor *compressor
 
 	protection *protection // the one that has refused the request, or else the last that applied; may be nil
 	bodyLimit  *protection // the one with the lowest limit on the body; may be nil
@@ -108,9 +110,6 @@ func (x *exchange) finish() {
 	x.watchdog.stop()
 	elapsed := time.Since(x.start)
 	x.stopCounting(x.start.Sub(x.g.start) + elapsed)
-	if x.r.ProtoMajor == 1 && !x.result.aborted { // limits the flush that follows the handler
-		_ = http.NewResponseController(x.w).SetWriteDeadline(x.start.Add(elapsed + clientIdleTimeout))
-	}
 	x.g.metrics.recordRequest(x, elapsed)
 	x.trace.end()
 	if l := x.g.cfg.AccessLog; l != nil {
@@ -130,7 +129,7 @@ func (x *exchange) serve() {
 		return
 	}
 	arrived := x.start
-	if x.body.buffered != nil || x.protection != nil {
+	if x.r.ContentLength != 0 || x.protection != nil {
 		arrived = time.Now() // uploading and authentication do not count towards the deadline
 	}
 	x.dispatch(arrived)
@@ -284,7 +283,7 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 				return true
 			}
 		case <-t.ready:
-			return true
+			return t.decision != dispatch.Grant || x.stillWanted()
 		case <-timer.C:
 			if gq.expire(t, time.Since(x.g.start)) {
 				return true
@@ -303,6 +302,18 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 			return false
 		}
 	}
+}
+
+// stillWanted reports whether the client has waited for the instance that its request was given. If not, it frees
+// the credit and fails the request.
+func (x *exchange) stillWanted() bool {
+	x.watchdog.checkClient()
+	if x.ctx.Err() == nil {
+		return true
+	}
+	x.entry.inst.UserData.(*backend).releaseCredit()
+	x.failCanceled(context.Cause(x.ctx))
+	return false
 }
 
 func (x *exchange) failRejected(reason dispatch.Reason) {

@@ -66,7 +66,7 @@ func TestRetry_OnlyIdempotentRequests(t *testing.T) {
 		{"OPTIONS", 0, true},
 		{"DELETE", 0, true},
 		{"PUT", 60_000, true},
-		{"PUT", 200_000, false},
+		{"PUT", 3_000_000, true},
 		{"POST", 10, false},
 		{"PATCH", 0, false},
 	} {
@@ -90,6 +90,17 @@ func TestRetry_OnlyIdempotentRequests(t *testing.T) {
 			}
 			r.awaitPermits(0)
 		})
+	}
+}
+
+func TestRetry_StreamedBodyOnlyWhileItsStartIsKept(t *testing.T) {
+	t.Parallel()
+	for size, want := range map[int]int{60_000: 200, 200_000: 502} {
+		r := newFixture(t, streamRequests)
+		r.serveWithFallback(dropper(new(atomic.Int32)))
+		if resp, body := r.do(r.request("PUT", "hello.localhost", "/", strings.NewReader(strings.Repeat("x", size)))); resp.StatusCode != want {
+			t.Errorf("%d bytes: response = %d %q, want %d", size, resp.StatusCode, body, want)
+		}
 	}
 }
 
@@ -371,7 +382,7 @@ func TestRequest_AmbiguousFramingIsNormalized(t *testing.T) {
 	}
 	switch {
 	case strings.HasPrefix(string(b), "HTTP/1.1 400"):
-	case strings.Contains(string(b), `"hello" -1 [chunked]`):
+	case strings.Contains(string(b), `"hello" 5 []`):
 	default:
 		t.Errorf("response = %q", b)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/spool"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 )
 
@@ -20,11 +21,11 @@ func (c *crossing) forward(to *crossregion.Gateway) (retry bool) {
 		return c.forwardTCP(to)
 	}
 	a := &attempt{exchange: x, start: time.Now(), upgrading: x.info.upgrade != ""}
-	a.call.HTTP2, a.call.VerifyIdle, a.call.OnInterim = !a.upgrading, true, x.interim.forward
+	a.call.HTTP2 = !a.upgrading
 	var req http.Request
 	a.buildRequest(&req)
 	req.Header = crossregion.RequestHeader(req.Header, x.svc.name, x.describeClient())
-	if n := req.ContentLength; !x.info.grpc && (n < 0 || n > uploadBufferSize) {
+	if n := req.ContentLength; !x.info.grpc && !x.body.whole && (n < 0 || n > spool.Unbudgeted) {
 		req.Header.Set("Expect", "100-continue") // keeps the body for another attempt until the peer accepts
 	}
 	x.watchdog.set(instanceTimeout, x.deadline)
@@ -32,7 +33,7 @@ func (c *crossing) forward(to *crossregion.Gateway) (retry bool) {
 	defer a.limit()()
 	resp, done, err := to.Do(a.ctx, &a.call, &req)
 	defer done()
-	defer a.call.Close()
+	defer a.close()
 	if err == nil {
 		if reason := crossregion.RefusalOf(resp); reason != "" {
 			a.refused = true

@@ -24,6 +24,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
+	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
+	"github.com/fairlead-platform/fairlead/internal/gateway/spool"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -39,10 +41,11 @@ type Gateway struct {
 	dirLock      *os.File
 	public       *Listeners
 	hostListener net.Listener
-	httpServer   *http.Server
+	httpServer   *httpserver.Server
 	grpc         *grpc.Server
 	regions      *crossregion.Regions
-	peerServer   *http.Server
+	peerServer   *httpserver.Server
+	buffers      *spool.Store
 	workloads    workloadServer
 	traceLimit   *rate.Limiter
 	passwords    *passwordChecker
@@ -51,7 +54,6 @@ type Gateway struct {
 	// forCaller is set in a Dispatcher, whose clients are trusted as if they called the instances directly.
 	forCaller bool
 
-	clientConns  atomic.Int32 // open connections of httpServer
 	draining     atomic.Bool
 	calledByName atomic.Bool // a request has named a service as DNS clients do
 
@@ -79,9 +81,10 @@ func New(cfg Config) (*Gateway, error) {
 		traceLimit: rate.NewLimiter(rate.Limit(cfg.TraceLimit), cfg.TraceLimit), tcpPorts: tcpPorts{byService: map[string]*tcpPort{}},
 	}
 	g.regions, g.passwords, g.rejectStalled = crossregion.New(cfg.Regions), newPasswordChecker(), make(chan struct{})
+	g.buffers = spool.NewStore(cfg.Dir, gatewayBuffers)
 	g.router.handshaker, g.router.start, g.router.setFailover = cfg.MTLS, g.start, g.regions.SetFailover
 	if cfg.Metrics != nil {
-		cfg.Metrics.MustRegister(append(g.regions.Collectors(), newGauges(g.router), g.metrics.byRule.collector())...)
+		cfg.Metrics.MustRegister(append(g.regions.Collectors(), newGauges(g.router, g.buffers), g.metrics.byRule.collector())...)
 	}
 	var err error
 	if g.dirLock, err = lockDir(cfg.Dir); err != nil {
@@ -94,9 +97,9 @@ func New(cfg Config) (*Gateway, error) {
 		return nil, errors.Join(fmt.Errorf("cannot listen for hosts: %w", err), g.public.Close(), g.dirLock.Close())
 	}
 	g.aborted, g.abort = context.WithCancel(context.Background())
-	g.httpServer, g.peerServer, g.grpc = g.newHTTPServer(), g.newPeerServer(), g.newCreditGRPCServer()
-	g.workloads.g, g.workloads.http = g, g.newHTTPServer()
-	g.workloads.http.Handler = &g.workloads
+	g.httpServer = httpserver.New(serverConfig(g.log, g.public.Intercept(g)))
+	g.peerServer, g.grpc = g.newPeerServer(), g.newCreditGRPCServer()
+	g.workloads.g, g.workloads.http = g, httpserver.New(serverConfig(g.log, &g.workloads))
 	return g, nil
 }
 
@@ -114,27 +117,19 @@ func (g *Gateway) Close() error {
 	return errors.Join(g.public.Close(), g.hostListener.Close(), g.dirLock.Close())
 }
 
-func (g *Gateway) newHTTPServer() *http.Server {
-	s := newHTTPServer(g.log, g)
-	s.ConnState = g.countClientConns
-	return s
-}
-
-func newHTTPServer(log *slog.Logger, handler http.Handler) *http.Server {
-	var protocols http.Protocols
-	protocols.SetHTTP1(true)
-	protocols.SetHTTP2(true)
-	protocols.SetUnencryptedHTTP2(true)
-	return &http.Server{
-		Protocols:                    &protocols,
-		Handler:                      handler,
-		ReadHeaderTimeout:            headerTimeout,
-		IdleTimeout:                  clientIdleTimeout,
-		MaxHeaderBytes:               maxHeaderBytes,
-		DisableGeneralOptionsHandler: true,
-		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug),
-		ConnContext:                  withClientConn,
-		HTTP2: &http.HTTP2Config{
+// serverConfig returns the settings that all listeners for requests share.
+func serverConfig(log *slog.Logger, handler http.Handler) httpserver.Config {
+	return httpserver.Config{
+		Handler:        handler,
+		HeaderTimeout:  headerTimeout,
+		IdleTimeout:    clientIdleTimeout,
+		MaxHeaderBytes: maxHeaderBytes,
+		Log:            log,
+		ConnContext:    withClientConn,
+		Refuse: func(w http.ResponseWriter, r *http.Request, status int, text string) {
+			WriteError(w, r, status, "header-too-large", text)
+		},
+		HTTP2: http.HTTP2Config{
 			MaxConcurrentStreams:      maxStreams,
 			MaxReceiveBufferPerStream: streamWindow,
 			// Queued uploads are not read. If they could fill the connection's window, they would
@@ -192,7 +187,7 @@ func (g *Gateway) Run(ctx context.Context) error {
 	hosts := g.cfg.WrapListener(g.hostListener, "hosts")
 	if g.cfg.HostTLS != nil {
 		hosts = g.workloads.share(hosts)
-		serve("workloads", func() error { return g.workloads.http.Serve(&g.workloads) })
+		serve("workloads", func() error { return g.workloads.http.Serve(context.Background(), &g.workloads) })
 	}
 	serve("hosts", func() error { return g.grpc.Serve(hosts) })
 	background, stopBackground := context.WithCancel(context.Background())
@@ -275,9 +270,9 @@ func (g *Gateway) drain() {
 	if err := cmp.Or(g.httpServer.Shutdown(ctx), <-drained, <-drained); err != nil {
 		g.abort()
 		g.log.Warn("drain timed out; aborting in-flight requests", "timeout", timeout, "error", err)
-		if err := errors.Join(g.httpServer.Close(), g.peerServer.Close(), g.workloads.http.Close()); err != nil {
-			g.log.Debug("cannot close the listener", "error", err)
-		}
+		g.httpServer.Close()
+		g.peerServer.Close()
+		g.workloads.http.Close()
 	}
 	defer context.AfterFunc(ctx, g.abort)() // Shutdown does not wait for tunnels
 	g.inflight.Lock()
@@ -294,17 +289,8 @@ func (g *Gateway) drain() {
 // announce a close, and a request that crosses it fails: the client cannot know whether it was processed.
 func (g *Gateway) awaitReconnects() {
 	deadline := time.Now().Add(min(g.cfg.ReconnectPeriod, g.cfg.Drain/2))
-	for g.clientConns.Load() > 0 && time.Now().Before(deadline) {
+	for g.httpServer.Connections()+g.peerServer.Connections()+g.workloads.http.Connections() > 0 && time.Now().Before(deadline) {
 		time.Sleep(10 * time.Millisecond)
-	}
-}
-
-func (g *Gateway) countClientConns(_ net.Conn, state http.ConnState) {
-	switch state {
-	case http.StateNew:
-		g.clientConns.Add(1)
-	case http.StateClosed, http.StateHijacked:
-		g.clientConns.Add(-1)
 	}
 }
 

@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"fmt"
 	"iter"
 	"net/http"
 	"net/textproto"
@@ -15,6 +14,14 @@ import (
 // reservedPrefix starts the names of the fields that only a gateway may set.
 const reservedPrefix = "Fairlead-"
 
+// firstValue is [http.Header.Get] for a name that is already canonical.
+func firstValue(h http.Header, name string) string {
+	if values := h[name]; len(values) > 0 {
+		return values[0]
+	}
+	return ""
+}
+
 // hopByHop reports whether a field applies to one connection, given the Connection header's values.
 func hopByHop(name string, connection []string) bool {
 	switch name {
@@ -23,23 +30,6 @@ func hopByHop(name string, connection []string) bool {
 		return true
 	}
 	return httpguts.HeaderValuesContainsToken(connection, name)
-}
-
-// checkResponseHeaders removes spaces between field names and their colons (RFC 9112, 5.1). It returns an
-// error if a name is still invalid, or if such a space hid the response's framing from net/http.
-func checkResponseHeaders(h http.Header) error {
-	for name, values := range h {
-		if !strings.Contains(name, " ") {
-			continue
-		}
-		fixed := http.CanonicalHeaderKey(strings.TrimRight(name, " "))
-		if !httpguts.ValidHeaderFieldName(fixed) || fixed == "Content-Length" || fixed == "Transfer-Encoding" {
-			return fmt.Errorf("invalid field name %.100q", name)
-		}
-		delete(h, name)
-		h[fixed] = append(h[fixed], values...)
-	}
-	return nil
 }
 
 // copyResponseHeaders copies end-to-end fields, except those with which an instance could impersonate the

@@ -55,10 +55,3 @@ func keepPathEscaping(u *url.URL) {
 }
 
 var unescapedPathChars = regexp.MustCompile(`[^\w.~!$&'()*+,;=:@/%[\]-]+`)
-
-// ambiguousFraming reports whether an earlier proxy may disagree about where r ends, so that the
-// connection must not be reused (RFC 9112, 6.1). net/http hides the Content-Length of a chunked
-// request and the Transfer-Encoding of an HTTP/1.0 request, so all requests of both kinds count.
-func ambiguousFraming(r *http.Request) bool {
-	return r.ProtoMajor == 1 && (r.ProtoMinor == 0 || r.ContentLength < 0)
-}

@@ -95,7 +95,7 @@ func TestHTTP2_OpensConnectionsBeyondStreamLimit(t *testing.T) {
 func TestHTTP2_QueuedUploadsDoNotBlockTheirConnection(t *testing.T) {
 	t.Parallel()
 	const uploads, size = 40, 1 << 20
-	r, g := newFixture(t), newGate()
+	r, g := newFixture(t, streamRequests), newGate()
 	r.useHTTP2()
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		if q.Method == http.MethodGet {

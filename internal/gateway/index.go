@@ -59,6 +59,14 @@ func (s *service) firstByteTimeout() time.Duration {
 	return routing.DefaultFirstByteTimeout
 }
 
+// attributes returns the settings in the service's view, or the defaults.
+func (s *service) attributes() *view.Attributes {
+	if len(s.queues) == 0 {
+		return &defaultAttributes
+	}
+	return s.queues[0].attributes()
+}
+
 // newService converts a route, given the splits of its effective route and its view, which may be nil. The
 // caller adds the queues.
 func newService(r routing.Route, splits []routing.Split, v *view.Service) *service {

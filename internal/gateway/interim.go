@@ -40,8 +40,8 @@ func headerSize(header textproto.MIMEHeader) int {
 	return n
 }
 
-// forward handles a 1xx response from an instance, such as 103 Early Hints.
-func (iw *interimWriter) forward(status int, header textproto.MIMEHeader) error {
+// Forward handles a 1xx response from an instance, such as 103 Early Hints.
+func (iw *interimWriter) Forward(status int, header textproto.MIMEHeader) error {
 	iw.mu.Lock()
 	defer iw.mu.Unlock()
 	if iw.bytes += headerSize(header); iw.bytes > max1xxBytes {

@@ -21,7 +21,7 @@ func TestLinger_SendingClientGetsOneResponse(t *testing.T) {
 		"chunked":        "Transfer-Encoding: chunked\r\n\r\n3b9aca00\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newFixture(t)
+			r := newFixture(t, streamRequests)
 			r.serveWithFallback(func(c net.Conn) {
 				if _, err := http.ReadRequest(bufio.NewReader(c)); err != nil {
 					return

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pires/go-proxyproto"
 
+	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -109,19 +110,12 @@ func (s *Listeners) Close() error {
 	return errors.Join(errs...)
 }
 
-// Serve runs srv on every listener, and returns the first error from [http.Server.Serve]. It replaces
-// srv.BaseContext and wraps srv.Handler. The function wrap is applied to each TCP listener.
-//
-// A connection's address methods wait for its PROXY header, so srv must not call them from
-// ConnContext, or from ConnState for a new connection.
-func (s *Listeners) Serve(srv *http.Server, wrap func(l net.Listener, name string) net.Listener) error {
-	srv.BaseContext = func(l net.Listener) context.Context {
-		return context.WithValue(context.Background(), listenerKey{}, l)
-	}
+// Serve runs srv on every listener, and returns the first error from [httpserver.Server.Serve]. Its handler must come
+// from [Listeners.Intercept]. The function wrap is applied to each TCP listener.
+func (s *Listeners) Serve(srv *httpserver.Server, wrap func(l net.Listener, name string) net.Listener) error {
 	if addr, ok := s.Addr(HTTPSListener).(*net.TCPAddr); ok {
 		stop := s.cfg.Certificates.Start(addr)
 		defer stop()
-		srv.Handler = s.interceptPlainHTTP(srv.Handler, cmp.Or(s.cfg.HTTPSPort, addr.Port))
 	}
 	errs := make(chan error, len(s.listeners))
 	for kind, l := range s.listeners {
@@ -135,7 +129,8 @@ func (s *Listeners) Serve(srv *http.Server, wrap func(l net.Listener, name strin
 		if kind == HTTPSListener {
 			l = tls.NewListener(l, s.cfg.Certificates.TLSConfig())
 		}
-		go func() { errs <- srv.Serve(servedListener{l, kind, s.trusted, s.cfg.LocalNetworks}) }()
+		ctx := context.WithValue(context.Background(), listenerKey{}, servedListener{l, kind, s.trusted, s.cfg.LocalNetworks})
+		go func() { errs <- srv.Serve(ctx, l) }()
 	}
 	return <-errs
 }
@@ -188,7 +183,7 @@ func (l proxyListener) Accept() (net.Conn, error) {
 
 type proxyConn struct{ *proxyproto.Conn }
 
-// CloseWrite half-closes the connection, which net/http and upgraded connections rely on.
+// CloseWrite half-closes the connection, which the server and upgraded connections rely on.
 func (c proxyConn) CloseWrite() error {
 	if tcp, ok := c.Raw().(interface{ CloseWrite() error }); ok {
 		return tcp.CloseWrite()
@@ -196,17 +191,17 @@ func (c proxyConn) CloseWrite() error {
 	return errors.ErrUnsupported
 }
 
-// interceptPlainHTTP answers ACME challenges and sends redirects on the public HTTP listener.
-func (s *Listeners) interceptPlainHTTP(next http.Handler, httpsPort int) http.Handler {
+// Intercept returns a handler that answers ACME challenges and sends redirects on the public HTTP listener, and passes
+// other requests to next.
+func (s *Listeners) Intercept(next http.Handler) http.Handler {
+	addr, ok := s.Addr(HTTPSListener).(*net.TCPAddr)
+	if !ok {
+		return next
+	}
+	httpsPort := cmp.Or(s.cfg.HTTPSPort, addr.Port)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if listenerOf(r).kind == HTTPListener {
-			if ambiguousFraming(r) {
-				w.Header().Set("Connection", "close")
-			}
-			if s.cfg.Certificates.ServeChallenge(w, r) || s.redirect(w, r, httpsPort) {
-				return
-			}
-			w.Header().Del("Connection") // next may send informational responses first
+		if listenerOf(r).kind == HTTPListener && (s.cfg.Certificates.ServeChallenge(w, r) || s.redirect(w, r, httpsPort)) {
+			return
 		}
 		next.ServeHTTP(w, r)
 	})

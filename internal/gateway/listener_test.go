@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/https"
+	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 	"github.com/fairlead-platform/fairlead/internal/testutil/tlstest"
 )
 
@@ -33,9 +34,9 @@ func serve(t *testing.T, cfg ListenerConfig, trusted string) *Listeners {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	srv := httpserver.New(serverConfig(slog.Default(), s.Intercept(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, "%s %s %t", netip.MustParseAddrPort(r.RemoteAddr).Addr(), r.Proto, isInternalRequest(r))
-	})}
+	}))))
 	var serving sync.WaitGroup
 	serving.Go(func() { s.Serve(srv, func(l net.Listener, _ string) net.Listener { return l }) })
 	t.Cleanup(func() {

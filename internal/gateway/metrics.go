@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/gateway/spool"
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 )
 
@@ -112,7 +113,7 @@ func (m *metrics) recordRequest(x *exchange, elapsed time.Duration) {
 }
 
 // newGauges reports queue sizes and the view and route table versions in use.
-func newGauges(rt *requestRouter) prometheus.Collector {
+func newGauges(rt *requestRouter, buffers *spool.Store) prometheus.Collector {
 	c := &telemetry.Collector{Prefix: "fairlead_gateway_"}
 	waiting := c.Desc("waiting", "Queued requests waiting for an instance.", "service", "group")
 	permits := c.Desc("permits", "Requests currently dispatched to instances.", "service", "group")
@@ -126,7 +127,11 @@ func newGauges(rt *requestRouter) prometheus.Collector {
 	views := c.Desc("view", "Version of the service's endpoint list that this gateway uses.", "service", "incarnation", "epoch")
 	served := c.Desc("table", "Version counter of the route table in use.", "incarnation", "epoch")
 	routes := c.Desc("route_info", "Always 1. The visibility label is public, internal or hidden.", "service", "visibility")
+	buffered := c.Desc("buffered_bytes", "Space that buffered bodies take beyond the first 64 KiB of each. The medium is memory or disk.", "medium")
 	c.Scrape = func(out telemetry.Samples) {
+		inMemory, onDisk := buffers.Usage()
+		out.Gauge(buffered, float64(inMemory), "memory")
+		out.Gauge(buffered, float64(onDisk), "disk")
 		for _, gq := range rt.allQueues() {
 			var inFlight, upgraded, allowed int
 			var byPenalty [outlier.Slow + 1]int

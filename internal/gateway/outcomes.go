@@ -98,7 +98,7 @@ func (a *attempt) recordFailure(err error) {
 	if a.refused {
 		a.backend.outcomes.refused.Add(1)
 	}
-	if a.ctx != nil && a.call.Delivery() == upstream.Delivered && a.ctx.Err() != nil { // it timed out
+	if a.call.Delivery() == upstream.Delivered && a.ctx.Err() != nil { // it timed out
 		a.countRouteFailure()
 	} else {
 		a.countInstanceFailure()

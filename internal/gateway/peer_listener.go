@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
@@ -24,10 +25,9 @@ func (g *Gateway) isStarting() bool { return time.Since(g.start) < startupTime }
 func (g *Gateway) RegionTraffic() []routing.RegionTraffic { return g.regions.Traffic() }
 
 // newPeerServer returns the server for requests from the gateways of other regions.
-func (g *Gateway) newPeerServer() *http.Server {
-	s := g.newHTTPServer()
+func (g *Gateway) newPeerServer() *httpserver.Server {
+	s := serverConfig(g.log, nil)
 	s.MaxHeaderBytes *= 2 // the sender adds fields
-	s.Protocols.SetUnencryptedHTTP2(false)
 	// Requests from behind a partition must not use up an export's limit for long.
 	s.HTTP2.SendPingTimeout, s.HTTP2.PingTimeout = crossregion.Timeout, 2*crossregion.Timeout
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
@@ -42,7 +42,7 @@ func (g *Gateway) newPeerServer() *http.Server {
 		}
 		return c.refusal
 	})
-	return s
+	return httpserver.New(s)
 }
 
 // servePeers serves the peer listener, if there is one, until the gateway drains.
@@ -51,7 +51,7 @@ func (g *Gateway) servePeers() error {
 	if l == nil {
 		return nil
 	}
-	return g.peerServer.Serve(tls.NewListener(g.wrapClientListener(l, string(PeerListener)), g.regions.ServerTLS()))
+	return g.peerServer.Serve(context.Background(), tls.NewListener(g.wrapClientListener(l, string(PeerListener)), g.regions.ServerTLS()))
 }
 
 // serveGuestTCP answers [crossregion.Gateway.Connect]. It returns when the connection has ended, so that the

@@ -87,14 +87,14 @@ func TestClientDisconnect_LeavesQueue(t *testing.T) {
 	}
 }
 
-// net/http does not detect a disconnect while the body is unread, so the gateway polls the socket.
+// The gateway polls the socket, so it detects a disconnect while the body is unread.
 // This works only if the client's FIN is not queued behind unsent data.
 func TestClientDisconnect_LeavesQueueDuringUpload(t *testing.T) {
 	t.Parallel()
 	for _, head := range []string{
 		"Content-Length: 10000000", "Transfer-Encoding: chunked", "Content-Length: 100000\r\nExpect: 100-continue",
 	} {
-		r := newFixture(t)
+		r := newFixture(t, streamRequests)
 		r.serve("hello", 0, newGate())
 		c, err := net.Dial("tcp", r.g.PublicAddr().String())
 		if err != nil {

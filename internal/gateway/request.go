@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
@@ -97,6 +98,10 @@ func (a *attempt) buildRequest(out *http.Request) {
 	}
 	keepPathEscaping(&a.url)
 	*out = http.Request{Method: r.Method, URL: &a.url, Header: r.Header, ProtoMajor: 1, ProtoMinor: 1}
+	a.call.Interim, a.call.Spelling = &x.interim, httpserver.RequestSpelling(x.w)
+	if a.call.HTTP2 && r.ProtoMajor == 1 { // the connection's next request has the same map
+		out.Header = maps.Clone(r.Header)
+	}
 	x.body.attach(out)
 	switch {
 	case a.upgrading:

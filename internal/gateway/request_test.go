@@ -102,12 +102,14 @@ func TestRequest_AmbiguousFramingEndsConnection(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, respondWith("ok"))
-	for _, head := range []string{
-		"POST / HTTP/1.1\r\nContent-Length: 70", "POST / HTTP/1.0\r\nContent-Length: 5", "GET / HTTP/1.0",
+	for head, ending := range map[string]string{
+		"POST / HTTP/1.1\r\nContent-Length: 70": "ok", "POST / HTTP/1.1": "ok",
+		"POST / HTTP/1.0\r\nContent-Length: 5": "400 Bad Request", "GET / HTTP/1.0": "400 Bad Request",
+		"POST / HTTP/1.1\r\nTransfer-Encoding: identity": "400 Bad Request", "POST / HTTP/1.1\r\nContent-Length : 5": "400 Bad Request",
 	} {
 		b, err := io.ReadAll(r.dial(head + "\r\nHost: hello.localhost\r\nConnection: keep-alive\r\n" +
 			"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n" + lastRequest))
-		if s := string(b); err != nil || strings.Count(s, "HTTP/1.") != 1 || !strings.HasSuffix(s, "ok") {
+		if s := string(b); err != nil || strings.Count(s, "HTTP/1.") != 1 || !strings.HasSuffix(s, ending) {
 			t.Errorf("%q: got %q, %v; want one response", head, s, err)
 		}
 	}

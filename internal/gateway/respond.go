@@ -4,28 +4,29 @@ import (
 	"io"
 	"net/http"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
+	"github.com/fairlead-platform/fairlead/internal/gateway/http1"
+	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 )
-
-var copyBuffers = sync.Pool{New: func() any { return new([copyBufferSize]byte) }}
 
 // forwardResponse sends the instance's response to the client.
 func (a *attempt) forwardResponse(resp *http.Response) error {
 	x := a.exchange
-	events := strings.HasPrefix(resp.Header.Get("Content-Type"), "text/event-stream")
+	events := strings.HasPrefix(firstValue(resp.Header, "Content-Type"), "text/event-stream")
 	if events {
 		x.watchdog.disable(instanceTimeout)
 	}
-	if (events || x.info.grpc) && a.backend != nil { // a unary call's response ends as soon as it begins
+	a.openEnded = events || x.info.grpc // a unary call's response ends as soon as it begins
+	if a.openEnded && a.backend != nil {
 		defer a.backend.openEnded.add(a.start, func() { x.watchdog.cancel(errHandover) })()
 	}
+	x.watchdog.clear(instanceTimeout)
 	// The header of a short response is sent with its body. That of an empty one must end the HTTP/2
 	// stream, as gRPC requires of a trailers-only response.
-	if n := resp.ContentLength; n < 0 || n > copyBufferSize || n > 0 && !x.body.complete() {
-		if err := a.send(resp, nil, true); err != nil {
+	if n := resp.ContentLength; n < 0 || n > smallCopyBuffer || n > 0 && !x.body.complete() {
+		if err := a.send(resp, nil, !a.call.BodyArrived()); err != nil {
 			return err
 		}
 	}
@@ -33,7 +34,8 @@ func (a *attempt) forwardResponse(resp *http.Response) error {
 		return err
 	}
 	for name, values := range resp.Trailer {
-		if allowedTrailer(name, resp.Header["Connection"]) {
+		// net/http never ends an HTTP/2 response whose trailers have no values.
+		if len(values) > 0 && allowedTrailer(name, resp.Header["Connection"]) {
 			x.w.Header()[http.TrailerPrefix+name] = values
 		}
 	}
@@ -44,44 +46,60 @@ func (a *attempt) forwardResponse(resp *http.Response) error {
 	return nil
 }
 
-// copyBody forwards each part of the body as it arrives. net/http flushes the last one.
-func (a *attempt) copyBody(resp *http.Response) (err error) {
+// copyBody forwards each part of the body as it arrives. The server flushes the last one.
+func (a *attempt) copyBody(resp *http.Response) error {
 	x := a.exchange
-	buf := copyBuffers.Get().(*[copyBufferSize]byte)
-	defer func() {
-		if err == nil { // the HTTP/2 server may still be reading buf after a failed write
-			copyBuffers.Put(buf)
-		}
-	}()
+	body := download{attempt: a, source: resp}
+	defer body.close()
+	buffer := takeCopyBuffer(resp.ContentLength)
 	for {
-		x.watchdog.set(instanceTimeout, time.Now().Add(x.firstByteTimeout()))
-		n, err := resp.Body.Read(buf[:])
-		if err != nil && err != io.EOF {
-			return err
+		n, readErr := body.read(buffer.space)
+		if readErr != nil && readErr != io.EOF {
+			buffer.release()
+			return readErr
 		}
-		eof := err == io.EOF
-		last := eof || x.result.bytes+int64(n) == resp.ContentLength
-		if err := a.send(resp, buf[:n], !last); err != nil || eof {
-			return err
+		last := readErr == io.EOF || x.result.bytes+int64(n) == resp.ContentLength
+		if !last {
+			body.beginWrite()
+		}
+		err := a.send(resp, buffer.space[:n], !last)
+		body.endWrite()
+		if err != nil {
+			return err // the HTTP/2 server may still be reading the buffer
+		}
+		if readErr == io.EOF {
+			buffer.release()
+			return x.finishCompression()
 		}
 	}
 }
 
-// send writes p to the client, preceded by the header if necessary. A failure cancels the request.
-func (a *attempt) send(resp *http.Response, p []byte, flush bool) (err error) {
+// send writes p to the client, preceded by the header if necessary.
+func (a *attempt) send(resp *http.Response, p []byte, flush bool) error {
 	x := a.exchange
-	x.watchdog.clear(instanceTimeout)
 	if x.result.status == 0 {
 		a.writeHeader(resp)
 	}
+	x.result.bytes += int64(len(p))
+	return x.writeToClient(func() (err error) {
+		switch {
+		case len(p) == 0:
+		case x.compressor != nil:
+			err = x.compressor.write(p, flush)
+		default:
+			_, err = x.w.Write(p)
+		}
+		if err == nil && flush {
+			err = http.NewResponseController(x.w).Flush()
+		}
+		return err
+	})
+}
+
+// writeToClient limits the time that write may wait for the client. A failure cancels the request.
+func (x *exchange) writeToClient(write func() error) error {
 	x.watchdog.set(downloadTimeout, time.Now().Add(x.firstByteTimeout()))
-	if len(p) > 0 {
-		x.result.bytes += int64(len(p))
-		_, err = x.w.Write(p)
-	}
-	if err == nil && flush {
-		err = http.NewResponseController(x.w).Flush()
-	}
+	err := write()
 	x.watchdog.clear(downloadTimeout)
 	if err != nil {
 		x.watchdog.cancel(nil)
@@ -116,6 +134,11 @@ func (a *attempt) writeHeader(resp *http.Response) {
 			delete(h, "Content-Length") // HTTP/1.1 needs chunks for trailers
 		}
 	}
+	if !http1.HasBody(http.MethodGet, resp.StatusCode) { // some clients would wait for the body
+		delete(h, "Content-Length")
+	}
+	x.startCompression(resp, h)
+	httpserver.SetSpelling(x.w, a.call.ResponseSpelling())
 	x.result.status = resp.StatusCode
 	x.w.WriteHeader(resp.StatusCode)
 }
@@ -124,7 +147,7 @@ func (a *attempt) writeHeader(resp *http.Response) {
 func (x *exchange) finalHeader() http.Header {
 	x.interim.close()
 	h := x.w.Header()
-	if x.body.endsConnection() || x.r.ProtoMajor == 1 && x.g.draining.Load() {
+	if x.r.ProtoMajor == 1 && x.g.draining.Load() {
 		h.Set("Connection", "close")
 	}
 	if x.info.grpc {

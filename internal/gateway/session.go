@@ -27,7 +27,7 @@ type session struct {
 }
 
 func (s *service) hasAffinity() bool {
-	return len(s.queues) > 0 && s.queues[0].attributes().SessionAffinity
+	return s.attributes().SessionAffinity
 }
 
 // startSession finds the request's session, if affinity applies. relayed is its original rules.SessionHeader.

@@ -98,7 +98,7 @@ func TestSlowBody_AllowedAfterResponseStarts(t *testing.T) {
 }
 
 func pauseUploadAfterResponseStarts(t *testing.T, timeout time.Duration) (inTime bool) {
-	r := newFixture(t, func(c *gateway.Config) { c.BodyTimeout = timeout })
+	r := newFixture(t, streamRequests, func(c *gateway.Config) { c.BodyTimeout = timeout })
 	r.serveRaw(1, func(c net.Conn) {
 		q, err := http.ReadRequest(bufio.NewReader(c))
 		if err != nil {

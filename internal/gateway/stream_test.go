@@ -226,7 +226,7 @@ func TestStreaming_EventStreamMayBeIdle(t *testing.T) {
 func TestStreaming_UploadOutlivesFirstByteTimeout(t *testing.T) {
 	t.Parallel()
 	withFirstByteLimit(t, func(t *testing.T, limit time.Duration) bool {
-		r := newFixture(t)
+		r := newFixture(t, streamRequests)
 		r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			n, err := io.Copy(io.Discard, q.Body)
 			fmt.Fprint(w, n, err)
@@ -248,7 +248,7 @@ func TestStreaming_UploadOutlivesFirstByteTimeout(t *testing.T) {
 func TestExpectContinue_IsForwarded(t *testing.T) {
 	t.Parallel()
 	var asked atomic.Int32
-	r := newFixture(t)
+	r := newFixture(t, streamRequests)
 	r.serve("hello", 1, http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		if q.Header.Get("Expect") != "100-continue" {
 			t.Errorf("the instance saw Expect: %q", q.Header.Get("Expect"))
@@ -280,7 +280,7 @@ func TestExpectContinue_IsForwarded(t *testing.T) {
 
 func TestExpectContinue_BodyIsSentAfterTimeout(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t)
+	r := newFixture(t, streamRequests)
 	r.serveWithFallback(func(c net.Conn) {
 		if _, err := readRequest(bufio.NewReader(c)); err == nil {
 			fmt.Fprint(c, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na")
@@ -536,7 +536,7 @@ func TestEarlyResponse_ReachesClient(t *testing.T) {
 // The instance neither reads the body nor closes the connection.
 func TestEarlyResponse_ReleasesPermit(t *testing.T) {
 	t.Parallel()
-	r := newFixture(t)
+	r := newFixture(t, streamRequests)
 	r.serveWithFallback(func(c net.Conn) {
 		if _, err := http.ReadRequest(bufio.NewReader(c)); err != nil {
 			return

@@ -109,7 +109,7 @@ func TestAbandonedRequest_DoesNotFailSlowInstance(t *testing.T) {
 		"incomplete chunked body":     {abandonAfter, "POST /hang HTTP/1.1\r\nHost: hello.localhost\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n", (*fixture).addHealthyPeer},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newFixture(t, func(cfg *gateway.Config) { cfg.AbandonedAfter = c.after })
+			r := newFixture(t, streamRequests, func(cfg *gateway.Config) { cfg.AbandonedAfter = c.after })
 			w := r.startReporting(sameAddress)
 			a := r.serveHanging()
 			caller := r.sendHanging(a, c.request)

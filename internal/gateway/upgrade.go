@@ -49,6 +49,7 @@ func (a *attempt) switchProtocols(resp *http.Response) error {
 		return fmt.Errorf("%w: switched to protocol %q, but the client requested %q",
 			upstream.ErrMalformed, resp.Header.Get("Upgrade"), x.info.upgrade)
 	}
+	x.watchdog.clear(instanceTimeout)
 	h := x.finalHeader()
 	h["Connection"], h["Upgrade"] = []string{"Upgrade"}, resp.Header["Upgrade"]
 	if err := a.send(resp, nil, true); err != nil {
@@ -68,7 +69,7 @@ func (a *attempt) switchProtocols(resp *http.Response) error {
 		client.Close()
 	}
 	defer closeBoth()
-	defer context.AfterFunc(x.g.aborted, closeBoth)() // http.Server ignores hijacked connections
+	defer context.AfterFunc(x.g.aborted, closeBoth)() // the server ignores hijacked connections
 	if a.backend != nil {                             // a request to another region has none
 		defer a.backend.openEnded.add(a.start, closeBoth)()
 	}

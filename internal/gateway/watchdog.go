@@ -31,6 +31,7 @@ var longAgo = time.Unix(1, 0)
 type watchdog struct {
 	w      http.ResponseWriter
 	r      *http.Request
+	began  time.Time
 	cancel context.CancelCauseFunc
 
 	mu        sync.Mutex
@@ -45,8 +46,8 @@ func (d *watchdog) start(w http.ResponseWriter, r *http.Request, now time.Time) 
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	ctx, d.cancel = context.WithCancelCause(r.Context())
-	d.w, d.r = w, r
-	d.timer, d.nextCheck = time.AfterFunc(disconnectInterval, d.check), now.Add(disconnectInterval)
+	d.w, d.r, d.began = w, r, now
+	d.timer, d.nextCheck = time.AfterFunc(minDisconnectInterval, d.check), now.Add(minDisconnectInterval)
 	return ctx
 }
 
@@ -90,17 +91,25 @@ func (d *watchdog) disable(t timeout) {
 	d.deadlines[t], d.disabled[t] = time.Time{}, true
 }
 
+// checkClient cancels an HTTP/1 request whose client has disconnected. Nothing else would notice.
+func (d *watchdog) checkClient() {
+	if d.r == nil { // a TCP connection has no watchdog
+		return
+	}
+	if c, ok := http1Conn(d.r); ok && c.closed() {
+		d.cancel(nil)
+	}
+}
+
 func (d *watchdog) check() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.timer == nil {
 		return
 	}
-	if c, ok := http1Conn(d.r); ok && c.closed() {
-		d.cancel(nil)
-	}
+	d.checkClient()
 	now := time.Now()
-	d.nextCheck = now.Add(disconnectInterval)
+	d.nextCheck = now.Add(min(max(now.Sub(d.began)/4, minDisconnectInterval), maxDisconnectInterval))
 	for t := range numTimeouts {
 		switch deadline := d.deadlines[t]; {
 		case deadline.IsZero():

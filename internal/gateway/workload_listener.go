@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/listen"
 	"github.com/fairlead-platform/fairlead/internal/base/splice"
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
+	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -26,7 +27,7 @@ import (
 type workloadServer struct {
 	net.Listener
 	g    *Gateway
-	http *http.Server
+	http *httpserver.Server
 	open sync.Map // *tls.Conn to *workloadConn; it also has the connections that closed in the last second
 }
 

@@ -5405,8 +5405,12 @@ type ServicePolicy struct {
 	DrainSeconds int32 `protobuf:"varint,8,opt,name=drain_seconds,json=drainSeconds,proto3" json:"drain_seconds,omitempty"`
 	// A cookie keeps the requests of a session on one instance.
 	SessionAffinity bool `protobuf:"varint,9,opt,name=session_affinity,json=sessionAffinity,proto3" json:"session_affinity,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Gateways compress responses of compressible types with gzip, unless the program has compressed them.
+	Compression bool `protobuf:"varint,10,opt,name=compression,proto3" json:"compression,omitempty"`
+	// Proxies forward request bodies as they arrive, instead of receiving them first.
+	StreamRequests bool `protobuf:"varint,11,opt,name=stream_requests,json=streamRequests,proto3" json:"stream_requests,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ServicePolicy) Reset() {
@@ -5519,6 +5523,20 @@ func (x *ServicePolicy) GetDrainSeconds() int32 {
 func (x *ServicePolicy) GetSessionAffinity() bool {
 	if x != nil {
 		return x.SessionAffinity
+	}
+	return false
+}
+
+func (x *ServicePolicy) GetCompression() bool {
+	if x != nil {
+		return x.Compression
+	}
+	return false
+}
+
+func (x *ServicePolicy) GetStreamRequests() bool {
+	if x != nil {
+		return x.StreamRequests
 	}
 	return false
 }
@@ -6546,7 +6564,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x12also_under_current\x18\x06 \x01(\bR\x10alsoUnderCurrent\">\n" +
 	"\x0eStaticEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xa1\x04\n" +
+	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xec\x04\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
@@ -6560,7 +6578,10 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bfailover\x18\xa0\x01 \x01(\v2\x1b.fairlead.v1.FailoverPolicyR\bfailover\x12\x1d\n" +
 	"\treadiness\x18\xaa\x01 \x01(\tR\treadiness\x12#\n" +
 	"\rdrain_seconds\x18\b \x01(\x05R\fdrainSeconds\x12)\n" +
-	"\x10session_affinity\x18\t \x01(\bR\x0fsessionAffinity\x1a9\n" +
+	"\x10session_affinity\x18\t \x01(\bR\x0fsessionAffinity\x12 \n" +
+	"\vcompression\x18\n" +
+	" \x01(\bR\vcompression\x12'\n" +
+	"\x0fstream_requests\x18\v \x01(\bR\x0estreamRequests\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +

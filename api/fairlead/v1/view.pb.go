@@ -3187,9 +3187,13 @@ type ViewAttributes struct {
 	// The ports of a deployed service that callers reach through its endpoints' tunnels, sorted.
 	FurtherPorts []uint32 `protobuf:"varint,31,rep,packed,name=further_ports,json=furtherPorts,proto3" json:"further_ports,omitempty"`
 	// Set if the tunnels lead to every other port too.
-	AllPorts      bool `protobuf:"varint,32,opt,name=all_ports,json=allPorts,proto3" json:"all_ports,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AllPorts bool `protobuf:"varint,32,opt,name=all_ports,json=allPorts,proto3" json:"all_ports,omitempty"`
+	// Set if gateways compress responses.
+	Compression bool `protobuf:"varint,33,opt,name=compression,proto3" json:"compression,omitempty"`
+	// Set if proxies forward request bodies as they arrive.
+	StreamRequests bool `protobuf:"varint,34,opt,name=stream_requests,json=streamRequests,proto3" json:"stream_requests,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ViewAttributes) Reset() {
@@ -3442,6 +3446,20 @@ func (x *ViewAttributes) GetFurtherPorts() []uint32 {
 func (x *ViewAttributes) GetAllPorts() bool {
 	if x != nil {
 		return x.AllPorts
+	}
+	return false
+}
+
+func (x *ViewAttributes) GetCompression() bool {
+	if x != nil {
+		return x.Compression
+	}
+	return false
+}
+
+func (x *ViewAttributes) GetStreamRequests() bool {
+	if x != nil {
+		return x.StreamRequests
 	}
 	return false
 }
@@ -5075,7 +5093,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\x9a\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xe5\n" +
 	"\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
@@ -5114,7 +5132,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\vapplication\x18\x1d \x01(\tR\vapplication\x12\x1a\n" +
 	"\bclaimant\x18\x1e \x01(\tR\bclaimant\x12#\n" +
 	"\rfurther_ports\x18\x1f \x03(\rR\ffurtherPorts\x12\x1b\n" +
-	"\tall_ports\x18  \x01(\bR\ballPorts\x1a9\n" +
+	"\tall_ports\x18  \x01(\bR\ballPorts\x12 \n" +
+	"\vcompression\x18! \x01(\bR\vcompression\x12'\n" +
+	"\x0fstream_requests\x18\" \x01(\bR\x0estreamRequests\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +

@@ -8,7 +8,7 @@ import (
 
 // Proxy configures how a gateway forwards requests. A zero limit selects the default of its flag.
 type Proxy struct {
-	BodyTimeout    time.Duration  `placeholder:"20s" default:"20s" help:"Maximum pause in a request body. After this long, the body must also average 500 bytes per second. Slower requests get a 408 unless the response has started."`
+	BodyTimeout    time.Duration  `placeholder:"60s" default:"60s" help:"Maximum pause in a request body. After this long, the body must also average 500 bytes per second. Slower requests get a 408 unless the response has started."`
 	TrustedProxies []netip.Prefix `name:"trusted-proxy" placeholder:"CIDR" help:"Proxies in front of the gateway. Others' forwarding headers are replaced."`
 
 	MaxUpgrades int    `placeholder:"N" default:"1000" help:"Maximum number of WebSockets, other upgraded connections and TCP connections to each instance."`

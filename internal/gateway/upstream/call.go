@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/http1"
 )
 
 // ErrMalformed is wrapped by the errors for responses that violate HTTP.
@@ -31,113 +33,98 @@ const (
 	Delivered
 )
 
+// errHeaderTooLarge is the error for a response that exceeds maxResponseHeader.
+var errHeaderTooLarge = fmt.Errorf("%w: its header exceeds the limit of %d KiB", ErrMalformed, maxResponseHeader>>10)
+
+// InterimReceiver receives 1xx responses, possibly on another goroutine. It must not block. An error fails the call.
+type InterimReceiver interface {
+	Forward(status int, header textproto.MIMEHeader) error
+}
+
 // Call is one request to an instance. Set the exported fields, call Do once, and then call Close.
 type Call struct {
 	// HTTP2 selects HTTP/2 instead of HTTP/1.1.
 	HTTP2 bool
-	// VerifyIdle spends a system call to check that an idle HTTP/1.1 connection is still open.
-	// Otherwise a very recent close can go unnoticed and fail the request.
-	VerifyIdle bool
-	// Simple means that the request is not an upgrade, and that its body is in memory and at most [MaxSimpleBody].
-	Simple bool
 	// ConnectTimeout limits the wait for a new connection. The default is 5s.
 	ConnectTimeout time.Duration
-	// OnInterim receives 1xx responses, possibly on another goroutine. It must not block.
-	OnInterim func(status int, header textproto.MIMEHeader) error
+	// Interim may be nil.
+	Interim InterimReceiver
+	// Spelling chooses how the request's field names are written in HTTP/1.1.
+	Spelling http1.Spelling
 
-	conn        *conn
+	conn       *conn // nil before Do and after Close
+	start      time.Time
+	sentAfter  atomic.Int64 // nanoseconds from start until the request was written; zero before
+	delivery   Delivery
+	responding bool
+	http1      http1Call
+	http2      *http2Call
+}
+
+// http2Call is the state of a call over HTTP/2.
+type http2Call struct {
 	trace       httptrace.ClientTrace
-	start       time.Time
-	sentAfter   atomic.Int64 // nanoseconds from start until the request was written; zero before
-	wroteHeader atomic.Bool  // HTTP/2 only
-	delivery    Delivery
-	responding  bool
-	response    io.Closer
-	stopAbort   func() bool // if set, cancels the closing of response when the context is done
+	wroteHeader atomic.Bool
+	body        http2Body
+	stopAbort   func() bool // if set, cancels the closing of the response when the context is done
 }
 
 // Do sends req and waits for the final response header. Closing req.Body must interrupt its Read.
-// Canceling ctx aborts the call, including reads of the response body.
+// Canceling ctx aborts the call, including reads of the response body. Over HTTP/2, req's header and URL may
+// be read even after Close.
 func (c *Call) Do(ctx context.Context, p *Pool, req *http.Request) (resp *http.Response, err error) {
 	timeout := cmp.Or(c.ConnectTimeout, connectTimeout)
 	if c.HTTP2 {
 		c.conn, err = p.acquireHTTP2(ctx, timeout)
 	} else {
-		c.conn, err = p.acquireHTTP1(ctx, timeout, c.VerifyIdle)
+		c.conn, err = p.acquireHTTP1(ctx, timeout)
 	}
 	if err != nil {
 		return nil, err
-	}
-	if c.conn.direct != nil && !c.Simple {
-		c.conn.direct = nil
-		if err := c.conn.handshake(ctx); err != nil {
-			return nil, err
-		}
 	}
 	c.start, c.delivery = time.Now(), Delivered
 	if p.origin != nil {
 		req = req.WithContext(ctx)
 		req.URL, req.Host = p.origin.resolve(*req.URL), ""
 	}
-	if c.conn.direct != nil {
-		return c.doHTTP1(ctx, req)
+	if c.HTTP2 {
+		return c.doHTTP2(ctx, req)
 	}
-	c.trace.Got1xxResponse = c.OnInterim
-	c.trace.WroteRequest = func(info httptrace.WroteRequestInfo) {
+	return c.doHTTP1(ctx, req)
+}
+
+func (c *Call) markSent() { c.sentAfter.Store(int64(max(1, time.Since(c.start)))) }
+
+func (c *Call) doHTTP2(ctx context.Context, req *http.Request) (*http.Response, error) {
+	h := new(http2Call)
+	c.http2 = h
+	if c.Interim != nil {
+		h.trace.Got1xxResponse = c.Interim.Forward
+	}
+	h.trace.WroteHeaders = func() { h.wroteHeader.Store(true) }
+	h.trace.WroteRequest = func(info httptrace.WroteRequestInfo) {
 		if info.Err == nil {
-			c.sentAfter.Store(int64(max(1, time.Since(c.start))))
+			c.markSent()
 		}
 	}
-	traced := req.WithContext(httptrace.WithClientTrace(ctx, &c.trace))
-	if c.HTTP2 {
-		return c.doHTTP2(traced)
-	}
-	return c.doHTTP1(ctx, traced)
-}
-
-func (c *Call) doHTTP1(ctx context.Context, req *http.Request) (resp *http.Response, err error) {
-	conn := c.conn
-	sent, received := conn.sent.Load(), conn.received.Load()
-	if req.Body != nil && conn.direct == nil {
-		conn.body.Store(&req.Body)
-		defer conn.body.Store(nil)
-	}
-	if conn.direct != nil {
-		resp, err = c.doDirect(ctx, req)
-	} else {
-		resp, err = conn.client.RoundTrip(req)
-	}
-	if err == nil {
-		c.response = resp.Body
-		conn.upgraded.Store(resp.StatusCode == http.StatusSwitchingProtocols)
-		return resp, nil
-	}
-	// net/http has stopped writing, so the count is final.
-	c.responding = conn.received.Load() > received
-	if rejection := conn.rejection.Load(); rejection != nil {
-		c.delivery, err = Unreachable, rejection
-	} else if conn.sent.Load() == sent {
-		c.delivery = Declined
-	} else if c.responding && !conn.readFailed.Load() && !errors.Is(err, ErrMalformed) {
-		err = fmt.Errorf("%w: %.200v", ErrMalformed, err)
-	}
-	conn.Close()
-	return nil, err
-}
-
-func (c *Call) doHTTP2(req *http.Request) (*http.Response, error) {
-	c.trace.WroteHeaders = func() { c.wroteHeader.Store(true) }
-	resp, err := c.conn.client.RoundTrip(req)
+	resp, err := c.conn.client.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, &h.trace)))
 	if err != nil {
-		if req.Context().Err() == nil && (!c.wroteHeader.Load() || streamDeclined(err)) {
+		if ctx.Err() == nil && (!h.wroteHeader.Load() || streamDeclined(err)) {
 			c.delivery = Declined
 		}
 		return nil, err
 	}
 	c.conn.pool.reads.Add(1)
-	c.response, resp.Body = resp.Body, http2Body{resp.Body, c.conn.pool}
+	h.body = http2Body{resp.Body, c.conn.pool}
+	resp.Body = &h.body
+	if !http1.HasBody(req.Method, resp.StatusCode) { // net/http would miss the body that a Content-Length describes
+		resp.Body, resp.ContentLength = http.NoBody, 0
+	}
 	if _, sent := c.SentAt(); !sent { // net/http ignores the context while it sends the body
-		c.stopAbort = context.AfterFunc(req.Context(), func() { c.response.Close() })
+		h.stopAbort = context.AfterFunc(ctx, func() { h.body.Close() })
+	}
+	if http1.HeaderSize(resp.Header) > maxResponseHeader {
+		return nil, errHeaderTooLarge
 	}
 	return resp, nil
 }
@@ -187,14 +174,25 @@ func (c *Call) SentAt() (at time.Time, sent bool) {
 }
 
 // Close releases the connection. If the call is incomplete, it closes the HTTP/1.1 connection or
-// resets the HTTP/2 stream.
+// resets the HTTP/2 stream. Further calls do nothing.
 func (c *Call) Close() {
-	if aborted := c.stopAbort != nil && !c.stopAbort(); aborted && c.conn.direct != nil {
-		c.conn.direct.reusable = false
-	} else if !aborted && c.response != nil {
-		c.response.Close()
-	}
-	if c.conn != nil {
+	switch {
+	case c.conn == nil:
+		return
+	case c.HTTP2:
+		c.http2.end()
 		c.conn.pool.release(c.conn)
+	case c.endHTTP1():
+		c.conn.pool.release(c.conn)
+	default:
+		c.conn.Close()
+	}
+	c.conn = nil
+}
+
+func (h *http2Call) end() {
+	aborted := h.stopAbort != nil && !h.stopAbort()
+	if !aborted && h.body.ReadCloser != nil {
+		h.body.Close()
 	}
 }

@@ -1,13 +1,13 @@
 package upstream
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -25,29 +25,32 @@ import (
 // ErrNoHTTP2 means that the instance accepted a connection but closed it during the HTTP/2 handshake.
 var ErrNoHTTP2 = errors.New("the HTTP/2 handshake failed")
 
-var http1Transport, http2Transport = newTransport(false), newTransport(true)
+var http2Transport = newTransport()
 
 var gatewayTransport = func() *http.Transport {
-	t := newTransport(true)
+	t := newTransport()
 	t.HTTP2.SendPingTimeout, t.HTTP2.PingTimeout = 400*time.Millisecond, 1600*time.Millisecond
 	t.ExpectContinueTimeout = time.Minute // a gateway always answers, and pings detect its loss
 	return t
 }()
 
-const maxResponseHeader = 256 << 10 // bytes
+const (
+	maxResponseHeader = 256 << 10 // bytes
+	// fatalResponseHeader is the size at which net/http closes an HTTP/2 connection, with all of its requests.
+	fatalResponseHeader = 2 << 20
+)
 
 // connKey is the context key under which a transport finds the socket for its new connection.
 type connKey struct{}
 
-func newTransport(http2 bool) *http.Transport {
+func newTransport() *http.Transport {
 	var protocols http.Protocols
-	protocols.SetHTTP1(!http2)
-	protocols.SetUnencryptedHTTP2(http2)
+	protocols.SetUnencryptedHTTP2(true)
 	return &http.Transport{
 		Protocols:              &protocols,
 		DisableCompression:     true,
-		ExpectContinueTimeout:  time.Second,
-		MaxResponseHeaderBytes: maxResponseHeader,
+		ExpectContinueTimeout:  continueTimeout,
+		MaxResponseHeaderBytes: fatalResponseHeader,
 		// There are no pings, because gRPC servers disconnect clients that send them often.
 		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: 512 << 10, WriteByteTimeout: time.Minute},
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -56,17 +59,20 @@ func newTransport(http2 bool) *http.Transport {
 	}
 }
 
-// conn is the socket beneath an [http.ClientConn]. It observes what net/http reads and writes.
+// conn is a connection to an instance. It observes what is read and written.
 type conn struct {
 	net.Conn // socket, or TLS over it
 	socket   *net.TCPConn
 	pool     *Pool
 	http2    bool
-	client   *http.ClientConn // nil while direct is set
-	direct   *direct
-	// writeFailed is used only with direct.
-	writeFailed bool
-	abort       func() // calls Close
+	client   *http.ClientConn // nil for HTTP/1.1
+
+	// These are for HTTP/1.1. The functions are made once, so that a request allocates none.
+	in          *bufio.Reader
+	out         []byte        // space for a request's head
+	interrupt   func()        // makes reads and writes fail, and then signals interrupted
+	interrupted chan struct{} // capacity 1
+	quiet       func() bool   // reports whether the instance has neither closed the idle connection nor written to it
 
 	mtls       *MTLS                          // nil unless the connection uses mutual TLS
 	releaseTLS func()                         // set with mtls
@@ -78,8 +84,6 @@ type conn struct {
 
 	sent, received atomic.Int64 // bytes
 	readFailed     atomic.Bool
-	upgraded       atomic.Bool
-	body           atomic.Pointer[io.ReadCloser] // of the current HTTP/1.1 request
 
 	settleOnce, closeOnce sync.Once
 	settled               chan struct{} // closed once the server's HTTP/2 settings apply
@@ -97,7 +101,6 @@ func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 		socket: tcp.(*net.TCPConn), mtls: p.mtls.Load(),
 		pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
 	}
-	c.abort = func() { c.Close() }
 	if http2 {
 		remote.SetUserTimeout(c.socket)
 	}
@@ -112,16 +115,14 @@ func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 	return c, nil
 }
 
-// handshake starts HTTP on the socket. For HTTP/2, it waits for the server's stream limit.
+// handshake starts HTTP/2 on the socket, and waits for the server's stream limit.
 func (c *conn) handshake(ctx context.Context) (err error) {
-	transport := http1Transport
-	if c.http2 && c.pool.toGateway {
+	transport := http2Transport
+	if c.pool.toGateway {
 		transport = gatewayTransport
-	} else if c.http2 {
-		transport = http2Transport
 	}
 	c.client, err = transport.NewClientConn(context.WithValue(ctx, connKey{}, c), "http", c.pool.address)
-	if err != nil || !c.http2 {
+	if err != nil {
 		return err
 	}
 	select {
@@ -162,17 +163,10 @@ func (c *conn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	c.sent.Add(int64(n))
 	c.pool.bytes.Add(uint64(n))
-	if err != nil && c.direct != nil {
-		c.writeFailed = true
-	} else if err != nil && !c.http2 && !c.upgraded.Load() {
-		// The instance may have responded and closed without reading the whole request. net/http
-		// would discard that response, so withhold the error until reading has ended too.
-		<-c.closed
-	}
 	return n, err
 }
 
-// CloseWrite half-closes an upgraded connection.
+// CloseWrite half-closes the connection.
 func (c *conn) CloseWrite() error {
 	if secure, ok := c.Conn.(*tls.Conn); ok {
 		return errors.Join(secure.CloseWrite(), c.socket.CloseWrite())
@@ -189,26 +183,28 @@ func (c *conn) Close() (err error) {
 			c.releaseTLS()
 		}
 		c.pool.forget(c)
-		// RoundTrip does not return while net/http is blocked reading the request body.
-		if body := c.body.Load(); body != nil {
-			(*body).Close()
-		}
 	})
 	return err
 }
 
-// quiet reports whether the instance has neither closed an idle connection nor written to it.
-func (c *conn) quiet() (ok bool) {
+func (c *conn) prepareHTTP1() error {
 	raw, err := c.socket.SyscallConn()
 	if err != nil {
-		return false
+		return err
 	}
-	err = raw.Control(func(fd uintptr) {
+	c.in = bufio.NewReader(c)
+	c.interrupted = make(chan struct{}, 1)
+	c.interrupt = func() {
+		_ = c.socket.SetDeadline(longAgo) // it fails only if the socket is closed
+		c.interrupted <- struct{}{}
+	}
+	var peekErr error
+	peek := func(fd uintptr) {
 		var b [1]byte
-		_, _, err := syscall.Recvfrom(int(fd), b[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
-		ok = errors.Is(err, syscall.EAGAIN)
-	})
-	return err == nil && ok
+		_, _, peekErr = syscall.Recvfrom(int(fd), b[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
+	}
+	c.quiet = func() bool { return raw.Control(peek) == nil && peekErr == syscall.EAGAIN }
+	return nil
 }
 
 // Handshaker establishes mutual TLS with an instance, and verifies that it belongs to service. The

@@ -23,7 +23,7 @@ func TestCall_URLEndpoint(t *testing.T) {
 		t.Cleanup(func() { <-p.Close() })
 		get := func(target string) (string, error) {
 			req, _ := http.NewRequest(http.MethodGet, "http://pay.localhost"+target, nil)
-			call := Call{HTTP2: http2, VerifyIdle: true}
+			call := Call{HTTP2: http2}
 			defer call.Close()
 			resp, err := call.Do(t.Context(), p, req)
 			if err != nil {

@@ -107,11 +107,11 @@ func (p *Pool) DialTCP(ctx context.Context, serverName, protocol string) (_ net.
 	return socket, func() {}, err
 }
 
-// acquireHTTP1 returns an idle or new connection. See [Call.VerifyIdle] for verify.
-func (p *Pool) acquireHTTP1(ctx context.Context, timeout time.Duration, verify bool) (*conn, error) {
+// acquireHTTP1 returns an idle or new connection.
+func (p *Pool) acquireHTTP1(ctx context.Context, timeout time.Duration) (*conn, error) {
 	for c := p.popIdle(); c != nil; c = p.popIdle() {
 		fresh := time.Since(c.lastUsed) < MaxIdle && c.mtls == p.mtls.Load()
-		if fresh && (!verify && c.direct == nil || c.quiet()) && (c.direct != nil || c.client.Reserve() == nil) {
+		if fresh && c.quiet() {
 			return c, nil
 		}
 		c.Close()
@@ -211,7 +211,7 @@ func (p *Pool) dial(ctx context.Context, http2 bool) (*conn, error) {
 	case http2:
 		err = c.handshake(ctx)
 	default:
-		c.direct = newDirect(c)
+		err = c.prepareHTTP1()
 	}
 	if err != nil {
 		c.Close()
@@ -220,12 +220,8 @@ func (p *Pool) dial(ctx context.Context, http2 bool) (*conn, error) {
 	return c, nil
 }
 
-// release ends a request's use of c.
+// release ends a request's use of c, which can carry another.
 func (p *Pool) release(c *conn) {
-	if c.direct != nil && !c.direct.finish() || !c.http2 && c.direct == nil && (c.client == nil || c.client.Available() == 0) {
-		c.Close()
-		return
-	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c.lastUsed = time.Now()

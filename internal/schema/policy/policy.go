@@ -60,6 +60,10 @@ type Policy struct {
 	DrainSeconds int `json:"drainSeconds,omitempty"`
 	// SessionAffinity keeps the requests of a session on one instance. A deployment can turn it on too.
 	SessionAffinity bool `json:"sessionAffinity,omitempty"`
+	// Compression makes gateways compress responses.
+	Compression bool `json:"compression,omitempty"`
+	// StreamRequests makes proxies forward request bodies as they arrive.
+	StreamRequests bool `json:"streamRequests,omitempty"`
 	// Ports, Aliases and ConsulTags are fields of the service itself, which are stored with its policy.
 	Ports      []view.Port `json:"ports,omitempty"`
 	Aliases    []string    `json:"aliases,omitempty"` // sorted
@@ -104,6 +108,7 @@ func (p Policy) Attributes() view.Attributes {
 	return view.Attributes{
 		Protocol: p.Protocol, Owner: p.Owner, Labels: p.Labels, Callers: p.AllowedCallers, AnyZone: p.Zones == AnyZone,
 		Ports: p.Ports, Aliases: p.Aliases, ConsulTags: p.ConsulTags, DrainSeconds: p.DrainSeconds, SessionAffinity: p.SessionAffinity,
+		Compression: p.Compression, StreamRequests: p.StreamRequests,
 	}
 }
 

@@ -117,6 +117,7 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		a.ServicePort == b.ServicePort && a.Concurrency == b.Concurrency && a.TimeoutMillis == b.TimeoutMillis && a.Idempotent == b.Idempotent &&
 		a.Rules == b.Rules && a.SessionAffinity == b.SessionAffinity && a.Application == b.Application && a.Claimant == b.Claimant &&
 		slices.Equal(a.FurtherPorts, b.FurtherPorts) && a.AllPorts == b.AllPorts &&
+		a.Compression == b.Compression && a.StreamRequests == b.StreamRequests &&
 		slices.EqualFunc(a.Directory, b.Directory, EqualDirectoryEntries) && a.Unrecognized == b.Unrecognized
 }
 

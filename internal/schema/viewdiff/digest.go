@@ -134,7 +134,8 @@ func attributesDigest(a *view.Attributes) Digest {
 	}
 	m = m.Int(23, int64(a.ServicePort)).Int(24, int64(a.Concurrency)).Int(25, int64(a.TimeoutMillis)).Bool(26, a.Idempotent)
 	m = m.Text(27, a.Rules).Bool(28, a.SessionAffinity).Text(29, a.Application).Text(30, a.Claimant)
-	return Hash(m.Packed(31, a.FurtherPorts).Bool(32, a.AllPorts).Raw(a.Unrecognized))
+	m = m.Packed(31, a.FurtherPorts).Bool(32, a.AllPorts).Bool(33, a.Compression).Bool(34, a.StreamRequests)
+	return Hash(m.Raw(a.Unrecognized))
 }
 
 func encodeFailover(f *view.Failover) (m canonical.Message) {

@@ -38,7 +38,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Directory: MapSlice(a.Directory, directoryEntryProto), ServicePort: clampUint32(a.ServicePort),
 			Concurrency: clampUint32(a.Concurrency), TimeoutMillis: clampUint32(a.TimeoutMillis), Idempotent: a.Idempotent,
 			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application, Claimant: a.Claimant,
-			FurtherPorts: a.FurtherPorts, AllPorts: a.AllPorts,
+			FurtherPorts: a.FurtherPorts, AllPorts: a.AllPorts, Compression: a.Compression, StreamRequests: a.StreamRequests,
 		})
 	}
 	return p
@@ -74,7 +74,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			Protocols: MapSlice(a.Protocols, decodeRevisionProtocol), DrainSeconds: int(a.DrainSeconds),
 			ServicePort: int(a.ServicePort), Concurrency: int(a.Concurrency), TimeoutMillis: int(a.TimeoutMillis), Idempotent: a.Idempotent,
 			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application, Claimant: a.Claimant,
-			FurtherPorts: a.FurtherPorts, AllPorts: a.AllPorts,
+			FurtherPorts: a.FurtherPorts, AllPorts: a.AllPorts, Compression: a.Compression, StreamRequests: a.StreamRequests,
 			Directory: MapSlice(a.Directory, decodeDirectoryEntry), Unrecognized: unknownFields(a),
 		}
 	}
