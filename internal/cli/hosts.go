@@ -15,7 +15,7 @@ import (
 
 type hostsCmd struct {
 	Drain   hostsDrainCmd   `cmd:"" help:"Move a host's instances to other hosts and stop placing new ones on it; exit 1 if they cannot move."`
-	Undrain hostsUndrainCmd `cmd:"" help:"Allow new instances on a drained host, and forget what has failed on it. Existing instances are not moved back."`
+	Undrain hostsUndrainCmd `cmd:"" help:"Allow new instances on a drained host, and forget what has failed on it. Services spread back onto it after five minutes."`
 	Retire  hostsRetireCmd  `cmd:"" help:"Remove a host and, unless it joined by attestation, permanently revoke its name. Its instances move to other hosts."`
 }
 

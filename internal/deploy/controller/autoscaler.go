@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -37,7 +36,8 @@ type revisionScaling struct {
 // scalingTask identifies background work on a revision. Stops are separate tasks, because they wait
 // for clients and must not delay a scale-up.
 type scalingTask struct {
-	revision, kind string
+	revision string
+	op       service.SlotOp
 }
 
 func (a *autoscaler) run(ctx context.Context) {
@@ -65,7 +65,7 @@ func (a *autoscaler) scaleAll(ctx context.Context) {
 		a.cluster.idle.observe(s.Service, demand)
 		for _, rev := range s.ActiveRevisions() {
 			active[rev.Value.UID] = true
-			a.act(ctx, s, rev, a.decide(s, rev.Value, demand, cluster), cluster)
+			a.act(ctx, s, rev.Value, a.decide(s, rev.Value, demand, cluster), cluster)
 		}
 	}
 	a.cluster.idle.prune()
@@ -117,59 +117,25 @@ func (st *scalingStatus) applyLimits(s *service.Snapshot, rev service.Revision, 
 		if limit := max(rev.In(cs).GrowthLimit(), st.current); st.Count > limit {
 			st.Count, st.Reason = limit, reasonInstancesCrashing
 		}
-		if placed, err := rev.Resize(st.Count, cs); err != nil {
-			st.Count, st.Reason, st.shortage = max(len(placed.SlotsStayingInPlace(cs)), st.current), reasonNoCapacity, err
+		if p := rev.Place(rev.ResizeGoal(st.Count, cs), cs); p.Shortage != nil {
+			st.Count, st.Reason, st.shortage = max(len(p.Revision.Slots), st.current), reasonNoCapacity, p.Shortage
 		}
 	}
 }
 
 // act starts the tasks that bring rev's instances to the decided count.
-func (a *autoscaler) act(ctx context.Context, s *service.Snapshot, doc service.Doc[service.Revision], st scalingStatus, cluster func() *service.ClusterState) {
-	rev := doc.Value
-	repair := s.Operations().RolloutRunning() && s.Scaling().AutoscalerPlaces(rev) && !s.Scaling().AutoscalingSuspended(cluster())
-	if st.Count != st.current || repair && needsResize(rev, st.Count, cluster()) {
-		a.start(ctx, rev, "resize", func(r *resizer) error {
-			placed, err := r.resize(ctx, s, doc, st)
-			if added := slotsAdded(rev, placed); err == nil && len(added) > 0 {
-				a.running.Go(func() { a.report(ctx, rev, "start", r.starter.assign(ctx, nil, placed, added)) })
-			}
-			return err
-		})
+func (a *autoscaler) act(ctx context.Context, s *service.Snapshot, rev service.Revision, st scalingStatus, cluster func() *service.ClusterState) {
+	if st.Count != st.current {
+		a.start(ctx, rev, service.OpPlace, func(x *slotExecutor) error { return a.resize(ctx, x, s, rev, st) })
 	}
-	if repair && !a.timers.RecentlyScaled(rev.Name) && len(rev.In(cluster()).MissingSlots()) > 0 {
-		a.start(ctx, rev, "repair", func(r *resizer) error { return r.startMissing(ctx, rev) })
+	for _, op := range s.Scaling().AutoscalerOps(rev, cluster) {
+		a.start(ctx, rev, op, func(x *slotExecutor) error { return x.apply(ctx, op, rev.Name) })
 	}
-	if s.Scaling().AutoscalerStops(rev) && !s.Operations().InstancesInUseBySaga() &&
-		!s.Scaling().AutoscalingSuspended(cluster()) && rev.HasStoppableSlots(cluster()) && !awaitsReplacement(rev, cluster()) {
-		a.start(ctx, rev, "stop", func(r *resizer) error { return r.stopLeaving(ctx, rev) })
-	}
-}
-
-// awaitsReplacement reports whether rev is leaving a lost host, and has no live instance elsewhere yet.
-// That host may still be running the revision's last instances, so they must not be stopped. See also
-// [service.Revision.AwaitsReplacements].
-func awaitsReplacement(rev service.Revision, cs *service.ClusterState) bool {
-	isLive := func(s service.Slot) bool {
-		_, live := findLive(rev.Processes(s, cs), 0)
-		return live
-	}
-	onLostHost := func(s service.Slot) bool { return cs.Expired[s.Host] && !cs.Revoked[s.Host] }
-	return len(rev.Slots) > 0 && slices.ContainsFunc(rev.Leaving, onLostHost) && !slices.ContainsFunc(rev.Slots, isLive) || rev.AwaitsReplacements(cs)
-}
-
-// needsResize reports whether rev can be brought closer to n instances on usable hosts.
-func needsResize(rev service.Revision, n int, cs *service.ClusterState) bool {
-	placed, _ := rev.Resize(n, cs)
-	return placed.NextIndex > rev.NextIndex
-}
-
-func slotsAdded(before, after service.Revision) []service.Slot {
-	return service.SlotsExcept(after.Slots, before.Slots)
 }
 
 // start runs a task in the background, unless one of its kind is still running for rev.
-func (a *autoscaler) start(ctx context.Context, rev service.Revision, kind string, run func(*resizer) error) {
-	task := scalingTask{rev.Name, kind}
+func (a *autoscaler) start(ctx context.Context, rev service.Revision, op service.SlotOp, run func(*slotExecutor) error) {
+	task := scalingTask{rev.Name, op}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.tasks[task] {
@@ -177,7 +143,7 @@ func (a *autoscaler) start(ctx context.Context, rev service.Revision, kind strin
 	}
 	a.tasks[task] = true
 	a.running.Go(func() {
-		if failed := a.report(ctx, rev, kind, run(&resizer{newActions(a.shared, rev.Service)})); failed {
+		if failed := a.report(ctx, rev, op, run(newActions(a.shared, rev.Service).slots)); failed {
 			retry.Sleep(ctx, initialBackoff)
 		}
 		a.mu.Lock()
@@ -187,51 +153,30 @@ func (a *autoscaler) start(ctx context.Context, rev service.Revision, kind strin
 }
 
 // report logs the error of a task, and reports whether it was an unexpected one.
-func (a *autoscaler) report(ctx context.Context, rev service.Revision, kind string, err error) bool {
+func (a *autoscaler) report(ctx context.Context, rev service.Revision, op service.SlotOp, err error) bool {
 	err = ignoreError(err, saga.ErrStale, leader.ErrDeposed)
-	a.warn(ctx, err, "autoscaling failed", "service", rev.Service, "revision", rev.Name, "task", kind)
+	a.warn(ctx, err, "autoscaling failed", "service", rev.Service, "revision", rev.Name, "task", op)
 	return err != nil
 }
 
-// resizer carries out the autoscaler's decisions for one service.
-type resizer struct{ *actions }
-
-// resize stores a revision's new count and slots, and returns the revision to assign. It fails with
+// resize stores a revision's new count and slots, and starts the added ones in the background. It fails with
 // [saga.ErrStale] if the records that the decision was based on have changed.
-func (r *resizer) resize(ctx context.Context, s *service.Snapshot, doc service.Doc[service.Revision], st scalingStatus) (service.Revision, error) {
-	cs := r.op.clusterState()
-	doc.Value.AutoscaledCount = st.Count
-	if s.Scaling().AutoscalerPlaces(doc.Value) || st.Count == 0 { // otherwise a scale saga applies the count
-		doc.Value, _ = doc.Value.Resize(st.Count, cs) // as many as fit
+func (a *autoscaler) resize(ctx context.Context, x *slotExecutor, s *service.Snapshot, rev service.Revision, st scalingStatus) error {
+	rev.AutoscaledCount = st.Count
+	p := service.Placement{Revision: rev}
+	if s.Scaling().AutoscalerPlaces(rev) || st.Count == 0 { // otherwise a scale saga applies the count
+		cs := a.cluster.clusterState()
+		p = rev.Place(rev.ResizeGoal(st.Count, cs), cs) // as many as fit
 	}
-	r.op.timers.markScaled(doc.Value.Name)
-	_, err := r.op.commitPlacement(ctx, s, putRevision(doc),
-		requireUnchanged(service.KindDesired, s.Service, s.Desired), requireUnchanged(service.KindCatalog, s.Service, s.Catalog))
+	a.timers.markScaled(rev.Name)
+	err := x.store(ctx, nil, s, p, requireUnchanged(service.KindDesired, s.Service, s.Desired), requireUnchanged(service.KindCatalog, s.Service, s.Catalog))
 	if err != nil {
-		return doc.Value, err
-	}
-	if st.Count != st.current {
-		r.op.metrics.autoscales.WithLabelValues(st.direction()).Inc()
-		r.op.log.Info("autoscaled", "service", s.Service, "revision", doc.Value.Name,
-			"from", st.current, "to", st.Count, "reason", st.Reason, "demand", st.Demand)
-	}
-	// A restart in progress does not have to replace the processes that start now.
-	doc.Value.RestartGeneration = max(doc.Value.RestartGeneration, s.Operations().PendingRestart())
-	return doc.Value, nil
-}
-
-// startMissing assigns the slots that their hosts do not report.
-func (r *resizer) startMissing(ctx context.Context, rev service.Revision) error {
-	missing := rev.In(r.op.clusterState()).MissingSlots()
-	r.op.timers.markScaled(rev.Name)
-	r.op.metrics.repairs.WithLabelValues("slots").Add(float64(len(missing)))
-	return r.starter.assign(ctx, nil, rev, missing)
-}
-
-// stopLeaving stops rev's leaving slots once no client uses them, and removes them from its record.
-func (r *resizer) stopLeaving(ctx context.Context, rev service.Revision) error {
-	if err := r.op.awaitReportsAfterElection(ctx, nil, rev.Leaving); err != nil {
 		return err
 	}
-	return r.stopper.stopAndRemoveLeaving(ctx, nil, rev, service.StopScaledDown)
+	a.metrics.autoscales.WithLabelValues(st.direction()).Inc()
+	a.log.Info("autoscaled", "service", s.Service, "revision", rev.Name, "from", st.current, "to", st.Count, "reason", st.Reason, "demand", st.Demand)
+	// A restart in progress does not have to replace the processes that start now.
+	p.Revision.RestartGeneration = max(rev.RestartGeneration, s.Operations().PendingRestart())
+	a.running.Go(func() { a.report(ctx, rev, service.OpStart, x.starter.assign(ctx, nil, p.Revision, p.Added)) })
+	return nil
 }

@@ -32,6 +32,7 @@ type cluster struct {
 	// gatewaySeen is the time from termStart until a gateway was last seen to be reachable.
 	gatewaySeen atomic.Int64
 	idle        idleClocks
+	unevenSince atomic.Pointer[map[string]time.Time] // by revision; see watchSpread
 	// restoreDetected is set once a peer has shown this leader that the store has lost commits.
 	restoreDetected atomic.Bool
 }
@@ -117,6 +118,18 @@ func (o *observer) Overridden(name, instance string) bool {
 func (o *observer) Unverified(name, instance string) bool {
 	v := o.verdicts.Lookup(name, instance)
 	return !v.Ready || v.NoEvidence
+}
+
+func (o *observer) Proven(i fleet.Instance) bool {
+	if isStandby(i, o.verdicts) {
+		return true
+	}
+	if i.State != fleet.InstanceLive || o.state.LiveFor(i) < o.minReady {
+		return false
+	}
+	v := o.verdicts.Lookup(i.Service, i.ID)
+	checked := o.cache.snapshot(i.Service).Revision(i.Revision).Value.Template.HasPort()
+	return !checked || v.Ready || v.WasReady || v.Overridden
 }
 
 func (o *observer) UnhealthyReason(host string) string {

@@ -10,8 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
-// revisionCleanupSaga garbage-collects a revision's unneeded instances. If the whole revision is
-// unused, the saga also marks it as retired.
+// revisionCleanupSaga stops the instances of an unused revision, and marks it as retired.
 type revisionCleanupSaga struct{ *actions }
 
 func (c *revisionCleanupSaga) definition() saga.Definition {
@@ -24,7 +23,7 @@ func (c *revisionCleanupSaga) definition() saga.Definition {
 	}
 }
 
-func (c *revisionCleanupSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) (err error) {
+func (c *revisionCleanupSaga) stopUnusedInstances(ctx context.Context, r *saga.Run) error {
 	s := c.op.snapshot()
 	name := r.Record.Subject
 	rev := s.Revision(name)
@@ -32,28 +31,24 @@ func (c *revisionCleanupSaga) stopUnusedInstances(ctx context.Context, r *saga.R
 		r.SetText("the revision no longer exists")
 		return nil
 	}
-	if !s.Catalog.Value.KeepsRunning(name) {
-		if reason, reached := s.Routing().Reachability(c.op.clusterState()).MayRouteToRevision(name); reached {
-			return fmt.Errorf("cannot stop %s: %s", name, reason)
-		}
-		c.stopper.extensionUsed = routing.MaxGraceExtension // the planner has already waited for disconnected callers
-		if err := c.stopper.stopIfUnused(ctx, r, name, "revision no longer in use"); err != nil {
-			return err
-		}
-		left := len(c.op.snapshot().Revision(name).Value.Leaving)
-		text := plural(len(rev.Value.Slots)+len(rev.Value.Leaving)-left, "instance") + " stopped"
-		if left > 0 {
-			text += fmt.Sprintf(", %d more will stop when their hosts reconnect", left)
-		}
-		r.SetText("%s", text)
-		r.SetDetails(details{"collected": name})
+	if s.Catalog.Value.KeepsRunning(name) {
+		r.SetText("the revision is in use again")
 		return nil
 	}
-	if rev.Value, err = c.stopper.withdrawAndStop(ctx, r, rev.Value, "instance no longer needed"); err != nil {
+	if reason, reached := s.Routing().Reachability(c.op.clusterState()).MayRouteToRevision(name); reached {
+		return fmt.Errorf("cannot stop %s: %s", name, reason)
+	}
+	c.stopper.extensionUsed = routing.MaxGraceExtension // the planner has already waited for disconnected callers
+	if err := c.stopper.stopIfUnused(ctx, r, name, "revision no longer in use"); err != nil {
 		return err
 	}
-	r.Stage(putRevision(rev))
-	r.SetText("surplus instances stopped")
+	left := len(c.op.snapshot().Revision(name).Value.Leaving)
+	text := plural(len(rev.Value.Slots)+len(rev.Value.Leaving)-left, "instance") + " stopped"
+	if left > 0 {
+		text += fmt.Sprintf(", %d more will stop when their hosts reconnect", left)
+	}
+	r.SetText("%s", text)
+	r.SetDetails(details{"collected": name})
 	return nil
 }
 

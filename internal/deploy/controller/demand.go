@@ -3,7 +3,6 @@ package controller
 import (
 	"context"
 	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -81,20 +80,20 @@ func (ds *deploySaga) hasDeployCount(rev service.Revision) bool {
 // demand has grown since it was placed, and waits until they are ready. It runs once, so rising demand
 // cannot stall the deploy.
 func (ds *deploySaga) catchUp(ctx context.Context, r *saga.Run, skipsSteps bool) error {
-	d, doc, cs := ds.op.snapshot().Desired.Value, ds.op.targetRevision(r), ds.op.clusterState()
-	if !d.Autoscaling.Enabled() && !skipsSteps {
+	s, cs := ds.op.snapshot(), ds.op.clusterState()
+	if !s.Desired.Value.Autoscaling.Enabled() && !skipsSteps {
 		return nil
 	}
-	before := doc.Value
-	placed, _ := before.Grow(ds.deployCount(before, cs), cs) // as many as fit
-	if slices.Equal(placed.Slots, before.Slots) {
+	rev := s.Revision(r.Record.Subject).Value
+	p := rev.Place(service.SlotGoal{Count: max(len(rev.Slots), ds.deployCount(rev, cs))}, cs) // as many as fit
+	if !p.Changed() {
 		return nil
 	}
-	doc.Value = placed.WithCount(d, len(placed.Slots))
-	if err := r.Checkpoint(ctx, putRevision(doc)); err != nil {
+	p.Revision = p.Revision.WithCount(s.Desired.Value, len(p.Revision.Slots))
+	if err := ds.slots.store(ctx, r, s, p); err != nil {
 		return err
 	}
-	if err := ds.starter.pullAndAssign(ctx, r, placed, slotsAdded(before, placed)); err != nil {
+	if err := ds.starter.pullAndAssign(ctx, r, p.Revision, p.Added); err != nil {
 		return err
 	}
 	return ds.awaitInstances(ctx, r)

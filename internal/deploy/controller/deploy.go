@@ -102,65 +102,20 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 	if err != nil {
 		return err
 	}
-	placed, err := ds.placeAndPrepare(ctx, r, rev.Value)
+	p, err := ds.slots.prepareIncoming(ctx, r, rev.Value, func() int { return ds.deployCount(rev.Value, ds.op.clusterState()) }, nil)
 	if err != nil {
 		return err
 	}
+	placed := p.Revision.WithCount(ds.op.snapshot().Desired.Value, len(p.Revision.Slots))
 	text := "prepared " + placementText(placed.Slots)
 	if warnings := service.LimitWarnings(placed, ds.op.clusterState()); len(warnings) > 0 {
 		text += ". Warning: " + warnings[0].Message
 	}
 	r.SetText("%s", text)
-	if !slices.Equal(placed.Slots, rev.Value.Slots) || len(placed.Leaving) != len(rev.Value.Leaving) {
+	if p.Changed() {
 		r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
 	}
 	return nil
-}
-
-// placeAndPrepare chooses hosts for rev's instances and has them fetch and check the program. If a
-// host is full, unresponsive or cannot run it, it chooses again until the ready timeout expires.
-func (ds *deploySaga) placeAndPrepare(ctx context.Context, r *saga.Run, rev service.Revision) (service.Revision, error) {
-	if err := ds.starter.awaitVolumes(ctx, rev.Template, ""); err != nil { // they may decide the host
-		return rev, err
-	}
-	for {
-		limit := rev.Template.EffectiveReadyTimeout() - time.Since(ds.op.started)
-		var placed service.Revision
-		err := ds.op.await(ctx, r, limit, func() (bool, time.Duration, error) {
-			if ds.op.cluster.hostsReconnecting() {
-				return false, 0, nil // or the first hosts to report would get all instances
-			}
-			usage := ds.op.cache.usage
-			usage.plan(rev.Service, nil)
-			n := ds.deployCount(rev, ds.starter.excludeFullHosts(ds.op.clusterState()))
-			var err error
-			placed, err = ds.starter.place(rev.WithCount(ds.op.snapshot().Desired.Value, n), n, ds.op.isExclusive(rev.Name))
-			usage.plan(rev.Service, slotsAdded(rev, placed))
-			return err == nil, 0, ignoreError(err, service.ErrNoHost)
-		})
-		if errors.Is(err, errWaitTimeout) {
-			if ds.op.clusterState().MassOutage {
-				return placed, service.ErrMassOutage
-			}
-			return placed, service.ErrNoHost
-		}
-		if err != nil {
-			return placed, err
-		}
-		if err = ds.starter.prepare(ctx, r, placed); err == nil {
-			if again, err := ds.starter.pinVolumes(ctx, placed); !again {
-				return placed, err
-			}
-			continue
-		}
-		if cause := r.Interrupted(); cause != nil {
-			return placed, cause
-		}
-		if !isRetryable(err) && !ds.starter.usesFullHost(placed) && !ds.starter.canAvoidFailedHosts(placed) ||
-			time.Since(ds.op.started) >= rev.Template.EffectiveReadyTimeout() {
-			return placed, err
-		}
-	}
 }
 
 // ignoreError returns nil if err matches one of the expected errors, and err otherwise.
@@ -173,7 +128,7 @@ func ignoreError(err error, expected ...error) error {
 
 // placementText returns a summary such as "3 instances on 2 hosts".
 func placementText(slots []service.Slot) string {
-	return fmt.Sprintf("%s on %s", plural(len(slots), "instance"), plural(len(distinctHosts(slots)), "host"))
+	return fmt.Sprintf("%s on %s", plural(len(slots), "instance"), plural(len(service.HostsOf(slots)), "host"))
 }
 
 // plural formats a count with its noun, as in "1 host" or "2 hosts".
@@ -244,11 +199,8 @@ func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
 
 // awaitInstances waits until all instances of the new revision are ready, if necessary on other hosts.
 func (ds *deploySaga) awaitInstances(ctx context.Context, r *saga.Run) error {
-	return ds.starter.retryElsewhere(ctx, r, r.Record.Subject, func(rev service.Revision) error {
-		// The release gets its full timeout, however long the platform took to place it.
-		limit := rev.Template.EffectiveReadyTimeout()
-		return ds.readiness.awaitReady(ctx, r, rev.Slots, ds.readiness.newHealthTracker(rev, rev.RestartGeneration, false), limit)
-	})
+	rev := ds.op.targetRevision(r).Value
+	return ds.slots.awaitReady(ctx, r, rev.Name, rev.Slots, readyRule{restartGeneration: rev.RestartGeneration})
 }
 
 // verifyReady reports whether all instances of the new revision are still ready.

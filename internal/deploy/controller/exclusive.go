@@ -244,6 +244,7 @@ func (h *handover) restartPrimary(ctx context.Context, r *saga.Run, primaryRevis
 		return none, err
 	}
 	restored, isRestored := h.op.snapshot().RestoredInstance(h.op.clusterState)
+	restoredSlot := service.Slot{ID: restored.Slot, Host: restored.Host}
 	if err := h.stopper.evictOtherRevisions(ctx, nil, primaryRevision); err != nil {
 		return none, err
 	}
@@ -251,19 +252,13 @@ func (h *handover) restartPrimary(ctx context.Context, r *saga.Run, primaryRevis
 	rev := s.Revision(primaryRevision)
 	wasStopped := len(rev.Value.Slots) == 0
 	if isRestored {
-		rev.Value = rev.Value.TakeBack(restored)
+		rev.Value = rev.Value.TakeBack(restoredSlot)
 	}
-	for _, slot := range rev.Value.Slots { // an earlier attempt may have chosen a host that cannot launch it
-		cs := h.op.clusterState()
-		running := slices.ContainsFunc(rev.Value.Processes(slot, cs), func(i fleet.Instance) bool { return i.State.HasProcess() })
-		unfit := cs.Hosts[slot.Host].UnschedulableReason != "" || cs.Failures.Avoided(rev.Value)[slot.Host]
-		if !running && unfit && len(rev.Value.OtherHosts(1, cs)) > 0 {
-			rev.Value = rev.Value.Evict([]service.Slot{slot})
-		}
-	}
-	placed, err := h.starter.place(rev.Value, s.Scaling().InstanceCount(rev.Value), true)
-	if err != nil {
-		return none, err
+	p := h.slots.placeIncoming(rev.Value, s.Scaling().InstanceCount(rev.Value), func(g service.SlotGoal) service.SlotGoal {
+		return g.Beside(s, primaryRevision) // even if only the other revision is exclusive
+	})
+	if p.Shortage != nil {
+		return none, p.Shortage
 	}
 	commit := h.op.commit
 	if r != nil && r.Record.Code != "" && (isRestored || wasStopped && !service.IsReleaseFailure(r.Record.Code)) {
@@ -275,11 +270,20 @@ func (h *handover) restartPrimary(ctx context.Context, r *saga.Run, primaryRevis
 		}
 		r.Record.Code, r.Record.Error, commit = f.Code, f.Reason, r.Checkpoint
 	}
-	if err := commit(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
+	if err := commit(ctx, putPlacement(s, p)); err != nil {
 		return none, err
 	}
-	missing := withoutSlot(placed.Slots, service.Slot{ID: restored.Slot, Host: restored.Host})
-	return placed, h.starter.handOver(ctx, nil, placed, missing) // even if only the other revision is exclusive
+	missing := service.SlotsExcept(p.Revision.Slots, []service.Slot{restoredSlot})
+	return p.Revision, h.starter.handOver(ctx, nil, p.Revision, missing)
+}
+
+// takeOverAgain starts the serving revision while another one runs, which must stop first.
+func (h *handover) takeOverAgain(ctx context.Context, revision, reason string) error {
+	if err := h.stopper.checkStoppable(revision); err != nil {
+		return err
+	}
+	_, err := h.restartPrimary(ctx, nil, revision, reason)
+	return err
 }
 
 // undoneHandoverError returns the failure of a handover that the host of the restored instance has undone.
@@ -288,17 +292,28 @@ func undoneHandoverError(restored fleet.Instance) *saga.Failure {
 		restored.RestoredFrom, restored.Host, restored.Revision)
 }
 
-// beginReplacement prepares to replace instances that must not overlap with their successors. rev
-// must already list the new slots. It makes gateways queue requests, then commits rev together with
-// extraWrites. It does not stop or start any instance.
-func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, rev service.Doc[service.Revision], extraWrites ...any) error {
-	if err := h.starter.prepare(ctx, r, rev.Value); err != nil {
+// beginReplacement stores a placement that [service.Placement.Interrupts] the service, together with the other writes. It first
+// makes gateways queue requests. It does not stop or start any instance.
+//
+// It fails while an operator has overridden an instance that would otherwise stay, unless a host is shutting down and so
+// cannot wait.
+func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, s *service.Snapshot, p service.Placement, writes ...any) error {
+	hosts := h.op.clusterState().Hosts
+	drained := p.RemovedFor(service.CauseDraining)
+	if !slices.ContainsFunc(drained, func(slot service.Slot) bool { return hosts[slot.Host].Leaving }) {
+		noOverrides, err := h.requireNoOverrides(ctx, r, service.SlotsExcept(s.Revision(p.Revision.Name).Value.Slots, drained))
+		if err != nil {
+			return err
+		}
+		writes = append(writes, noOverrides)
+	}
+	if err := h.starter.prepare(ctx, r, p.Revision); err != nil {
 		return err
 	}
 	if err := h.queueRequests(ctx, r, "", h.op.snapshot().Routing().AppliedRoute()); err != nil {
 		return err
 	}
-	return r.Checkpoint(ctx, append(extraWrites, putRevision(rev))...)
+	return h.slots.store(ctx, r, s, p, writes...)
 }
 
 // requireNoOverrides fails if one of the slots is overridden. Otherwise it returns a precondition that

@@ -19,6 +19,7 @@ type actions struct {
 	starter     *starter
 	handover    *handover
 	provisioner *provisioner
+	slots       *slotExecutor
 }
 
 func newActions(sh *shared, serviceName string) *actions {
@@ -26,7 +27,7 @@ func newActions(sh *shared, serviceName string) *actions {
 	a := &actions{op: op, readiness: &readiness{op: op}, publisher: &publisher{op}, stopper: &stopper{op: op}}
 	a.starter = &starter{op: op, stopper: a.stopper, fullHosts: map[string]string{}}
 	a.readiness.starter = a.starter
-	a.handover, a.provisioner = &handover{a}, &provisioner{a}
+	a.handover, a.provisioner, a.slots = &handover{a}, &provisioner{a}, &slotExecutor{a}
 	return a
 }
 
@@ -40,16 +41,14 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 	switch work.Kind {
 	case service.WorkRepairRoutes:
 		return repair.repairRoutes(ctx, work)
-	case service.WorkRepairSlots:
-		return repair.repairSlots(ctx, work)
+	case service.WorkSlots:
+		return e.slots.apply(ctx, work.Op, work.Revision)
 	case service.WorkRenumberSlots:
 		return repair.renumberSlots(ctx, work)
 	case service.WorkFollowVolumes:
 		return repair.followVolumes(ctx, work)
 	case service.WorkAssignBudget:
 		return repair.assignBudget(ctx)
-	case service.WorkEndRestart:
-		return (&restartSaga{e.actions}).endInterrupted(ctx, work.Revision)
 	case service.WorkMarkApplied:
 		return chores.markGenerationApplied(ctx)
 	case service.WorkExpireWarm:
@@ -60,12 +59,6 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work servic
 		return chores.releaseHostNames(ctx)
 	case service.WorkAdopt:
 		return chores.advanceSagaGeneration(ctx, work)
-	case service.WorkReplaceLost:
-		return repair.replaceLost(ctx, work)
-	case service.WorkMoveFailing:
-		return repair.moveFailing(ctx, work)
-	case service.WorkMoveWarm:
-		return repair.moveRollbackRevision(ctx, work)
 	case service.WorkNeedsOperator:
 		if s := e.op.snapshot(); s.Restoration().UsesOldVolume(s.Catalog.Value.Latest, e.op.clusterState()) {
 			if err := e.op.recovery.withholdRestoredRoutes(ctx, s); err != nil {

@@ -3,7 +3,6 @@ package controller
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -11,7 +10,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -161,69 +159,4 @@ func (rd *readiness) blameSlots(err error, slots []service.Slot, t *readyTracker
 		}
 	}
 	return failed
-}
-
-// retryElsewhere calls wait with the named revision. If that fails for slots whose hosts seem to be at
-// fault, it replaces them on other hosts and calls wait again. The failed slots are only marked to stop.
-func (st *starter) retryElsewhere(ctx context.Context, r *saga.Run, revision string, wait func(service.Revision) error) error {
-	var tried []string
-	for {
-		err := wait(st.op.snapshot().Revision(revision).Value)
-		failed, ok := errors.AsType[*slotsFailedError](err)
-		if !ok {
-			return err
-		}
-		doc := st.op.snapshot().Revision(revision)
-		placed, moved := doc.Value.MoveFailed(failed.slots, st.op.clusterState())
-		// While gateways queue requests, a second timeout would double the outage.
-		prolongsOutage := failed.timedOut && st.op.snapshot().Routes.Value.Queueing()
-		again := slices.ContainsFunc(moved, func(s service.Slot) bool { return slices.Contains(tried, s.Host) })
-		if len(moved) == 0 || len(moved) < len(failed.slots) || prolongsOutage || again {
-			if len(tried) > 0 {
-				return fmt.Errorf("%w; it failed on host %s first", err, tried[0])
-			}
-			return err
-		}
-		tried = append(tried, distinctHosts(moved)...)
-		event := st.op.eventWrite(r.Record, "step", movedEvent(err.Error()))
-		if err := r.Checkpoint(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: doc.Version}), event); err != nil {
-			return err
-		}
-		if err := st.pullAndAssign(ctx, r, placed, slotsAdded(doc.Value, placed)); err != nil {
-			return err
-		}
-	}
-}
-
-func movedEvent(cause string) alert.Alert {
-	return alert.New("RetryingElsewhere", "trying another host, because {cause}", cause)
-}
-
-// moveFailing stores new slots for the instances that fail because of their hosts. The next repair finds
-// them missing and starts them.
-func (rp *repairer) moveFailing(ctx context.Context, work service.Work) error {
-	s := rp.op.snapshot()
-	rev := s.Revision(work.Revision)
-	var moved []service.Slot
-	if rev.Value, moved = rev.Value.MoveFailing(rp.op.clusterState()); len(moved) == 0 {
-		return nil
-	}
-	_, err := rp.op.commitPlacement(ctx, s, putRevision(rev), rp.op.serviceEventWrite("repair", movedEvent(work.Reason)))
-	if err == nil {
-		rp.op.metrics.repairs.WithLabelValues("failing").Add(float64(len(moved)))
-	}
-	return err
-}
-
-// canAvoidFailedHosts reports whether rev has slots on hosts that fail it, none of which is live, and
-// all fit on other hosts.
-func (st *starter) canAvoidFailedHosts(rev service.Revision) bool {
-	cs := st.op.clusterState()
-	placed, moved := rev.MoveFailed(rev.Slots, cs)
-	stays := func(s service.Slot) bool { return cs.Failures.Blames(rev, s.Host) }
-	serves := func(s service.Slot) bool {
-		_, live := findLive(rev.Processes(s, cs), 0)
-		return live
-	}
-	return len(moved) > 0 && !slices.ContainsFunc(placed.Slots, stays) && !slices.ContainsFunc(moved, serves)
 }

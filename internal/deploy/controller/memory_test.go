@@ -130,7 +130,7 @@ func TestPlacement_BlockedDrainIsReportedAndAllowsRepairs(t *testing.T) {
 			t.Errorf("drain status = %v, want DrainBlocked", got)
 		}
 		r.hosts.Forget("a")
-		r.within(time.Minute, "missing instances start", func() bool { return r.liveOn("a", "hello-00001") == 2 })
+		r.within(time.Minute, "missing instances start, with the one that could move", func() bool { return r.liveOn("a", "hello-00001") == 3 })
 	})
 }
 

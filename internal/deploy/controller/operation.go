@@ -108,26 +108,9 @@ func (o *operation) targetRevision(r *saga.Run) service.Doc[service.Revision] {
 	return o.snapshot().Revision(r.Record.Subject)
 }
 
-// isExclusive reports whether old instances must stop before the revision's instances start. That is
-// so if either this revision or the one with the most traffic forbids overlap.
+// isExclusive is [service.Snapshot.HandoverIsExclusive].
 func (o *operation) isExclusive(revision string) bool {
-	s := o.snapshot()
-	primary := service.Primary(s.Catalog.Value.Traffic)
-	return s.Revision(revision).Value.Exclusive() || s.Revision(primary).Value.Exclusive()
-}
-
-// place returns rev, which is about to start, with n slots on connected hosts.
-func (o *operation) place(rev service.Revision, n int, exclusive bool, w *service.ClusterState) (service.Revision, error) {
-	// The rollout must not wait for disconnected hosts. Their instances are stopped when they reconnect.
-	disconnected := slices.DeleteFunc(slices.Clone(rev.Slots), func(s service.Slot) bool {
-		return w.Hosts[s.Host].Connected || w.PauseReason(s.Host) != ""
-	})
-	rev = rev.Evict(disconnected)
-	rev = rev.Evict(w.SlotsAwayFromVolumes(rev.Template, rev.Slots)).ShrinkUnhealthyFirst(n, w)
-	if exclusive {
-		return o.snapshot().GrowBesidePredecessor(rev, n, w)
-	}
-	return rev.Grow(n, w)
+	return o.snapshot().HandoverIsExclusive(revision)
 }
 
 // awaitAtMost is like await, but a timeout is not an error.

@@ -437,6 +437,6 @@ func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 			return true
 		}
 	}
-	live, _ := rd.newReadyTracker(0, rev, 0).countReady(rev.Slots, w)
+	live, _ := rd.newReadyTracker(0, rev, 0).countReady(rev.In(w).WorkingSlots(), w)
 	return live >= n
 }

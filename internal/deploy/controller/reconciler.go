@@ -188,9 +188,9 @@ func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapsh
 	}
 }
 
-// sameWork reports whether a and b have the same kind, revision, saga ID and saga version.
+// sameWork reports whether a and b have the same kind, operation, revision, saga ID and saga version.
 func sameWork(a, b service.Work) bool {
-	return a.Kind == b.Kind && a.Saga.ID == b.Saga.ID && a.Revision == b.Revision && a.SagaVersion == b.SagaVersion
+	return a.Kind == b.Kind && a.Op == b.Op && a.Saga.ID == b.Saga.ID && a.Revision == b.Revision && a.SagaVersion == b.SagaVersion
 }
 
 // backOff delays the service's next reconciliation. failure is the error message, if any.

@@ -138,16 +138,15 @@ func (rl *releaser) start(ctx context.Context, r *saga.Run, revision string) err
 
 // chooseHost returns a slot whose host has the revision's program. The command uses the resources that are
 // reserved for that slot's instance. A pool may have none.
-func (rl *releaser) chooseHost(ctx context.Context, r *saga.Run, rev service.Revision) (_ service.Slot, err error) {
-	if len(rev.Slots) == 0 {
-		if rev, err = rl.starter.place(rev, 1, rl.op.isExclusive(rev.Name)); err == nil {
-			err = rl.starter.prepare(ctx, r, rev)
-		}
+func (rl *releaser) chooseHost(ctx context.Context, r *saga.Run, rev service.Revision) (service.Slot, error) {
+	if len(rev.Slots) > 0 {
+		return rev.Slots[0], nil
 	}
-	if err != nil {
-		return service.Slot{}, err
+	p := rl.slots.placeIncoming(rev, 1, nil)
+	if p.Shortage != nil {
+		return service.Slot{}, p.Shortage
 	}
-	return rev.Slots[0], nil
+	return p.Added[0], rl.starter.prepare(ctx, r, p.Revision)
 }
 
 // undo withdraws a command that has not started. One that has is left to finish, unless the deploy was aborted.

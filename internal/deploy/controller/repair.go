@@ -2,7 +2,6 @@ package controller
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
@@ -28,36 +27,20 @@ func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
 	return err
 }
 
-// repairSlots restarts instances of work.Revision that their hosts should run but do not report. It
-// then waits briefly for them to appear.
-func (rp *repairer) repairSlots(ctx context.Context, work service.Work) error {
-	exclusive := rp.op.snapshot().Revision(work.Revision).Value.Exclusive()
+// mayStart reports whether missing instances of the revision may start, which they may not if the store has lost those
+// that replaced them.
+func (rp *repairer) mayStart(ctx context.Context, revision string) (bool, error) {
+	exclusive := rp.op.snapshot().Revision(revision).Value.Exclusive()
 	if wait := reportTimeout - time.Since(rp.op.cluster.termStart); exclusive && wait > 0 {
 		retry.Sleep(ctx, wait) // gateways and hosts that have yet to connect may reveal a restore
 	}
 	if s := rp.op.snapshot(); len(s.Restoration().UnrecordedInstances(rp.op.clusterState())) > 0 ||
 		exclusive && rp.op.cluster.hostWithLostRevision(s.Service) != "" {
 		if err := rp.op.recovery.withholdRestoredRoutes(ctx, s); err != nil {
-			return err
+			return false, err
 		}
 	}
-	rev := rp.op.snapshot().Revision(work.Revision).Value
-	if exclusive && rp.op.snapshot().Routes.Value.Withheld {
-		return nil // planned again when the routes are published
-	}
-	missing := rev.In(rp.op.clusterState()).MissingSlots()
-	if err := rp.restartMissing(ctx, rev, missing, work.Reason); err != nil {
-		return err
-	}
-	rp.op.metrics.repairs.WithLabelValues("slots").Add(float64(len(missing)))
-	reassigned := alert.New("SlotsReassigned", "starting instances because {cause}", work.Reason)
-	if err := rp.op.commit(ctx, rp.op.serviceEventWrite("repair", reassigned)); err != nil {
-		return err
-	}
-	return rp.op.awaitAtMost(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
-		w := rp.op.clusterState()
-		return !slices.ContainsFunc(missing, func(s service.Slot) bool { return len(rev.Processes(s, w)) == 0 }), 0, nil
-	})
+	return !exclusive || !rp.op.snapshot().Routes.Value.Withheld, nil // planned again when the routes are published
 }
 
 // renumberSlots stores slot IDs for work.Revision that no running instance uses, so that it can start
@@ -94,37 +77,6 @@ func (rp *repairer) keepReplacements(ctx context.Context) error {
 	return nil
 }
 
-// restartMissing restarts instances that are missing on their hosts. If the service forbids
-// overlapping revisions, it first stops any other revision that is running.
-func (rp *repairer) restartMissing(ctx context.Context, rev service.Revision, missing []service.Slot, reason string) error {
-	if !rp.op.isExclusive(rev.Name) || len(rp.op.snapshot().OtherProcesses(rev.Name, rp.op.clusterState())) == 0 {
-		return rp.starter.assign(ctx, nil, rev, missing)
-	}
-	if err := rp.stopper.checkStoppable(rev.Name); err != nil {
-		return err
-	}
-	_, err := rp.handover.restartPrimary(ctx, nil, rev.Name, reason)
-	return err
-}
-
-// moveRollbackRevision moves the revision that is kept running for a fast rollback off lost or
-// draining hosts. It only stores the new placement; repairSlots starts the instances.
-func (rp *repairer) moveRollbackRevision(ctx context.Context, work service.Work) error {
-	s := rp.op.snapshot()
-	rev := s.Revision(work.Revision)
-	placed, err := s.RelocateWarm(rp.op.clusterState())
-	if err != nil {
-		return err
-	}
-	rev.Value = placed
-	if err := rp.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindCatalog, rp.op.service, s.Catalog),
-		rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; moved to another host", work.Reason))); err != nil {
-		return err
-	}
-	rp.op.metrics.repairs.WithLabelValues("warm").Inc()
-	return nil
-}
-
 // stopStrays stops processes that are not assigned to any slot, and waits briefly for them to exit.
 func (rp *repairer) stopStrays(ctx context.Context, work service.Work) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout+withdrawTimeout+routing.MaxGraceExtension)
@@ -141,18 +93,4 @@ func (rp *repairer) stopStrays(ctx context.Context, work service.Work) error {
 	return rp.op.awaitAtMost(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
 		return len(rp.op.snapshot().StraysToStop(rp.op.clusterState())) == 0, 0, nil
 	})
-}
-
-// replaceLost stores new slots for the lost instances that fit on other hosts. The next repair finds
-// them missing and starts them.
-func (rp *repairer) replaceLost(ctx context.Context, work service.Work) error {
-	s := rp.op.snapshot()
-	rev := s.Revision(work.Revision)
-	var n int
-	if rev.Value, n = rev.Value.ReplaceLost(rp.op.clusterState()); n == 0 {
-		return nil
-	}
-	replaced := alert.New("LostInstancesReplaced", "replacing instances because {cause}", work.Reason)
-	_, err := rp.op.commitPlacement(ctx, s, putRevision(rev), rp.op.serviceEventWrite("repair", replaced))
-	return err
 }

@@ -89,9 +89,14 @@ func (c *Controller) Rollout(name string) (_ service.RolloutStatus, ok bool) {
 	return t.cluster.rollouts.status(s, t.cluster.clusterState()).RolloutStatus, s.Catalog.Value.Rollout.Revision != ""
 }
 
+// evaluate returns the judge's decision about the service's rollout.
+func (o *rolloutObserver) evaluate(s *service.Snapshot, cs *service.ClusterState) rollout.Decision {
+	return rollout.Evaluate(s.WithWorkingSlots(cs), cs, o)
+}
+
 // status returns the rollout's live status. A decision is reported only once it is stored.
 func (o *rolloutObserver) status(s *service.Snapshot, cs *service.ClusterState) rollout.Decision {
-	d, c := rollout.Evaluate(s, cs, o), s.Catalog.Value
+	d, c := o.evaluate(s, cs), s.Catalog.Value
 	if stored := c.Rollout; d.Changed {
 		if d.Revision == stored.Revision {
 			stored.Analysis = d.Analysis
@@ -115,7 +120,7 @@ func (o *rolloutObserver) alerts(s *service.Snapshot, cs *service.ClusterState) 
 	}
 	traffic := s.Catalog.Value.Traffic
 	for _, p := range traffic {
-		if p.Percent > 0 && (p.Percent < 100 || s.Scaling().MaySleep()) && rollout.Overdue(s, p.Revision, cs, o) {
+		if p.Percent > 0 && (p.Percent < 100 || s.Scaling().MaySleep()) && rollout.Overdue(s.WithWorkingSlots(cs), p.Revision, cs, o) {
 			out.Add("NoHealthyInstances", "No instance of {revision} has become ready since it was started. Run `fairlead instances {service}`.",
 				p.Revision, s.Service)
 			break
@@ -140,7 +145,7 @@ type rolloutWriter struct {
 
 // check evaluates the service's rollout, and stores a new decision in the background.
 func (w *rolloutWriter) check(ctx context.Context, s *service.Snapshot, cs *service.ClusterState) {
-	if !rollout.Unsettled(s) || !rollout.Evaluate(s, cs, w.cluster.rollouts).Changed || s.Releases().RolloutFrozen() || ctx.Err() != nil {
+	if !rollout.Unsettled(s) || !w.cluster.rollouts.evaluate(s, cs).Changed || s.Releases().RolloutFrozen() || ctx.Err() != nil {
 		return
 	}
 	if _, busy := w.writing.LoadOrStore(s.Service, true); busy {
@@ -159,7 +164,7 @@ func (w *rolloutWriter) check(ctx context.Context, s *service.Snapshot, cs *serv
 
 // advance stores the rollout's next state in one commit.
 func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error {
-	d := rollout.Evaluate(s, w.cluster.clusterState(), w.cluster.rollouts)
+	d := w.cluster.rollouts.evaluate(s, w.cluster.clusterState())
 	if !d.Changed || s.Releases().RolloutFrozen() {
 		return nil
 	}
@@ -256,9 +261,9 @@ func (o *operation) yieldToRollout(ctx context.Context, r saga.Record) (_ contex
 // skipSteps changes the strategy of a revision that is ready, if it must not or cannot take over the traffic in
 // steps. It returns the reason, or "".
 func (ds *deploySaga) skipSteps(ctx context.Context, r *saga.Run) (reason string, _ error) {
-	s, doc := ds.op.snapshot(), ds.op.targetRevision(r)
+	s, doc, cs := ds.op.snapshot(), ds.op.targetRevision(r), ds.op.clusterState()
 	requested := s.Desired.Value.RevisionStrategy(func() ([]int, time.Duration) { return ds.op.cluster.rollouts.SlowStart(s.Service) })
-	doc.Value.Strategy, reason = rollout.StrategyAtHandover(s, doc.Value.Name, requested, r.Record.Attempt > 1, ds.op.clusterState())
+	doc.Value.Strategy, reason = rollout.StrategyAtHandover(s.WithWorkingSlots(cs), doc.Value.Name, requested, r.Record.Attempt > 1, cs)
 	if reason == "" {
 		return "", nil
 	}

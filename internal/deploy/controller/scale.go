@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -29,81 +28,60 @@ func (sc *scaleSaga) definition() saga.Definition {
 	}
 }
 
-// place chooses which instances to add, move and remove, and picks hosts for the new ones.
+// place stores the slots that the active revisions should have.
 func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
-	s, w := sc.op.snapshot(), sc.op.clusterState()
-	n, added, left := 0, 0, 0
-	gone, drains := map[string]bool{}, map[string]bool{} // sets of hosts
-	resized, err := s.Scaling().ResizeActive(w)
-	if errors.Is(err, service.ErrNoCapacity) && s.Catalog.Value.ObservedGeneration < r.Record.Generation {
-		return reportFailure(ctx, r, newFailure(service.FailureNoCapacity, "%v", err)) // to the operator who asked to scale
-	} else if err != nil {
+	s, cs := sc.op.snapshot(), sc.op.clusterState()
+	placements, err := s.Scaling().PlaceActive(cs)
+	requested := s.Catalog.Value.ObservedGeneration < r.Record.Generation
+	if errors.Is(err, service.ErrNoCapacity) && requested {
+		return reportFailure(ctx, r, newFailure(service.FailureNoCapacity, "%v", err))
+	}
+	if err != nil {
 		return err // a saga that was never saved is simply retried at each reconciliation
 	}
-	for i, rev := range s.ActiveRevisions() {
-		for _, slot := range rev.Value.SlotsOnLostHosts(w) {
-			gone[slot.Host] = true
-		}
-		for _, slot := range rev.Value.SlotsOnDrainingHosts(w) {
-			drains[slot.Host] = true
-		}
-		placed, count := resized[i], s.Scaling().InstanceCount(rev.Value)
-		n = max(n, count)
-		placed = placed.ServeUntilStopped(placed.Leaving[len(rev.Value.Leaving):])
-		before := len(rev.Value.EvictLost(w).SlotsStayingInPlace(w))
-		added += max(count-before, 0)
-		left += max(before-count, 0) + len(rev.Value.SlotsOnDrainingHosts(w))
-		next := service.Doc[service.Revision]{Value: placed, Version: rev.Version}
+	for _, p := range placements {
 		switch {
-		case rev.Value.Exclusive() && len(rev.Value.SlotsOnDrainingHosts(w)) > 0:
-			next.Value = placed.EvictDraining(count, w).ServeUntilStopped(rev.Value.SlotsOnDrainingHosts(w))
-			next.Value.DrainedFrom = distinctHosts(rev.Value.SlotsOnDrainingHosts(w))
-			if err := sc.beginExclusiveDrain(ctx, r, next, w); err != nil {
+		case p.Interrupts():
+			if err := sc.handover.beginReplacement(ctx, r, s, p); err != nil {
 				return err
 			}
-		case !slices.Equal(placed.Slots, rev.Value.Slots) || len(placed.Leaving) != len(rev.Value.Leaving):
-			r.Stage(putRevision(next))
+		case p.Changed():
+			r.Stage(putPlacement(s, p))
 		}
 	}
 	r.Stage(requireUnchanged(service.KindCatalog, sc.op.service, s.Catalog), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))
-	text := fmt.Sprintf("scaling to %s: %d added, %d to stop", plural(n, "instance"), added, left)
-	if len(gone) > 0 {
-		text += "; lost hosts: " + strings.Join(slices.Sorted(maps.Keys(gone)), ", ")
-	}
-	for _, host := range slices.Sorted(maps.Keys(drains)) {
-		text += fmt.Sprintf("; host %s: %s", host, w.DrainReason(host))
-	}
-	r.SetText("%s", text)
-	r.SetDetails(details{
-		"lost_hosts":     strings.Join(slices.Sorted(maps.Keys(gone)), ", "),
-		"draining_hosts": strings.Join(slices.Sorted(maps.Keys(drains)), ", "),
-	})
+	reportPlacements(r, placements, cs)
 	return nil
 }
 
-// beginExclusiveDrain commits next, which has new slots in place of those on draining hosts. It fails
-// while an instance that stays is overridden, unless a host is shutting down and so cannot wait.
-func (sc *scaleSaga) beginExclusiveDrain(ctx context.Context, r *saga.Run, next service.Doc[service.Revision], w *service.ClusterState) error {
-	if slices.ContainsFunc(next.Value.Leaving, func(s service.Slot) bool { return w.Hosts[s.Host].Leaving }) {
-		return sc.handover.beginReplacement(ctx, r, next)
+// reportPlacements records the placements as the result of the current step.
+func reportPlacements(r *saga.Run, placements []service.Placement, cs *service.ClusterState) {
+	var count, added, stopping int
+	var lost, draining []service.Slot
+	for _, p := range placements {
+		count = max(count, len(p.Revision.Slots))
+		added += len(p.Added)
+		stopping += len(p.RemovedFor(service.CauseSurplus, service.CauseDraining))
+		lost = append(lost, p.RemovedFor(service.CauseLost)...)
+		draining = append(draining, p.RemovedFor(service.CauseDraining)...)
 	}
-	noOverrides, err := sc.handover.requireNoOverrides(ctx, r, next.Value.Slots)
-	if err != nil {
-		return err
+	sortedHosts := func(slots []service.Slot) []string { return slices.Sorted(slices.Values(service.HostsOf(slots))) }
+	lostHosts := strings.Join(sortedHosts(lost), ", ")
+	text := fmt.Sprintf("scaling to %s: %d added, %d to stop", plural(count, "instance"), added, stopping)
+	if lostHosts != "" {
+		text += "; lost hosts: " + lostHosts
 	}
-	return sc.handover.beginReplacement(ctx, r, next, noOverrides)
+	for _, host := range sortedHosts(draining) {
+		text += fmt.Sprintf("; host %s: %s", host, cs.DrainReason(host))
+	}
+	r.SetText("%s", text)
+	r.SetDetails(details{"lost_hosts": lostHosts, "draining_hosts": strings.Join(sortedHosts(draining), ", ")})
 }
 
-// verifyPlacement reports whether every serving revision has the desired number of instances placed
-// on hosts, none of which is lost.
+// verifyPlacement reports whether the active revisions still have the slots that they should have.
 func (sc *scaleSaga) verifyPlacement(context.Context, *saga.Run) (bool, error) {
-	s, w := sc.op.snapshot(), sc.op.clusterState()
-	for _, rev := range s.ActiveRevisions() {
-		if len(rev.Value.SlotsOnLostHosts(w)) > 0 || len(rev.Value.SlotsStayingInPlace(w)) != s.Scaling().InstanceCount(rev.Value) {
-			return false, nil
-		}
-	}
-	return true, nil
+	placements, err := sc.op.snapshot().Scaling().PlaceActive(sc.op.clusterState())
+	return err == nil && !slices.ContainsFunc(placements, service.Placement.Changed), nil
 }
 
 func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
@@ -116,17 +94,13 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 				return err
 			}
 		}
-		w := sc.op.clusterState()
-		if err := sc.starter.pullOrMove(ctx, r, rev.Value, rev.Value.In(w).MissingSlots()); err != nil {
+		name := rev.Value.Name
+		if err := sc.starter.pullOrMove(ctx, r, rev.Value, sc.slots.due(service.OpStart, name)); err != nil {
 			return err
 		}
-		slots, known := sc.op.snapshot().Scaling().SlotsToAwait(rev.Value, w), rev.Value
-		err := sc.starter.retryElsewhere(ctx, r, rev.Value.Name, func(rev service.Revision) error {
-			moved := service.SlotsExcept(slots, rev.Slots) // an exclusive one is no longer even in Leaving
-			slots, known = slices.Concat(service.SlotsExcept(slots, moved), slotsAdded(known, rev)), rev
-			return sc.readiness.awaitReady(ctx, r, slots, sc.readiness.newHealthTracker(rev, 0, true), rev.Template.EffectiveReadyTimeout())
-		})
-		if err != nil {
+		s := sc.op.snapshot()
+		slots := s.Scaling().SlotsToAwait(s.Revision(name).Value, sc.op.clusterState())
+		if err := sc.slots.awaitReady(ctx, r, name, slots, anyReadyProcess); err != nil {
 			return err
 		}
 	}
@@ -146,22 +120,21 @@ func (sc *scaleSaga) verifyReady(context.Context, *saga.Run) (bool, error) {
 	return true, nil
 }
 
-// recordCount stores the new instance count and marks instances on draining hosts to be stopped.
+// recordCount stores the new instance count and withdraws the instances that have been replaced.
 func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	if err := sc.publisher.stopQueueing(ctx, r); err != nil {
 		return err
 	}
-	s, w := sc.op.snapshot(), sc.op.clusterState()
-	n := s.EffectiveDesired().Instances
+	s := sc.op.snapshot()
 	for _, rev := range s.ActiveRevisions() {
-		shed := rev.Value.EvictDraining(s.Scaling().InstanceCount(rev.Value), w)
-		if len(shed.Leaving) != len(rev.Value.Leaving) || len(shed.AwaitingReplacement)+len(shed.DrainedFrom) > 0 {
-			shed.AwaitingReplacement, shed.DrainedFrom = nil, nil
-			r.Stage(putRevision(service.Doc[service.Revision]{Value: shed, Version: rev.Version}))
+		if len(rev.Value.AwaitingReplacement)+len(rev.Value.DrainedFrom) > 0 {
+			rev.Value = rev.Value.Withdraw(rev.Value.Leaving)
+			rev.Value.DrainedFrom = nil
+			r.Stage(putRevision(rev))
 		}
 	}
 	c := s.Catalog
-	c.Value.Instances, c.Value.Autoscaling = n, s.EffectiveDesired().Autoscaling
+	c.Value.Instances, c.Value.Autoscaling = s.EffectiveDesired().Instances, s.EffectiveDesired().Autoscaling
 	if s.Stopped() {
 		c.Value.Warm, c.Value.WarmUntil = "", time.Time{}
 	}
@@ -173,15 +146,10 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 func (sc *scaleSaga) stopSurplusInstances(ctx context.Context, r *saga.Run) error {
 	stopped := 0
 	for _, rev := range sc.op.snapshot().ActiveRevisions() {
-		if len(rev.Value.Leaving) == 0 {
-			continue
-		}
-		left, err := sc.stopper.withdrawAndStop(ctx, r, rev.Value, "scaled down or moved to another host")
-		if err != nil {
+		stopped += len(sc.slots.due(service.OpStop, rev.Value.Name))
+		if err := sc.slots.stop(ctx, r, rev.Value.Name, "scaled down or moved to another host"); err != nil {
 			return err
 		}
-		stopped += len(rev.Value.Leaving) - len(left.Leaving)
-		r.Stage(putRevision(service.Doc[service.Revision]{Value: left, Version: rev.Version}))
 	}
 	r.SetText("%s stopped", plural(stopped, "instance"))
 	if sc.op.snapshot().Stopped() {

@@ -104,7 +104,7 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 	if needsPull(rev.Template) {
 		timeout = pullTimeout
 	}
-	return sendFor(ctx, st.op, r, rev, distinctHosts(rev.Slots), func(ctx context.Context, host string) error {
+	return sendFor(ctx, st.op, r, rev, service.HostsOf(rev.Slots), func(ctx context.Context, host string) error {
 		err := st.send(ctx, r, host, timeout, func(ctx context.Context) error { return st.prepareOn(ctx, host, rev) })
 		if err != nil && ctx.Err() == nil && !errors.Is(err, errcode.Exhausted) && st.op.clusterState().Hosts[host].Reachable() {
 			st.op.cluster.failures.Fail(rev, host, "the program cannot be installed", time.Now())
@@ -139,17 +139,6 @@ func needsPull(t service.Template) bool {
 	return (t.IsContainer() || t.Source != "") && t.KubernetesRuntime() == ""
 }
 
-func distinctHosts(slots []service.Slot) (hosts []string) {
-	seen := map[string]bool{}
-	for _, s := range slots {
-		if !seen[s.Host] {
-			seen[s.Host] = true
-			hosts = append(hosts, s.Host)
-		}
-	}
-	return hosts
-}
-
 // pullAndAssign is like assign, for hosts that may not have prepared rev. It waits for their
 // downloads, so that these do not count toward the ready timeout. A host whose download fails is
 // assigned its slots anyway: it keeps trying, and reports the error with its instances.
@@ -158,7 +147,7 @@ func (st *starter) pullAndAssign(ctx context.Context, r *saga.Run, rev service.R
 		return st.assign(ctx, r, rev, slots)
 	}
 	exclusive := st.op.isExclusive(rev.Name)
-	err := sendEach(ctx, st.op, r, distinctHosts(slots), func(ctx context.Context, host string) error {
+	err := sendEach(ctx, st.op, r, service.HostsOf(slots), func(ctx context.Context, host string) error {
 		if err := withTimeout(ctx, pullTimeout, func(ctx context.Context) error { return st.prepareOn(ctx, host, rev) }); err != nil {
 			st.pullFailures.Store(rev.Name, fmt.Sprintf("host %s has failed to download %s, and keeps trying: %v", host, rev.Name, err))
 		}
@@ -187,19 +176,20 @@ func (st *starter) pullOrMove(ctx context.Context, r *saga.Run, rev service.Revi
 	if err := st.pullAndAssign(patient, r, rev, slots); err == nil || patient.Err() == nil || ctx.Err() != nil {
 		return err
 	}
-	doc, cs := st.op.snapshot().Revision(rev.Name), st.op.clusterState()
-	slow := doc.Value.In(cs).MissingSlots()
-	for _, host := range distinctHosts(slow) {
+	s, cs := st.op.snapshot(), st.op.clusterState()
+	rev = s.Revision(rev.Name).Value
+	slow := rev.In(cs).MissingSlots()
+	for _, host := range service.HostsOf(slow) {
 		cs.Failures.Suspect(rev, host, "the download is slow", cs.Now)
 	}
-	var moved []service.Slot
-	if doc.Value, moved = doc.Value.MoveFailed(slow, cs); len(moved) > 0 {
-		cause := fmt.Sprintf("host %s has not downloaded %s in %s", moved[0].Host, rev.Name, pullPatience)
-		if err := r.Checkpoint(ctx, putRevision(doc), st.op.eventWrite(r.Record, "step", movedEvent(cause))); err != nil {
+	p := placeElsewhere(rev, slow, cs)
+	if p.Changed() {
+		cause := fmt.Sprintf("host %s has not downloaded %s in %s", p.Removed[0].Host, rev.Name, pullPatience)
+		if err := r.Checkpoint(ctx, putPlacement(s, p), st.op.eventWrite(r.Record, "step", movedEvent(cause))); err != nil {
 			return err
 		}
 	}
-	return st.pullAndAssign(ctx, r, doc.Value, doc.Value.In(cs).MissingSlots())
+	return st.pullAndAssign(ctx, r, p.Revision, p.Revision.In(cs).MissingSlots())
 }
 
 // assign tells each slot's host to keep an instance of rev running in that slot. If the service forbids
@@ -256,7 +246,7 @@ func (st *starter) handOver(ctx context.Context, r *saga.Run, rev service.Revisi
 		if err := confirm(ctx, r, rev, nil); err != nil {
 			return err
 		}
-		slots = withoutSlot(slots, first)
+		slots = service.SlotsExcept(slots, []service.Slot{first})
 	}
 	return st.sendAssignments(ctx, r, rev, slots, nil)
 }
@@ -307,33 +297,19 @@ func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service
 	})
 }
 
-// excludeFullHosts modifies w so that hosts that are out of disk space get no new instances.
-func (st *starter) excludeFullHosts(w *service.ClusterState) *service.ClusterState {
+// excludeFullHosts modifies cs and the set of disk reserves, so that hosts that are out of disk space get no new instances.
+func (st *starter) excludeFullHosts(cs *service.ClusterState, reserves map[string]bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if len(st.fullHosts) > 0 {
-		w.Hosts = maps.Clone(w.Hosts)
+		cs.Hosts = maps.Clone(cs.Hosts)
 	}
 	for name, reason := range st.fullHosts {
-		h := w.Hosts[name]
+		h := cs.Hosts[name]
 		h.UnschedulableReason = reason // the host's own reason may date from during the failed download
-		w.Hosts[name] = h
+		cs.Hosts[name] = h
+		delete(reserves, name)
 	}
-	return w
-}
-
-// place returns rev, which is about to take over from other revisions, with n slots. Its last resort is
-// [service.Snapshot.UsingDiskReserves].
-func (st *starter) place(rev service.Revision, n int, exclusive bool) (service.Revision, error) {
-	placed, err := st.op.place(rev, n, exclusive, st.excludeFullHosts(st.op.clusterState()))
-	if !errors.Is(err, service.ErrNoCapacity) {
-		return placed, err
-	}
-	w := st.op.snapshot().UsingDiskReserves(st.op.clusterState())
-	if lastResort, err := st.op.place(rev, n, exclusive, st.excludeFullHosts(w)); err == nil {
-		return lastResort, nil
-	}
-	return placed, err
 }
 
 func (st *starter) markDiskFull(host string, err error) {
@@ -396,25 +372,17 @@ func (pr *provisioner) activeSlots() (slots []service.Slot) {
 // they are ready.
 func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name string, percent int) error {
 	s := pr.op.snapshot()
-	rev := s.Revision(name)
-	if !rev.Exists() {
+	if !s.Revision(name).Exists() {
 		return fmt.Errorf("revision %s does not exist", name)
 	}
-	n := pr.op.countForTraffic(rev.Value, percent)
-	placed, err := pr.starter.place(rev.Value.WithCount(s.EffectiveDesired(), n), n, pr.op.isExclusive(name))
-	if err != nil {
-		return err
+	rev := s.Revision(name).Value
+	n := pr.op.countForTraffic(rev, percent)
+	if len(rev.Slots) == 0 { // all of its processes are new
+		rev.RestartGeneration = max(rev.RestartGeneration, s.Operations().PendingRestart())
 	}
-	if len(rev.Value.Slots) == 0 { // all of its processes are new
-		placed.RestartGeneration = max(placed.RestartGeneration, s.Operations().PendingRestart())
-	}
-	// New slots start at once, whereas crashing ones would wait for their restart delay.
-	placed = placed.ReplaceSlots(placed.In(pr.op.clusterState()).CrashingSlots())
-	err = pr.starter.prepare(ctx, r, placed)
-	if err != nil && r.Interrupted() == nil && pr.starter.canAvoidFailedHosts(placed) {
-		placed, _ = placed.MoveFailed(placed.Slots, pr.op.clusterState())
-		err = pr.starter.prepare(ctx, r, placed)
-	}
+	rev = rev.WithCount(s.EffectiveDesired(), n)
+	rev.State, rev.Reason = service.RevisionServing, ""
+	p, err := pr.slots.prepareIncoming(ctx, r, rev, func() int { return n }, rev.In(pr.op.clusterState()).CrashingSlots())
 	if _, ok := errors.AsType[*saga.Failure](err); ok {
 		return reportFailure(ctx, r, err)
 	} else if err != nil {
@@ -431,17 +399,14 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 		if err := pr.handover.evictOldRevisions(ctx, r, name, route); err != nil {
 			return err
 		}
-		rev = pr.op.snapshot().Revision(name)
+		s = pr.op.snapshot()
 	}
-	placed.State, placed.Reason = service.RevisionServing, ""
-	r.SetText("starting %s for %s", placementText(placed.Slots), name)
-	if err := r.Checkpoint(ctx, putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version})); err != nil {
+	r.SetText("starting %s for %s", placementText(p.Revision.Slots), name)
+	if err := pr.slots.store(ctx, r, s, p); err != nil {
 		return err
 	}
-	if err := pr.starter.assignAll(ctx, r, placed); err != nil {
+	if err := pr.starter.assignAll(ctx, r, p.Revision); err != nil {
 		return err
 	}
-	return pr.starter.retryElsewhere(ctx, r, name, func(rev service.Revision) error {
-		return pr.readiness.awaitReady(ctx, r, rev.Slots, pr.readiness.newHealthTracker(rev, 0, true), rev.Template.EffectiveReadyTimeout())
-	})
+	return pr.slots.awaitReady(ctx, r, name, p.Revision.Slots, anyReadyProcess)
 }

@@ -96,6 +96,7 @@ func (t *leaderTerm) run(ctx context.Context) {
 	t.running.Go(func() { t.hostMonitor.watchHosts(ctx) })
 	t.running.Go(func() { t.hostMonitor.watchUnauthorized(ctx) })
 	t.running.Go(func() { t.cluster.watchFailures(ctx) })
+	t.running.Go(func() { t.cluster.watchSpread(ctx) })
 	t.running.Go(func() { t.kills.run(ctx) })
 	t.running.Go(func() { t.reconciler.run(ctx) })
 	t.running.Go(func() { t.autoscaler.run(ctx) })

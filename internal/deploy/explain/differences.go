@@ -118,7 +118,8 @@ func (e *explainer) gatewayDifferences(g service.KnownGateway) (out alert.List) 
 
 // explainInstanceProblems explains why instances of the revision are not live or are being moved.
 func (e *explainer) explainInstanceProblems(r service.Revision) (out alert.List) {
-	draining := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.cluster.DrainReason(s.Host) != "" && !e.cluster.Hosts[s.Host].Left })
+	active := r.ActiveSlots()
+	draining := slices.IndexFunc(active, func(s service.Slot) bool { return e.cluster.DrainReason(s.Host) != "" && !e.cluster.Hosts[s.Host].Left })
 	revoked := slices.IndexFunc(r.Slots, func(s service.Slot) bool { return e.cluster.Revoked[s.Host] && !e.cluster.IsRetired(s.Host) })
 	hostLost := func(s service.Slot) bool { return e.cluster.HostUnreachable(s.Host) || e.cluster.IsRetired(s.Host) }
 	short := func(reason alert.Reason, template string, values ...any) {
@@ -131,9 +132,9 @@ func (e *explainer) explainInstanceProblems(r service.Revision) (out alert.List)
 	delay := cmp.Or(e.cluster.PauseReason(r.Template.KubernetesRuntime()), r.In(e.cluster).PodWait(r.Slots, 0).Text)
 	switch gone, lost := r.SlotsOnLostHosts(e.cluster), r.In(e.cluster).MissingSlots(); {
 	case draining >= 0 && blocked != nil:
-		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", r.Slots[draining].Host, blocked)
+		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", active[draining].Host, blocked)
 	case draining >= 0:
-		short("HostDraining", "Instances on host {host} stop when their replacements are live.", r.Slots[draining].Host)
+		short("HostDraining", "Instances on host {host} stop when their replacements are live.", active[draining].Host)
 	case e.countLiveSlots(r) == len(r.Slots):
 	case delay != "":
 		short("AwaitingPods", "Cause: {cause}.", delay)

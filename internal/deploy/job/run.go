@@ -200,15 +200,14 @@ func (r Run) Revision() service.Revision {
 	}
 }
 
-// Place returns the run's workers after marking those on lost and draining hosts to stop, and adding
+// Place returns the run's workers after marking the misplaced ones and those on lost and draining hosts to stop, and adding
 // others until there are n. If not all fit, it adds those that do, and returns the reason.
-func (r Run) Place(n int, cs *service.ClusterState) (Workers, error) {
-	rev := r.Revision().EvictLost(cs).EvictDraining(0, cs)
-	kept := len(rev.Slots)
-	// Workers that are still stopping count, so that parallelism is never exceeded.
-	rev, err := rev.Grow(min(n, r.Spec.Parallelism-len(rev.Leaving)), cs)
+func (r Run) Place(n int, misplaced []service.Slot, cs *service.ClusterState) (Workers, error) {
+	before := r.Revision()
+	p := before.Place(before.WorkerGoal(n, r.Spec.Parallelism, misplaced, cs), cs)
+	rev := p.Revision
 	hosts := slices.Clone(r.Workers.Hosts)
-	for i := kept; i < len(rev.Slots); i++ {
+	for i := len(rev.Slots) - len(p.Added); i < len(rev.Slots); i++ {
 		// The suffix keeps a host from confusing the slot with that of an earlier workload of this name.
 		rev.Slots[i].ID += "." + r.UID
 		hosts = append(hosts, rev.Slots[i].Host)
@@ -216,14 +215,7 @@ func (r Run) Place(n int, cs *service.ClusterState) (Workers, error) {
 	slices.Sort(hosts)
 	w := r.Workers
 	w.Slots, w.Leaving, w.NextIndex, w.Hosts = rev.Slots, rev.Leaving, rev.NextIndex, slices.Compact(hosts)
-	return w, err
-}
-
-// Evict returns the run's workers with the given ones marked to stop.
-func (r Run) Evict(slots []service.Slot) Workers {
-	w := r.Workers
-	w.Slots, w.Leaving = service.SlotsExcept(w.Slots, slots), slices.Concat(w.Leaving, slots)
-	return w
+	return w, p.Shortage
 }
 
 // Assignment returns the command that makes a host run the run's tasks in a slot.

@@ -87,9 +87,7 @@ func (m *workerManager) maintain(ctx context.Context, r runDoc, unfinished int) 
 		choice := newHostChoice(r.Value, cs)
 		m.hostChoices.Store(r.Value.UID, choice)
 		misplaced, failedOn := choice.misplacedWorkers(tasks, cs)
-		r.Value.Workers = r.Value.Evict(misplaced)
-		r.Value.Workers = r.Value.Evict(cs.SlotsAwayFromVolumes(r.Value.Spec.Template, r.Value.Workers.Slots))
-		placed, shortage := r.Value.Place(unfinished, cs.Avoiding(failedOn))
+		placed, shortage := r.Value.Place(unfinished, misplaced, cs.Avoiding(failedOn))
 		if shortage != nil {
 			conditions.Add("WaitingForCapacity", "Only {placed} of {wanted} tasks can run at once: {error}.",
 				len(placed.Slots), min(unfinished, r.Value.Spec.Parallelism), errors.Unwrap(shortage))

@@ -165,11 +165,6 @@ func (s Scaling) mayHandOverToExclusive() bool {
 	})
 }
 
-// AutoscalerStops reports whether the autoscaler stops r's leaving slots, instead of a cleanup saga.
-func (s Scaling) AutoscalerStops(r Revision) bool {
-	return len(r.Leaving) > 0 && len(r.AwaitingReplacement) == 0 && s.AutoscalerPlaces(r)
-}
-
 // AutoscalingSuspended reports whether the service's records are unreadable, being deleted, or possibly
 // outdated after a restore from backup. Its instances must then be left alone.
 func (s Scaling) AutoscalingSuspended(cs *ClusterState) bool {

@@ -77,6 +77,8 @@ type InstanceObserver interface {
 	Overridden(service, instance string) bool
 	// Unverified reports whether an instance is not ready, or nothing is reporting on its health.
 	Unverified(service, instance string) bool
+	// Proven reports whether an instance has stayed up and has passed its health checks, or is a standby.
+	Proven(fleet.Instance) bool
 }
 
 // PlacementObserver supplies what all workloads use of the hosts.
@@ -124,6 +126,8 @@ type Timers interface {
 	CannotResumeReason(saga.Record) string
 	// UnusedDuration returns how long the revision has been seen to be unused.
 	UnusedDuration(revision string) time.Duration
+	// UnevenDuration returns how long a move has been seen to spread the revision's instances more evenly.
+	UnevenDuration(revision string) time.Duration
 	// WarmExpired reports whether the revision has been kept for a fast rollback for long enough.
 	WarmExpired(revision string) bool
 	// StrayDuration returns how long the process with this [SlotKey] has been seen running unassigned.
@@ -178,6 +182,7 @@ func (ReportsOnly) Failing(_, _ string) bool                    { return false }
 func (ReportsOnly) Ejected(_, _ string) bool                    { return false }
 func (ReportsOnly) Overridden(_, _ string) bool                 { return false }
 func (ReportsOnly) Unverified(_, _ string) bool                 { return false }
+func (ReportsOnly) Proven(i fleet.Instance) bool                { return i.State == fleet.InstanceLive }
 func (ReportsOnly) AssignedSlots() map[string]int               { return nil }
 func (ReportsOnly) Reservations() *Reservations                 { return NewReservations() }
 func (ReportsOnly) UnhealthyReason(string) string               { return "" }
@@ -194,6 +199,7 @@ func (ReportsOnly) ActivatorProblem(string) (alert.Alert, bool) { return alert.A
 func (ReportsOnly) StaleCallers(string, []string) routing.StaleCallers { return routing.StaleCallers{} }
 func (ReportsOnly) RetryDue(saga.Record) bool                          { return false }
 func (ReportsOnly) UnusedDuration(string) time.Duration                { return 0 }
+func (ReportsOnly) UnevenDuration(string) time.Duration                { return 0 }
 func (ReportsOnly) WarmExpired(string) bool                            { return false }
 func (ReportsOnly) StrayDuration(string) time.Duration                 { return 0 }
 func (ReportsOnly) RecentlyScaled(string) bool                         { return false }

@@ -68,7 +68,7 @@ func (r Revision) takesRefugeOn(host string, cs *ClusterState) bool {
 func (s *Snapshot) FallbackHosts(cs *ClusterState) (hosts []string) {
 	for _, doc := range s.ActiveRevisions() {
 		r := doc.Value
-		if len(r.DrainedFrom) > 0 && !s.Stopped() && (planner{snapshot: s}.hasUnfinishedSaga() || r.In(cs).ServingObstacle() != "") {
+		if len(r.DrainedFrom) > 0 && !s.Stopped() && (s.Operations().hasUnfinishedSaga() || r.In(cs).ServingObstacle() != "") {
 			hosts = append(hosts, r.DrainedFrom...)
 		}
 	}
@@ -158,62 +158,6 @@ func (r Revision) SlotsOnDrainingHosts(cs *ClusterState) []Slot {
 		return nil
 	}
 	return out
-}
-
-// SlotsStayingInPlace returns r's slots, except those that must move off draining hosts.
-func (r Revision) SlotsStayingInPlace(cs *ClusterState) []Slot {
-	return SlotsExcept(r.Slots, r.SlotsOnDrainingHosts(cs))
-}
-
-// Resize returns the revision scaled to n instances. Those on lost hosts are marked to stop. Those on
-// draining hosts do not count toward n, but keep serving until [Revision.EvictDraining]. If the hosts lack
-// room, it returns the error together with the instances that did fit.
-func (r Revision) Resize(n int, cs *ClusterState) (Revision, error) {
-	r = r.EvictLost(cs)
-	drains := r.SlotsOnDrainingHosts(cs)
-	r.Slots = SlotsExcept(r.Slots, drains)
-	r, err := r.ShrinkUnhealthyFirst(n, cs).Grow(n, cs)
-	r.Slots = append(r.Slots, drains...)
-	return r, err
-}
-
-// SlotsToAwait returns the slots of r that must be ready before scaling finishes. It omits those on
-// hosts that are draining or cut off from the control plane. It also omits failing slots that scaling
-// did not add, because they may never recover, unless a live instance is being scaled away.
-func (s Scaling) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
-	if s.CurrentRollout().surrenders(r.Name) && len(r.SlotsOnDrainingHosts(cs)) == 0 {
-		return nil
-	}
-	failing := func(slot Slot) bool {
-		return r.In(cs).slotDown(slot) && slices.ContainsFunc(r.Processes(slot, cs), func(i fleet.Instance) bool {
-			return i.State == fleet.InstanceUnhealthy || i.Restarts > 0
-		})
-	}
-	if !s.Catalog.Value.Serves(r.Name) && !r.In(cs).hasLiveInstance() && slices.ContainsFunc(r.Slots, failing) {
-		return nil // a dead revision without a share must not hold up the others
-	}
-	staying, skip := r.SlotsStayingInPlace(cs), r.SlotsOnPartitionedHosts(cs)
-	if r.Template.KubernetesRuntime() != "" {
-		skip = nil // scaling pauses instead
-	}
-	losesCapacity := slices.ContainsFunc(r.slotsAwaitingReplacement(), func(slot Slot) bool {
-		return cs.Hosts[slot.Host].Reachable() && !r.In(cs).slotDown(slot)
-	})
-	if !losesCapacity && !r.Exclusive() {
-		// Added slots come last. This count may be too high, which only waits for more.
-		added := len(r.Slots) - len(staying) + len(r.AwaitingReplacement) + max(len(staying)-s.Catalog.Value.Instances, 0)
-		skip = append(skip, filter(staying[:max(len(staying)-added, 0)], failing)...)
-	}
-	return SlotsExcept(staying, skip)
-}
-
-// EvictDraining marks instances on draining hosts to be stopped, if at least n others remain.
-func (r Revision) EvictDraining(n int, cs *ClusterState) Revision {
-	drains := r.SlotsOnDrainingHosts(cs)
-	if len(r.Slots)-len(drains) >= n {
-		return r.Evict(drains)
-	}
-	return r
 }
 
 // DrainStatus reports the progress of a drain, or the zero value if the host is not draining.

@@ -18,6 +18,12 @@ func (s *Snapshot) mustStayStopped(r Revision) bool {
 	return primary != "" && primary != r.Name && (r.Exclusive() || s.Revision(primary).Value.Exclusive())
 }
 
+// HandoverIsExclusive reports whether old instances must stop before those of the named revision start. That is
+// so if either that revision or the one with the most traffic forbids overlap.
+func (s *Snapshot) HandoverIsExclusive(revision string) bool {
+	return s.Revision(revision).Value.Exclusive() || s.Revision(Primary(s.Catalog.Value.Traffic)).Value.Exclusive()
+}
+
 // Predecessors returns the service's running processes that are not in r's current slots. With
 // [HandoverExclusive], they must exit before r starts. It omits processes on retired hosts.
 func (r RunningRevision) Predecessors() []fleet.Instance {
@@ -112,32 +118,6 @@ func (s Routing) HandoverRoute(route routing.Route) routing.Route {
 	return route
 }
 
-// GrowBesidePredecessor is like [Revision.Grow] for a revision that takes over exclusively. It puts one
-// instance on a host of those that it replaces, unless r fails there or the zone is evacuated. That host
-// can then complete the handover without a leader.
-func (s *Snapshot) GrowBesidePredecessor(r Revision, n int, cs *ClusterState) (Revision, error) {
-	outgoing := slices.Clone(r.Leaving)
-	for _, other := range s.Revisions {
-		if other.Value.Name != r.Name {
-			outgoing = slices.Concat(outgoing, other.Value.Slots, other.Value.Leaving)
-		}
-	}
-	placed, err := r.Grow(n, cs)
-	_, hosts := countSlots(outgoing)
-	if err != nil || len(placed.Slots) == len(r.Slots) || slices.ContainsFunc(placed.Slots, func(s Slot) bool { return hosts[s.Host] > 0 }) {
-		return placed, err
-	}
-	f, last := newHostFilter(r, cs), &placed.Slots[len(placed.Slots)-1]
-	for _, old := range outgoing {
-		h := cs.Hosts[old.Host]
-		if h.Reachable() && f.rejection(old.Host, 0) == "" && f.penalty(old.Host) <= max(f.penalty(last.Host), maxMinorPenalty) {
-			last.Host, last.Zone = old.Host, h.Zone
-			break
-		}
-	}
-	return placed, nil
-}
-
 // HandoverSlot returns the one of r's slots whose host should run the last of r's predecessors, and replace
 // them by itself. It prefers a host on which one is live. It returns the zero Slot if no host has both.
 func (r Revision) HandoverSlot(slots []Slot, cs *ClusterState) (slot Slot) {
@@ -177,14 +157,6 @@ func (s *Snapshot) RestoredInstance(cluster func() *ClusterState) (_ fleet.Insta
 		}
 	}
 	return fleet.Instance{}, false
-}
-
-// TakeBack returns r with the leaving slot of instance i as a current slot again.
-func (r Revision) TakeBack(i fleet.Instance) Revision {
-	kept := filter(r.Leaving, func(s Slot) bool { return s.ID == i.Slot && s.Host == i.Host })
-	r.AwaitingReplacement = filter(r.AwaitingReplacement, func(id string) bool { return id != i.Slot })
-	r.Slots = slices.Concat(r.Slots, kept)
-	return r.RemoveLeaving(kept)
 }
 
 // CheckExclusive rejects a deploy that would stop a revision to which traffic or a tag is pinned.

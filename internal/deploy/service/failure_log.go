@@ -208,6 +208,17 @@ func (l *FailureLog) Blames(r Revision, host string) bool {
 	return h != nil && h.blamesHosts() && !h.failed[host].at.IsZero()
 }
 
+// hasFailed reports whether r has failed on host, whatever the cause.
+func (l *FailureLog) hasFailed(r Revision, host string) bool {
+	if l == nil {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	h := l.workloads[r.Service][r.Digest]
+	return h != nil && !h.failed[host].at.IsZero()
+}
+
 // Workloads returns the names of the workloads that have a failure.
 func (l *FailureLog) Workloads() (names []string) {
 	l.mu.Lock()

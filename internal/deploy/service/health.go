@@ -215,7 +215,7 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 			!slices.ContainsFunc(revisions, func(r Revision) bool { return r.State == RevisionPending && len(r.Slots) > 0 })
 		h.Idle = len(r.Slots) == 0 && r.Template.Kind == PoolWorkload && c.Autoscaling.ScalesToZero()
 		slots := r.Slots
-		if r.AwaitsReplacements(cs) {
+		if len(r.In(cs).SlotsIn(SlotOutgoing)) > 0 {
 			slots = r.ActiveSlots()
 		}
 		for _, slot := range slots {

@@ -52,14 +52,15 @@ func (r Revision) Grow(n int, cs *ClusterState) (Revision, error) {
 		if err != nil {
 			return r, fmt.Errorf("cannot place an instance of %s: %w", r.Name, err)
 		}
-		r.addSlot(h)
+		r.addSlot(Slot{Host: h.Name, Zone: h.Zone})
 	}
 	return r, nil
 }
 
-// addSlot places a new instance on h. r.Slots must not be shared.
-func (r *Revision) addSlot(h fleet.Host) {
-	r.Slots = append(r.Slots, Slot{ID: fleet.SlotID(r.Name, r.NextIndex), Host: h.Name, Zone: h.Zone})
+// addSlot gives s the next ID, and adds it. r.Slots must not be shared.
+func (r *Revision) addSlot(s Slot) {
+	s.ID = fleet.SlotID(r.Name, r.NextIndex)
+	r.Slots = append(r.Slots, s)
 	r.NextIndex++
 }
 
@@ -81,14 +82,6 @@ func (r Revision) shrink(n int, limits ZoneLimits) Revision {
 // Evict returns a copy of r in which the slots are marked to stop.
 func (r Revision) Evict(slots []Slot) Revision {
 	r.Slots, r.Leaving = slices.Clone(SlotsExcept(r.Slots, slots)), append(slices.Clone(r.Leaving), slots...)
-	return r
-}
-
-// RemoveLeaving returns r with slots removed from Leaving, its list of instances awaiting a stop.
-func (r Revision) RemoveLeaving(slots []Slot) Revision {
-	if r.Leaving = SlotsExcept(r.Leaving, slots); len(r.Leaving) == 0 {
-		r.AwaitingReplacement = nil
-	}
 	return r
 }
 
@@ -149,9 +142,6 @@ func (r Revision) SlotsOnLostHosts(cs *ClusterState) []Slot {
 func (r Revision) SlotsOnPartitionedHosts(cs *ClusterState) []Slot {
 	return filter(r.Slots, func(s Slot) bool { return cs.ReachableOnlyVia(s.Host) != "" })
 }
-
-// EvictLost marks r's instances on lost hosts for removal; they are stopped if the host returns.
-func (r Revision) EvictLost(cs *ClusterState) Revision { return r.Evict(r.SlotsOnLostHosts(cs)) }
 
 // countSlots returns the number of slots per zone and per host.
 func countSlots(slots []Slot) (zones, hosts map[string]int) {
@@ -233,7 +223,8 @@ func (r Revision) SpreadWarnings(cs *ClusterState) alert.List {
 	}
 	_, hosts := countSlots(r.Slots)
 	return alert.List{alert.New("UnevenPlacement", "{service}: {instances} of {total} instances are on host {host}, and {spare_host} has capacity. "+
-		"Run `"+r.Template.Kind.Command("restart")+" {service}` to spread them.", r.Service, hosts[from.Host], len(r.Slots), from.Host, to.Name)}
+		"They are spread after a few minutes; to do it now, run `"+r.Template.Kind.Command("restart")+" {service}`.",
+		r.Service, hosts[from.Host], len(r.Slots), from.Host, to.Name)}
 }
 
 // ActiveSlots returns the slots that may receive the revision's traffic and use its identity. These

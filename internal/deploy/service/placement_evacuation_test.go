@@ -39,7 +39,8 @@ func TestResize_PrefersZonesThatAdmitTraffic(t *testing.T) {
 			h.UnschedulableReason = "the disk is full"
 			cs.Hosts[c.full] = h
 		}
-		r, err := cs.revision("s").Resize(c.n, cs)
+		p := cs.revision("s").Place(SlotGoal{Count: c.n}, cs)
+		r, err := p.Revision, p.Shortage
 		if got := slotHosts(r.Slots); err != nil || got != c.want {
 			t.Errorf("%s: hosts = %q, %v; want %q", name, got, err, c.want)
 		}

@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -30,6 +29,12 @@ func (r RunningRevision) slotEjected(s Slot) bool {
 func (r RunningRevision) slotDown(s Slot) bool {
 	isLive := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }
 	return r.cluster.Hosts[s.Host].Reachable() && !slices.ContainsFunc(r.Processes(s, r.cluster), isLive)
+}
+
+// slotFailed reports whether the slot is down, and not just starting for the first time.
+func (r RunningRevision) slotFailed(s Slot) bool {
+	failed := func(i fleet.Instance) bool { return i.State == fleet.InstanceUnhealthy || i.Restarts > 0 }
+	return r.slotDown(s) && slices.ContainsFunc(r.Processes(s, r.cluster), failed)
 }
 
 // isSilent reports whether the leader has lost contact with the host, and no gateway is connected to it.
@@ -162,74 +167,4 @@ func (r Revision) OtherHosts(n int, cs *ClusterState) (names []string) {
 		}
 	}
 	return names
-}
-
-// MoveFailed returns r with those of the slots whose hosts seem to be at fault marked to stop, and replaced
-// on other hosts. It also returns the slots that it moved. A slot stays if no better host has room.
-func (r Revision) MoveFailed(slots []Slot, cs *ClusterState) (_ Revision, moved []Slot) {
-	slots = filter(slots, func(s Slot) bool { return cs.Failures.Blames(r, s.Host) && slices.Contains(r.Slots, s) })
-	if len(slots) == 0 {
-		return r, nil
-	}
-	hosts, failed := newPlacer(r.Evict(slots), cs), map[string]time.Time{}
-	for host, at := range r.FailedHosts {
-		if cs.Now.Sub(at) < FailureMemory {
-			failed[host] = at
-		}
-	}
-	r.Slots, r.FailedHosts = slices.Clone(r.Slots), failed
-	for _, s := range slots {
-		h, err := hosts.next()
-		if err != nil || hosts.filter.avoids(h.Name) || hosts.filter.lacksRuntime(h.Name) {
-			break
-		}
-		r.addSlot(h)
-		if moved = append(moved, s); !cs.Failures.onlySuspects(r, s.Host) {
-			failed[s.Host] = cs.Now
-		}
-	}
-	return r.Evict(moved), moved
-}
-
-// MoveFailing applies [Revision.MoveFailed] to the slots that should have a live instance, and have none. A process that
-// has stopped being ready may still be serving, and no new one may be able to start. It therefore runs until its replacement is
-// live or, if it is exclusive, is not moved.
-func (r Revision) MoveFailing(cs *ClusterState) (_ Revision, moved []Slot) {
-	if len(cs.Failures.Avoided(r)) == 0 {
-		return r, nil // the common case, which must be cheap
-	}
-	mayServe := func(s Slot) bool {
-		return slices.ContainsFunc(r.Processes(s, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceUnhealthy })
-	}
-	next, moved := r.MoveFailed(filter(r.Slots, func(s Slot) bool {
-		processes := r.Processes(s, cs)
-		if len(processes) == 0 { // its host may have refused the assignment
-			return r.In(cs).slotDown(s) && cs.Hosts[s.Host].Reported
-		}
-		awake := slices.ContainsFunc(processes, func(i fleet.Instance) bool { return !i.Sleep.Asleep() })
-		return r.In(cs).slotDown(s) && awake && !(r.Exclusive() && mayServe(s))
-	}), cs)
-	return next.ServeUntilStopped(filter(moved, mayServe)), moved
-}
-
-// AwaitsReplacements reports whether r's leaving instances must keep running, because a slot that replaces one is not live.
-func (r Revision) AwaitsReplacements(cs *ClusterState) bool {
-	running := filter(r.slotsAwaitingReplacement(), func(s Slot) bool {
-		serves := func(i fleet.Instance) bool {
-			return i.State == fleet.InstanceLive || i.State == fleet.InstanceUnhealthy
-		}
-		return slices.ContainsFunc(r.Processes(s, cs), serves) || !cs.Hosts[s.Host].Reported && cs.HostUnreachable(s.Host)
-	})
-	replacements := r.Slots[max(len(r.Slots)-len(running), 0):] // added slots come last
-	return !r.Exclusive() && slices.ContainsFunc(replacements, func(s Slot) bool { return r.In(cs).SlotHealth(s, nil) != InstanceHealthy })
-}
-
-// planMoveFailing plans to move instances off a host on which they cannot run.
-func (p planner) planMoveFailing() Work {
-	for _, doc := range p.snapshot.ActiveRevisions() {
-		if _, moved := doc.Value.MoveFailing(p.cluster); len(moved) > 0 && !p.snapshot.Routes.Value.Withheld {
-			return Work{Kind: WorkMoveFailing, Revision: doc.Value.Name, Reason: fmt.Sprintf("%s keeps failing on host %s", moved[0].ID, moved[0].Host)}
-		}
-	}
-	return Work{}
 }

@@ -146,11 +146,12 @@ func TestPlacement_AvoidsUnhealthyHosts(t *testing.T) {
 	}
 }
 
-func TestGrowBesidePredecessor_StaysOnAHostThatIsOnlySuspect(t *testing.T) {
+func TestPlace_ExclusiveStaysOnAHostThatIsOnlySuspect(t *testing.T) {
 	cs := parseCluster("a:solo+ b:")
 	fake(cs).unhealthyReason = func(host string) string { return map[string]string{"a": "its instances are ejected"}[host] }
 	s := &Snapshot{Revisions: []Doc[Revision]{{Value: Revision{Name: "solo-00001", Slots: []Slot{{ID: "solo-00001.0", Host: "a"}}}}}}
-	placed, err := s.GrowBesidePredecessor(Revision{Name: "solo-00002", Service: "solo"}, 1, cs)
+	p := Revision{Name: "solo-00002", Service: "solo"}.Place(SlotGoal{Count: 1}.Beside(s, "solo-00002"), cs)
+	placed, err := p.Revision, p.Shortage
 	if err != nil || placed.Slots[0].Host != "a" {
 		t.Errorf("slots = %v, %v; want one on host a", placed.Slots, err)
 	}

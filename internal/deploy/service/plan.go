@@ -22,12 +22,9 @@ const (
 	WorkDelete           = "delete"
 	WorkCollect          = "collect"        // stop unused instances and retire unused revisions
 	WorkRepairRoutes     = "repair-routes"  // republish the last successfully applied routes
-	WorkRepairSlots      = "repair-slots"   // reassign slots that are missing on their hosts
+	WorkSlots            = "slots"          // apply Work.Op to the slots of a revision
 	WorkRenumberSlots    = "renumber-slots" // give up slot IDs that a revision newer than the backup uses
 	WorkFollowVolumes    = "follow-volumes" // move slots to the host that has their volumes or replacements
-	WorkEndRestart       = "end-restart"    // stop the extra processes of an interrupted restart
-	WorkReplaceLost      = "replace-lost"   // replace some of the instances on lost hosts
-	WorkMoveFailing      = "move-failing"   // replace instances that fail because of their host
 	WorkAssignBudget     = "assign-budget"  // give a Kubernetes runtime the current disruption budget
 	WorkMarkApplied      = "observe"        // mark the desired state as applied
 	WorkTrimHistory      = "trim"           // delete history beyond the retention limits
@@ -37,7 +34,6 @@ const (
 	WorkStopStrays       = "stop-strays"    // stop processes that have no slot
 	WorkStopRelease      = "stop-release"   // end a release command that is cancelled or lost
 	WorkExpireWarm       = "expire-warm"    // stop keeping the previous revision for a rollback
-	WorkMoveWarm         = "move-warm"      // move the revision kept for a rollback to other hosts
 	WorkNeedsOperator    = "needs-operator" // set or clear Catalog.NeedsOperator
 	WorkSleep            = "sleep"          // stop the last instances of an idle service
 	WorkWake             = "wake"           // start them again, or record that a request did
@@ -64,6 +60,7 @@ type Work struct {
 	// SagaVersion is Saga's version in the store. Zero starts a new saga.
 	SagaVersion uint64
 	Revision    string
+	Op          SlotOp // set only for WorkSlots
 	Reason      string
 	// Cause is Reason with its code. It is set only for WorkWake.
 	Cause alert.Alert
@@ -111,9 +108,9 @@ func (p planner) nextWork() Work {
 	needs := ""
 	for _, next := range []func() Work{
 		p.planFollowVolumes, p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible,
-		p.planReplaceLost, p.planRestart, p.planMarkApplied, p.planRepairRoutes, p.planRejectedRoute,
-		p.planExpireWarm, p.planMoveFailing, p.planRepairSlots, p.planEndRestart, p.planExitEvents,
-		p.planMoveWarm, p.planStopRelease, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
+		p.planExpireWarm, p.planSlots(OpPlace), p.planRestart, p.planMarkApplied, p.planRepairRoutes, p.planRejectedRoute,
+		p.planSlots(OpStart), p.planSlots(OpEndRestart), p.planExitEvents, p.planSlots(OpWithdraw), p.planSlots(OpStop),
+		p.planStopRelease, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {
 		work := next()
 		needs = cmp.Or(work.NeedsOperator, needs)
@@ -366,17 +363,19 @@ func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
 	})
 }
 
+// planScale plans a saga if an active revision needs another count, or must leave a host.
 func (p planner) planScale() Work {
-	for _, r := range p.snapshot.ActiveRevisions() {
-		if gone := r.Value.SlotsOnLostHosts(p.cluster); len(gone) > 0 && !p.hasWaitingSaga(WorkScale) {
-			return Work{Kind: WorkScale, Reason: fmt.Sprintf("host %s, which ran instance %s, is lost", gone[0].Host, gone[0].ID)}
+	if p.hasWaitingSaga(WorkScale) {
+		return Work{}
+	}
+	for _, doc := range p.snapshot.ActiveRevisions() {
+		r := doc.Value
+		goal := r.ResizeGoal(p.snapshot.Scaling().InstanceCount(r), p.cluster)
+		if len(goal.unwanted) > 0 {
+			return Work{Kind: WorkScale, Reason: goal.unwanted[0].describe(p.cluster)}
 		}
-		if drains := r.Value.SlotsOnDrainingHosts(p.cluster); len(drains) > 0 && !p.hasWaitingSaga(WorkScale) {
-			return Work{Kind: WorkScale, Reason: fmt.Sprintf("instance %s must move off host %s (%s)",
-				drains[0].ID, drains[0].Host, p.cluster.DrainReason(drains[0].Host))}
-		}
-		if n := p.snapshot.Scaling().InstanceCount(r.Value); len(r.Value.Slots) != n && !p.hasWaitingSaga(WorkScale) {
-			return Work{Kind: WorkScale, Reason: fmt.Sprintf("%s has %d instances, but %d are desired", r.Value.Name, len(r.Value.Slots), n)}
+		if len(r.Slots) != goal.Count {
+			return Work{Kind: WorkScale, Reason: fmt.Sprintf("%s has %d instances, but %d are desired", r.Name, len(r.Slots), goal.Count)}
 		}
 	}
 	return Work{}
@@ -431,15 +430,15 @@ func (p planner) planMarkApplied() Work {
 	if failed := p.snapshot.Operations().failedGeneration(); failed > 0 {
 		met = d.Generation > failed // later edits apply to the serving revision
 	}
-	if !met || p.hasUnfinishedSaga() {
+	if !met || p.snapshot.Operations().hasUnfinishedSaga() {
 		return Work{}
 	}
 	return Work{Kind: WorkMarkApplied, Reason: fmt.Sprintf("generation %d is applied", d.Generation)}
 }
 
 // hasUnfinishedSaga reports whether any saga other than revision cleanup is unfinished.
-func (p planner) hasUnfinishedSaga() bool {
-	return slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
+func (s Operations) hasUnfinishedSaga() bool {
+	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
 }
 
 // AtRest reports whether the service runs exactly its slots and waits for nothing. If [Plan] has no work
@@ -458,6 +457,9 @@ func (s *Snapshot) AtRest(cs *ClusterState) bool {
 		r := &s.Revisions[i].Value
 		unused := len(r.Slots) == 0 && (r.State == RevisionRetired || s.Operations().IsFailedRelease(r.Name))
 		if !unused && !c.Referenced(r.Name) || r.HasStoppableSlots(cs) || r.Release.MayRun() {
+			return false
+		}
+		if len(r.AwaitingReplacement) > 0 || cs.UnevenDuration(r.Name) > 0 {
 			return false
 		}
 		for k, slot := range slices.Concat(r.Slots, r.Leaving) {

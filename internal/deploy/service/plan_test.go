@@ -215,12 +215,12 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"warm revision has a missing slot": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
-		}, kind: WorkRepairSlots, revision: "s-00002"},
+		}, kind: WorkSlots, revision: "s-00002"},
 		"warm revision's host is lost": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
 			w.Expired["b"], w.Hosts["b"] = true, fleet.HostState{}
-		}, kind: WorkMoveWarm, revision: "s-00002"},
+		}, kind: WorkSlots, revision: "s-00002"},
 		"rollback window expired": {edit: func(s *Snapshot, w *ClusterState) {
 			addSecondRevision(s, RevisionServing, saga.Done)
 			s.Catalog.Value.Warm = "s-00002"
@@ -293,7 +293,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 			s.Desired.Value.Traffic = []Target{{Revision: "s-00007", Percent: 100}}
 			s.Catalog.Value.NeedsOperator = "cannot send traffic to revision s-00007: it does not exist"
 		}, needs: "s-00007"},
-		"missing slot": {edit: func(s *Snapshot, w *ClusterState) { delete(w.Reports("s").BySlot, "s-00001.0") }, kind: WorkRepairSlots, revision: "s-00001"},
+		"missing slot": {edit: func(s *Snapshot, w *ClusterState) { delete(w.Reports("s").BySlot, "s-00001.0") }, kind: WorkSlots, revision: "s-00001"},
 		"a slot of a host that has not reported": {edit: func(s *Snapshot, w *ClusterState) {
 			delete(w.Reports("s").BySlot, "s-00001.0")
 			w.Hosts["a"] = fleet.HostState{Host: fleet.Host{Name: "a"}, Connected: true}
@@ -350,7 +350,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"slot runs only an old revision UID": {edit: func(s *Snapshot, w *ClusterState) {
 			setRevisionUID(s, w, "new")
 			w.Reports("s").BySlot["s-00001.0"][0].RevisionUID = "old"
-		}, kind: WorkRepairSlots, revision: "s-00001"},
+		}, kind: WorkSlots, revision: "s-00001"},
 		"routes without a revision UID": {edit: func(s *Snapshot, w *ClusterState) {
 			old := s.Routes.Value.Current
 			setRevisionUID(s, w, "new")

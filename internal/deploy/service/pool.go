@@ -72,7 +72,7 @@ func (s *Snapshot) PoolWorker(p fleet.Placement) (queue string, mayLease bool, e
 	if r.Template.Kind != PoolWorkload || r.UID != p.RevisionUID {
 		return "", false, ErrNotPoolWorker
 	}
-	placed := slices.ContainsFunc(r.Slots, func(slot Slot) bool { return slot.ID == p.Slot && slot.Host == p.Host })
+	placed := slices.ContainsFunc(slices.Concat(r.Slots, r.replacedSlots()), func(slot Slot) bool { return slot.ID == p.Slot && slot.Host == p.Host })
 	serving := s.Catalog.Value.Serves(r.Name) && !s.Desired.Value.Deleted
 	return r.Template.Queue, placed && serving, nil
 }

@@ -162,8 +162,7 @@ type Revision struct {
 	// Leaving lists the slots to stop. A slot is added before the stop command is sent and removed once
 	// its host has persisted the command or, in an exclusive service, has reported the exit.
 	Leaving []Slot `json:"leaving,omitempty"`
-	// AwaitingReplacement lists the IDs of leaving slots that may still receive requests, because
-	// the remaining slots are not ready yet.
+	// AwaitingReplacement lists the IDs of leaving slots that may still receive requests. See [SlotOutgoing].
 	AwaitingReplacement []string `json:"awaitingReplacement,omitempty"`
 	// FailedHosts holds when instances were moved off each host because they failed there, so that a new
 	// leader also avoids it.
@@ -198,6 +197,8 @@ type Slot struct {
 	ID   string `json:"id"`
 	Host string `json:"host"`
 	Zone string `json:"zone"`
+	// Replaces is the ID of the slot that was left serving until this one became ready.
+	Replaces string `json:"replaces,omitempty"`
 }
 
 // Routes is the published routing of a service.

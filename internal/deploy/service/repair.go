@@ -2,7 +2,6 @@ package service
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -193,58 +192,7 @@ func (s Routing) canServe(r routing.Route, cs *ClusterState) bool {
 // hasLiveInstance reports whether the revision can answer requests, if necessary by waking up.
 func (r RunningRevision) hasLiveInstance() bool {
 	isLive := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive || i.Sleep.Asleep() }
-	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s, r.cluster), isLive) })
-}
-
-// planRepairSlots plans to restart instances that should run but are missing on their hosts.
-func (p planner) planRepairSlots() Work {
-	for _, r := range p.snapshot.Revisions {
-		if !p.snapshot.Catalog.Value.KeepsRunning(r.Value.Name) || p.snapshot.mustStayStopped(r.Value) {
-			continue
-		}
-		if p.snapshot.Restoration().UsesOldVolume(r.Value.Name, p.cluster) || p.snapshot.Restoration().startBlockedByRestore(r.Value, p.cluster) {
-			continue
-		}
-		if p.cluster.RecentlyScaled(r.Value.Name) || p.cluster.PauseReason(r.Value.Template.KubernetesRuntime()) != "" {
-			continue
-		}
-		if lost := r.Value.In(p.cluster).MissingSlots(); len(lost) > 0 {
-			if err := p.snapshot.CheckVolumes(r.Value.Template, "", p.cluster); errors.Is(err, ErrHostsReconnecting) {
-				continue
-			} else if err != nil {
-				return Work{NeedsOperator: fmt.Sprintf("instance %s is not started: %v", lost[0].ID, err)}
-			}
-			return Work{
-				Kind: WorkRepairSlots, Revision: r.Value.Name,
-				Reason: fmt.Sprintf("%s is assigned to host %s but is not running there", lost[0].ID, lost[0].Host),
-			}
-		}
-	}
-	return Work{}
-}
-
-// MissingSlots returns the slots in which r should have an instance, but whose connected host reports
-// none. It ignores slots that are moving off draining hosts.
-func (r RunningRevision) MissingSlots() []Slot {
-	return filter(r.SlotsStayingInPlace(r.cluster), func(slot Slot) bool {
-		h := r.cluster.Hosts[slot.Host]
-		return h.Connected && h.Reported && len(r.Processes(slot, r.cluster)) == 0
-	})
-}
-
-// planEndRestart plans to stop the extra processes that an aborted or superseded restart left behind.
-func (p planner) planEndRestart() Work {
-	if p.snapshot.Operations().HasOpenSaga(WorkRestart) {
-		return Work{}
-	}
-	for _, r := range p.snapshot.Revisions {
-		for _, slot := range r.Value.Slots {
-			if _, _, ok := r.Value.In(p.cluster).RestartingProcesses(slot); ok {
-				return Work{Kind: WorkEndRestart, Revision: r.Value.Name, Reason: "the restart of " + slot.ID + " was interrupted"}
-			}
-		}
-	}
-	return Work{}
+	return slices.ContainsFunc(r.WorkingSlots(), func(s Slot) bool { return slices.ContainsFunc(r.Processes(s, r.cluster), isLive) })
 }
 
 // RestartingProcesses returns a slot's running process and its newest replacement, which may have exited and be
@@ -315,9 +263,6 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 		}
 		r := doc.Value
 		if p.snapshot.Catalog.Value.KeepsRunning(r.Name) {
-			if !p.hasUnfinishedSaga() && r.HasStoppableSlots(p.cluster) && !p.snapshot.Scaling().AutoscalerStops(r) && !r.AwaitsReplacements(p.cluster) {
-				cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "surplus instances are still running"})
-			}
 			continue
 		}
 		done := r.State == RevisionRetired && len(r.Slots)+len(r.Leaving) == 0
@@ -348,7 +293,7 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 // HasStoppableSlots reports whether a stop can complete now for any leaving slot. That requires a
 // connected host, or one that an operator has removed, whose processes are assumed to have exited.
 func (r Revision) HasStoppableSlots(cs *ClusterState) bool {
-	return slices.ContainsFunc(r.Leaving, func(s Slot) bool { return cs.Hosts[s.Host].Connected || cs.IsRetired(s.Host) })
+	return slices.ContainsFunc(r.Leaving, func(s Slot) bool { return cs.canStopOn(s.Host) })
 }
 
 // RetentionReason returns why the revision must not be stopped and retired yet, or "". It does not

@@ -44,7 +44,7 @@ func (s Operations) takesOver(r saga.Record) bool {
 	if r.Kind != WorkDeploy || r.State != saga.Running {
 		return false
 	}
-	exclusive := s.Revision(r.Subject).Value.Exclusive() || s.Revision(Primary(s.Catalog.Value.Traffic)).Value.Exclusive()
+	exclusive := s.HandoverIsExclusive(r.Subject)
 	step := r.CurrentStep()
 	return step == "routes" || step == "finalize" || exclusive && step != "queue" && step != StepDepends && step != "install" && step != StepRelease
 }
@@ -78,7 +78,7 @@ func (p planner) planRoomForDeploy() (_ Work, wait bool) {
 	s, c, d := p.snapshot, p.snapshot.Catalog.Value, p.snapshot.Desired.Value
 	if s.Releases().rollingBack() {
 		_, failed := s.Operations().FailedTrafficChange()
-		return Work{}, !failed && !s.CurrentRollout().yieldsToFix() && !p.hasUnfinishedSaga() && s.Scaling().Shortage(p.cluster) == nil
+		return Work{}, !failed && !s.CurrentRollout().yieldsToFix() && !p.snapshot.Operations().hasUnfinishedSaga() && s.Scaling().Shortage(p.cluster) == nil
 	}
 	if d.Strategy.With(d.StrategyOverride).MaxSurge == "" {
 		return Work{}, false
@@ -86,8 +86,10 @@ func (p planner) planRoomForDeploy() (_ Work, wait bool) {
 	if c.Warm != "" {
 		return Work{Kind: WorkExpireWarm, Revision: c.Warm, Reason: "the next deploy limits its surge"}, true
 	}
-	if work := p.planRevisionCleanup(); work.Kind != WorkNone {
-		return work, true
+	for _, rule := range []func() Work{p.planSlots(OpStop), p.planRevisionCleanup} {
+		if work := rule(); work.Kind != WorkNone {
+			return work, true
+		}
 	}
 	return Work{}, s.Releases().awaitsExit(p.cluster) || slices.ContainsFunc(s.Revisions, func(doc Doc[Revision]) bool {
 		r := doc.Value

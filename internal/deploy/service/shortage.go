@@ -2,48 +2,25 @@ package service
 
 import (
 	"errors"
-	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
-// ResizeActive applies [Revision.Resize] to all active revisions, so that no two use the same memory.
-// The result is in the order of [Snapshot.ActiveRevisions].
-func (s Scaling) ResizeActive(cs *ClusterState) ([]Revision, error) {
-	var out []Revision
+// PlaceActive places all active revisions for their [Scaling.ScaleGoal], so that no two use the same memory. It fails
+// unless all of them fit.
+func (s Scaling) PlaceActive(cs *ClusterState) (placements []Placement, _ error) {
 	for _, doc := range s.ActiveRevisions() {
-		placed, err := doc.Value.Resize(s.InstanceCount(doc.Value), cs)
-		if errors.Is(err, ErrNoCapacity) && s.wasStopped() {
-			placed, err = doc.Value.Resize(s.InstanceCount(doc.Value), s.UsingDiskReserves(cs))
+		goal := s.ScaleGoal(doc.Value, cs)
+		p := doc.Value.Place(goal, cs)
+		if p.Shortage != nil {
+			return nil, p.Shortage
 		}
-		if err != nil {
-			return nil, err
-		}
-		out, cs = append(out, placed.WithCount(s.EffectiveDesired(), s.InstanceCount(doc.Value))), cs.withReservation(placed)
+		p.Revision = p.Revision.WithCount(s.EffectiveDesired(), goal.Count)
+		placements = append(placements, p)
+		cs = cs.withReservation(p.Revision)
 	}
-	return out, nil
-}
-
-// UsingDiskReserves returns cs with placement allowed on the service's present hosts although they are low on disk
-// space, which must not prevent a recovery. A stopped service has none, and may use any host.
-func (s *Snapshot) UsingDiskReserves(cs *ClusterState) *ClusterState {
-	present := map[string]bool{}
-	for _, doc := range s.Revisions {
-		for _, slot := range slices.Concat(doc.Value.Slots, doc.Value.Leaving) {
-			present[slot.Host] = true
-		}
-	}
-	next := *cs
-	next.Hosts = maps.Clone(cs.Hosts)
-	for name, h := range next.Hosts {
-		if present[name] || s.wasStopped() {
-			h.UnschedulableReason = ""
-			next.Hosts[name] = h
-		}
-	}
-	return &next
+	return placements, nil
 }
 
 // withReservation returns cs as it will be once r's placement is stored.
@@ -68,12 +45,12 @@ func (o reserving) Reservations() *Reservations { return o.reservations }
 // service must add or move.
 func (s Scaling) Shortage(cs *ClusterState) error {
 	mustPlace := func(r Doc[Revision]) bool {
-		return len(r.Value.SlotsStayingInPlace(cs))-len(r.Value.SlotsOnLostHosts(cs)) < s.InstanceCount(r.Value)
+		return len(r.Value.Slots)-len(r.Value.SlotsOnDrainingHosts(cs))-len(r.Value.SlotsOnLostHosts(cs)) < s.InstanceCount(r.Value)
 	}
 	if !slices.ContainsFunc(s.ActiveRevisions(), mustPlace) {
 		return nil
 	}
-	if _, err := s.ResizeActive(cs); errors.Is(err, ErrNoCapacity) {
+	if _, err := s.PlaceActive(cs); errors.Is(err, ErrNoCapacity) {
 		return err
 	}
 	return nil
@@ -90,7 +67,7 @@ func (cs *ClusterState) ShortageAlerts(service string) (out alert.List) {
 }
 
 func (p planner) canPlace() bool {
-	_, err := p.snapshot.Scaling().ResizeActive(p.cluster)
+	_, err := p.snapshot.Scaling().PlaceActive(p.cluster)
 	return err == nil
 }
 
@@ -103,39 +80,4 @@ func (p planner) planScaleIfPossible() Work {
 		return Work{}
 	}
 	return work
-}
-
-// planReplaceLost plans to replace the lost instances that fit while a shortage blocks scaling.
-func (p planner) planReplaceLost() Work {
-	for _, doc := range p.snapshot.ActiveRevisions() {
-		if !slices.ContainsFunc(doc.Value.Slots, func(s Slot) bool { return p.cluster.Lost(s.Host) }) {
-			continue // the common case, which must be cheap
-		}
-		if _, n := doc.Value.ReplaceLost(p.cluster); n > 0 && p.snapshot.Scaling().Shortage(p.cluster) != nil {
-			reason := fmt.Sprintf("hosts have room for %d of the lost instances of %s", n, doc.Value.Name)
-			return Work{Kind: WorkReplaceLost, Revision: doc.Value.Name, Reason: reason}
-		}
-	}
-	return Work{}
-}
-
-// ReplaceLost returns r with as many slots on lost hosts replaced as fit elsewhere, and their number.
-// The others are kept, so that they serve again if their host returns.
-func (r Revision) ReplaceLost(cs *ClusterState) (Revision, int) {
-	lost := r.SlotsOnLostHosts(cs)
-	if len(lost) == 0 {
-		return r, 0
-	}
-	hosts, n := newPlacer(r, cs), 0
-	r.Slots = slices.Clone(r.Slots)
-	for _, slot := range lost {
-		hosts.spread.zones[slot.Zone]--
-		h, err := hosts.next()
-		if err != nil {
-			break
-		}
-		r.addSlot(h)
-		n++
-	}
-	return r.Evict(lost[:n]), n
 }

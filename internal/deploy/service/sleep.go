@@ -74,10 +74,14 @@ func (p planner) planSleep(next Work) Work {
 	return next
 }
 
-// compatibleWithSleep lists the kinds of work that need no running instance.
-var compatibleWithSleep = []string{
-	WorkNone, WorkCollect, WorkRepairRoutes, WorkMarkApplied, WorkTrimHistory, WorkReleaseHostNames, WorkRecordExits,
-	WorkStopStrays, WorkStopRelease, WorkExpireWarm, WorkRenumberSlots,
+// compatibleWithSleep reports whether the work needs no running instance.
+func (w Work) compatibleWithSleep() bool {
+	switch w.Kind {
+	case WorkNone, WorkCollect, WorkRepairRoutes, WorkMarkApplied, WorkTrimHistory, WorkReleaseHostNames, WorkRecordExits,
+		WorkStopStrays, WorkStopRelease, WorkExpireWarm, WorkRenumberSlots:
+		return true
+	}
+	return w.Op == OpWithdraw || w.Op == OpStop
 }
 
 // wakeCause returns why the service, or a slot that missed its wake-up, must be woken before next.
@@ -99,7 +103,7 @@ func (p planner) wakeCause(next Work) (alert.Alert, bool) {
 		return alert.New(ReasonMinimumRaised, "its minimum is no longer zero"), true
 	case s.Routes.Value.Withheld:
 		return alert.New(ReasonChangePending, "it was restored from a backup"), true
-	case !slices.Contains(compatibleWithSleep, next.Kind):
+	case !next.compatibleWithSleep():
 		return alert.New(ReasonChangePending, "{cause}", next.Reason), true
 	}
 	return p.cluster.ActivatorProblem(p.snapshot.Service)
@@ -123,7 +127,7 @@ func (p planner) sleepBlocker() (alert.Alert, bool) {
 	if problem, ok := p.cluster.ActivatorProblem(p.snapshot.Service); ok {
 		return problem, true
 	}
-	if s.Catalog.Value.Latest == "" || p.hasUnfinishedSaga() || s.Routes.Value.Withheld || s.Routes.Value.Queueing() {
+	if s.Catalog.Value.Latest == "" || p.snapshot.Operations().hasUnfinishedSaga() || s.Routes.Value.Withheld || s.Routes.Value.Queueing() {
 		return alert.New(ReasonChangePending, "an operation is in progress"), true
 	}
 	idle, most := p.cluster.IdleFor(p.snapshot.Service), 0

@@ -1,0 +1,281 @@
+package controller
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/store"
+)
+
+// slotExecutor applies each [service.SlotOp]. Sagas call its methods in the order of their steps. The service's
+// worker and the autoscaler call apply for whatever is due. A method's *saga.Run is nil outside a saga.
+type slotExecutor struct{ *actions }
+
+// apply applies op to the slots of the named revision that are due for it.
+func (x *slotExecutor) apply(ctx context.Context, op service.SlotOp, revision string) error {
+	switch op {
+	case service.OpPlace:
+		return x.keepUp(ctx, revision)
+	case service.OpStart:
+		return x.startMissing(ctx, revision)
+	case service.OpEndRestart:
+		return x.endRestart(ctx, revision)
+	case service.OpWithdraw:
+		return x.withdraw(ctx, revision, x.due(op, revision))
+	case service.OpStop:
+		reason := "instance no longer needed"
+		if s := x.op.snapshot(); s.Scaling().AutoscalerPlaces(s.Revision(revision).Value) {
+			reason = service.StopScaledDown
+		}
+		return x.stop(ctx, nil, revision, reason)
+	}
+	return fmt.Errorf("unknown slot operation %q", op)
+}
+
+func (x *slotExecutor) due(op service.SlotOp, revision string) []service.Slot {
+	return x.op.snapshot().Revision(revision).Value.In(x.op.clusterState()).Due(op)
+}
+
+// putPlacement returns the write that stores p, unless its revision has changed since s.
+func putPlacement(s *service.Snapshot, p service.Placement) store.Write {
+	return putRevision(service.Doc[service.Revision]{Value: p.Revision, Version: s.Revision(p.Revision.Name).Version})
+}
+
+// store commits p, which was computed from s, together with the other writes.
+func (x *slotExecutor) store(ctx context.Context, r *saga.Run, s *service.Snapshot, p service.Placement, writes ...any) error {
+	writes = append(writes, putPlacement(s, p))
+	if r != nil {
+		return r.Checkpoint(ctx, writes...)
+	}
+	_, err := x.op.commitPlacement(ctx, s, writes...)
+	return err
+}
+
+// keepUp stores the slots for a revision's [service.Scaling.UpkeepGoal].
+func (x *slotExecutor) keepUp(ctx context.Context, revision string) error {
+	s, cs := x.op.snapshot(), x.op.clusterState()
+	rev := s.Revision(revision).Value
+	p := rev.Place(s.Scaling().UpkeepGoal(rev, cs), cs)
+	if !p.Changed() {
+		return nil
+	}
+	event := alert.New("SlotsMoved", "placing instances because {cause}", p.Describe(cs))
+	if len(p.RemovedFor(service.CauseFailing)) > 0 {
+		event = movedEvent(p.Describe(cs))
+	}
+	err := x.store(ctx, nil, s, p, requireUnchanged(service.KindCatalog, s.Service, s.Catalog), x.op.serviceEventWrite("repair", event))
+	if err != nil {
+		return err
+	}
+	for _, removed := range p.Removed {
+		x.op.metrics.repairs.WithLabelValues(string(removed.Cause)).Inc()
+	}
+	return nil
+}
+
+func movedEvent(cause string) alert.Alert {
+	return alert.New("RetryingElsewhere", "trying another host, because {cause}", cause)
+}
+
+// placeIncoming returns rev with n slots for its [service.Snapshot.IncomingGoal], changed by edit unless that is nil. It
+// avoids the hosts that have run out of disk space during this operation.
+func (x *slotExecutor) placeIncoming(rev service.Revision, n int, edit func(service.SlotGoal) service.SlotGoal) service.Placement {
+	cs := x.op.clusterState()
+	goal := x.op.snapshot().IncomingGoal(rev, n, cs)
+	if edit != nil {
+		goal = edit(goal)
+	}
+	x.starter.excludeFullHosts(cs, goal.DiskReserves)
+	return rev.Place(goal, cs)
+}
+
+// prepareIncoming chooses hosts for a revision that is about to take over, and has them fetch and check its program. If a
+// host is full, unresponsive or cannot run it, it chooses again until the ready timeout expires. Nothing is stored.
+// count returns the number of instances. The crashing slots are replaced, since they would wait for their restart delay.
+func (x *slotExecutor) prepareIncoming(
+	ctx context.Context, r *saga.Run, rev service.Revision, count func() int, crashing []service.Slot,
+) (p service.Placement, err error) {
+	if err := x.starter.awaitVolumes(ctx, rev.Template, ""); err != nil { // they may decide the host
+		return p, err
+	}
+	deadline := x.op.started.Add(rev.Template.EffectiveReadyTimeout())
+	var blamed []service.Slot
+	for {
+		p, err = x.awaitHosts(ctx, r, deadline, func() service.Placement {
+			return x.placeIncoming(rev, count(), func(g service.SlotGoal) service.SlotGoal {
+				return g.Without(service.CauseFailing, blamed...).Without(service.CauseRenewed, crashing...)
+			})
+		})
+		if err != nil {
+			return p, err
+		}
+		err = x.starter.prepare(ctx, r, p.Revision)
+		if err == nil {
+			again, err := x.starter.pinVolumes(ctx, p.Revision)
+			if !again {
+				return p, err
+			}
+			continue
+		}
+		if cause := r.Interrupted(); cause != nil {
+			return p, cause
+		}
+		anotherMayWork := isRetryable(err) || x.starter.usesFullHost(p.Revision) || x.canAvoidFailedHosts(p.Revision)
+		if !anotherMayWork || !time.Now().Before(deadline) {
+			return p, err
+		}
+		blamed = rev.Blamed(rev.Slots, x.op.clusterState())
+	}
+}
+
+// awaitHosts calls place until a host is connected, or until the deadline. Other deploys then see the added slots as taken.
+func (x *slotExecutor) awaitHosts(ctx context.Context, r *saga.Run, deadline time.Time, place func() service.Placement) (service.Placement, error) {
+	var p service.Placement
+	usage := x.op.cache.usage
+	err := x.op.await(ctx, r, time.Until(deadline), func() (bool, time.Duration, error) {
+		if x.op.cluster.hostsReconnecting() {
+			return false, 0, nil // or the first hosts to report would get all instances
+		}
+		usage.plan(x.op.service, nil)
+		p = place()
+		usage.plan(x.op.service, p.Added)
+		return p.Shortage == nil, 0, ignoreError(p.Shortage, service.ErrNoHost)
+	})
+	switch {
+	case !errors.Is(err, errWaitTimeout):
+		return p, err
+	case x.op.clusterState().MassOutage:
+		return p, service.ErrMassOutage
+	}
+	return p, service.ErrNoHost
+}
+
+// placeElsewhere returns rev with those of the failed slots replaced whose hosts seem to be at fault, as far as better hosts
+// have room.
+func placeElsewhere(rev service.Revision, failed []service.Slot, cs *service.ClusterState) service.Placement {
+	goal := service.SlotGoal{Count: len(rev.Slots)}
+	return rev.Place(goal.Without(service.CauseFailing, rev.Blamed(failed, cs)...), cs)
+}
+
+// canAvoidFailedHosts reports whether rev has slots on hosts that fail it, none of which is live, and all fit on other hosts.
+func (x *slotExecutor) canAvoidFailedHosts(rev service.Revision) bool {
+	cs := x.op.clusterState()
+	p := placeElsewhere(rev, rev.Slots, cs)
+	serves := func(s service.Removal) bool {
+		_, live := findLive(rev.Processes(s.Slot, cs), 0)
+		return live
+	}
+	return p.Changed() && len(rev.Blamed(p.Revision.Slots, cs)) == 0 && !slices.ContainsFunc(p.Removed, serves)
+}
+
+// startMissing starts the slots that their hosts should run but do not report, and waits briefly for them to appear.
+func (x *slotExecutor) startMissing(ctx context.Context, revision string) error {
+	if ok, err := (&repairer{x.actions}).mayStart(ctx, revision); !ok {
+		return err
+	}
+	rev := x.op.snapshot().Revision(revision).Value
+	missing := x.due(service.OpStart, revision)
+	if len(missing) == 0 {
+		return nil
+	}
+	reason := service.OpStart.Describe(missing[0])
+	var err error
+	if x.op.isExclusive(revision) && len(x.op.snapshot().OtherProcesses(revision, x.op.clusterState())) > 0 {
+		err = x.handover.takeOverAgain(ctx, revision, reason)
+	} else {
+		err = x.starter.assign(ctx, nil, rev, missing)
+	}
+	if err != nil {
+		return err
+	}
+	x.op.metrics.repairs.WithLabelValues("slots").Add(float64(len(missing)))
+	if err := x.op.commit(ctx, x.op.serviceEventWrite("repair", alert.New("SlotsReassigned", "starting instances because {cause}", reason))); err != nil {
+		return err
+	}
+	return x.op.awaitAtMost(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
+		cs := x.op.clusterState()
+		return !slices.ContainsFunc(missing, func(s service.Slot) bool { return len(rev.Processes(s, cs)) == 0 }), 0, nil
+	})
+}
+
+// readyRule says which processes a wait accepts.
+type readyRule struct {
+	// restartGeneration excludes the processes that predate this restart.
+	restartGeneration int32
+	// acceptWasReady accepts a process that has passed its health checks earlier.
+	acceptWasReady bool
+}
+
+// anyReadyProcess is the rule for revisions that have been deployed. Clients route around instances that fail later.
+var anyReadyProcess = readyRule{acceptWasReady: true}
+
+// awaitReadyInPlace waits until the slots of rev are ready. The release gets its full timeout, however long the platform took
+// to place it.
+func (x *slotExecutor) awaitReadyInPlace(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, rule readyRule) error {
+	tracker := x.readiness.newHealthTracker(rev, rule.restartGeneration, rule.acceptWasReady)
+	return x.readiness.awaitReady(ctx, r, slots, tracker, rev.Template.EffectiveReadyTimeout())
+}
+
+// awaitReady is like awaitReadyInPlace. If slots fail on hosts that seem to be at fault, it replaces them on other hosts and
+// waits again. The failed slots are only marked to stop.
+func (x *slotExecutor) awaitReady(ctx context.Context, r *saga.Run, revision string, slots []service.Slot, rule readyRule) error {
+	var tried []string
+	for {
+		rev := x.op.snapshot().Revision(revision).Value
+		slots = service.SlotsExcept(slots, service.SlotsExcept(slots, rev.Slots))
+		err := x.awaitReadyInPlace(ctx, r, rev, slots, rule)
+		failed, ok := errors.AsType[*slotsFailedError](err)
+		if !ok {
+			return err
+		}
+		s := x.op.snapshot()
+		p := placeElsewhere(s.Revision(revision).Value, failed.slots, x.op.clusterState())
+		left := service.HostsOf(p.RemovedFor(service.CauseFailing))
+		allMoved := p.Changed() && len(p.Removed) == len(failed.slots)
+		prolongsOutage := failed.timedOut && s.Routes.Value.Queueing()
+		circles := slices.ContainsFunc(left, func(host string) bool { return slices.Contains(tried, host) })
+		if !allMoved || prolongsOutage || circles {
+			if len(tried) > 0 {
+				return fmt.Errorf("%w; it failed on host %s first", err, tried[0])
+			}
+			return err
+		}
+		tried = append(tried, left...)
+		if err := x.store(ctx, r, s, p, x.op.eventWrite(r.Record, "step", movedEvent(err.Error()))); err != nil {
+			return err
+		}
+		if err := x.starter.pullAndAssign(ctx, r, p.Revision, p.Added); err != nil {
+			return err
+		}
+		slots = slices.Concat(slots, p.Added)
+	}
+}
+
+// withdraw records that the leaving slots of the named revision may no longer receive requests.
+func (x *slotExecutor) withdraw(ctx context.Context, revision string, slots []service.Slot) error {
+	if len(slots) == 0 {
+		return nil
+	}
+	doc := x.op.snapshot().Revision(revision)
+	doc.Value = doc.Value.Withdraw(slots)
+	return x.op.commit(ctx, putRevision(doc))
+}
+
+// stop stops the withdrawn slots of the named revision once no client uses them, and removes them from its record.
+func (x *slotExecutor) stop(ctx context.Context, r *saga.Run, revision, reason string) error {
+	if err := x.op.awaitReportsAfterElection(ctx, r, x.due(service.OpStop, revision)); err != nil {
+		return err
+	}
+	rev := x.op.snapshot().Revision(revision).Value
+	rev.Leaving = rev.In(x.op.clusterState()).Due(service.OpStop)
+	if len(rev.Leaving) == 0 {
+		return nil
+	}
+	return x.stopper.stopAndRemoveLeaving(ctx, r, rev, reason)
+}

@@ -1,0 +1,155 @@
+package service
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// This file decides who may apply an operation to a revision's slots, and when. A running saga has the service's worker, and
+// applies them itself. Otherwise the worker applies whichever is due. The autoscaler works beside it.
+
+// planSlots returns the rule that plans op for the first revision that needs it.
+func (p planner) planSlots(op SlotOp) func() Work {
+	return func() Work {
+		for i := range p.snapshot.Revisions {
+			r := &p.snapshot.Revisions[i].Value
+			if len(r.Slots)+len(r.Leaving) == 0 || !p.workerMay(op, r) {
+				continue
+			}
+			if work := p.slotWork(op, r); work.Kind != WorkNone || work.NeedsOperator != "" {
+				return work
+			}
+		}
+		return Work{}
+	}
+}
+
+// workerMay reports whether the service's worker may apply op to r outside a saga.
+func (p planner) workerMay(op SlotOp, r *Revision) bool {
+	s, cs := p.snapshot, p.cluster
+	if op == OpEndRestart {
+		return !s.Operations().HasOpenSaga(WorkRestart)
+	}
+	if !s.Catalog.Value.KeepsRunning(r.Name) {
+		return false // its deploy or its cleanup looks after it
+	}
+	switch op {
+	case OpPlace:
+		return !s.mustStayStopped(*r)
+	case OpStart:
+		restoring := s.Restoration().UsesOldVolume(r.Name, cs) || s.Restoration().startBlockedByRestore(*r, cs)
+		paused := cs.PauseReason(r.Template.KubernetesRuntime()) != ""
+		return !s.mustStayStopped(*r) && !restoring && !paused && !cs.RecentlyScaled(r.Name)
+	}
+	// A handover stops the slots that it replaces in its own order.
+	handingOver := s.Operations().hasUnfinishedSaga() && (r.Exclusive() || s.Scaling().mayHandOverToExclusive())
+	return len(r.Leaving) > 0 && !handingOver && (op == OpWithdraw || !s.Scaling().AutoscalerPlaces(*r))
+}
+
+// slotWork returns the work of applying op to r, if it is due.
+func (p planner) slotWork(op SlotOp, r *Revision) Work {
+	s, cs := p.snapshot, p.cluster
+	work := Work{Kind: WorkSlots, Op: op, Revision: r.Name}
+	if op == OpPlace {
+		placement := r.Place(s.Scaling().UpkeepGoal(*r, cs), cs)
+		if !placement.Changed() {
+			return Work{}
+		}
+		work.Reason = placement.Describe(cs)
+		return work
+	}
+	due := r.In(cs).Due(op)
+	if len(due) == 0 {
+		return Work{}
+	}
+	work.Reason = op.Describe(due[0])
+	if op != OpStart {
+		return work
+	}
+	switch err := s.CheckVolumes(r.Template, "", cs); {
+	case errors.Is(err, ErrHostsReconnecting):
+		return Work{}
+	case err != nil:
+		return Work{NeedsOperator: fmt.Sprintf("instance %s is not started: %v", due[0].ID, err)}
+	}
+	return work
+}
+
+// Describe says why a slot is due for op.
+func (op SlotOp) Describe(s Slot) string {
+	switch op {
+	case OpStart:
+		return fmt.Sprintf("%s is assigned to host %s but is not running there", s.ID, s.Host)
+	case OpEndRestart:
+		return "the restart of " + s.ID + " was interrupted"
+	case OpWithdraw:
+		return "the instances that replace " + s.ID + " are ready"
+	default:
+		return s.ID + " is no longer needed"
+	}
+}
+
+// AutoscalerOps returns the operations that are due for r, and that the autoscaler applies. It stops the slots that
+// it has removed, and stands in for the service's worker while a deploy or a traffic change occupies that.
+func (s Scaling) AutoscalerOps(r Revision, cluster func() *ClusterState) (ops []SlotOp) {
+	standsIn := s.Operations().RolloutRunning()
+	if !standsIn && len(r.Leaving) == 0 || !s.AutoscalerPlaces(r) {
+		return nil
+	}
+	cs := cluster()
+	if s.AutoscalingSuspended(cs) {
+		return nil
+	}
+	if standsIn && r.Place(s.UpkeepGoal(r, cs), cs).Changed() {
+		ops = append(ops, OpPlace)
+	}
+	mayStop := !s.Operations().InstancesInUseBySaga()
+	for _, rule := range []struct {
+		op      SlotOp
+		allowed bool
+	}{
+		{OpStart, standsIn && !cs.RecentlyScaled(r.Name)},
+		{OpWithdraw, standsIn && mayStop},
+		{OpStop, mayStop},
+	} {
+		if rule.allowed && len(r.In(cs).Due(rule.op)) > 0 {
+			ops = append(ops, rule.op)
+		}
+	}
+	return ops
+}
+
+// SlotsToAwait returns the slots of r that must be ready before a scale saga finishes. It omits those on hosts that only
+// gateways reach. It also omits failing slots that nothing depends on, because they may never recover.
+func (s Scaling) SlotsToAwait(r Revision, cs *ClusterState) []Slot {
+	running := r.In(cs)
+	outgoing := r.slotsAwaitingReplacement()
+	draining := slices.ContainsFunc(outgoing, func(old Slot) bool { return cs.DrainReason(old.Host) != "" })
+	if s.CurrentRollout().surrenders(r.Name) && !draining {
+		return nil
+	}
+	if !s.Catalog.Value.Serves(r.Name) && !running.hasLiveInstance() && slices.ContainsFunc(r.Slots, running.slotFailed) {
+		return nil // a dead revision without a share must not hold up the others
+	}
+	skip := r.SlotsOnDrainingHosts(cs)
+	if r.Template.KubernetesRuntime() == "" { // a runtime pauses the saga instead
+		skip = append(skip, r.SlotsOnPartitionedHosts(cs)...)
+	}
+	if !r.Exclusive() && !r.shrinks() {
+		earlier := r.Slots[:min(len(r.Slots), s.Catalog.Value.Instances)] // added slots come last
+		skip = append(skip, filter(earlier, func(slot Slot) bool {
+			if !running.slotFailed(slot) {
+				return false
+			}
+			_, awaited := r.predecessor(slot)
+			return !awaited
+		})...)
+	}
+	return SlotsExcept(r.Slots, skip)
+}
+
+// shrinks reports whether a slot is outgoing without a replacement, so that the others must do its work.
+func (r Revision) shrinks() bool {
+	return len(r.replacedSlots()) < len(r.slotsAwaitingReplacement())
+}
