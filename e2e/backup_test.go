@@ -215,7 +215,7 @@ func TestBackup_MovesBetweenSQLiteAndPostgres(t *testing.T) {
 		"--store", postgrestest.Start(t).URL, "--ca-dir", filepath.Join(shared, "ca"),
 		"--bucket", filepath.Join(shared, "bucket"), "--secret-key-file", filepath.Join(shared, "key"),
 	}
-	p.must(append([]string{"cluster", "restore", b.file, "--passphrase-file", b.passphrase}, flags...)...)
+	p.must(append([]string{"cluster", "restore", b.file, "--passphrase-file", b.passphrase, "--confirm"}, flags...)...)
 	onSQLite := p.control.command
 	p.control.command = func() *exec.Cmd { return exec.Command(fairlead, append(onSQLite().Args[1:], flags...)...) }
 	p.control.start()

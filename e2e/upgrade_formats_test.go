@@ -59,7 +59,7 @@ func TestUpgrade_EveryFormatOpens(t *testing.T) {
 		t.Run(fmt.Sprintf("%d/backup", format), func(t *testing.T) {
 			t.Parallel()
 			from, r := extractRecording(t, format, "postgres").data, recording{newFixture(t), format}
-			r.must("cluster", "restore", filepath.Join(from, "backup"), "--passphrase-file", filepath.Join(from, "passphrase"))
+			r.must("cluster", "restore", filepath.Join(from, "backup"), "--passphrase-file", filepath.Join(from, "passphrase"), "--confirm")
 			r.startControl()
 			r.checkSettings()
 			r.must("cluster", "audit", "verify")

@@ -58,7 +58,7 @@ func TestUpgrade_LoadsDataOfEarlierReleases(t *testing.T) {
 		})
 		t.Run(filepath.Base(archive)+"/backup", func(t *testing.T) {
 			from, w := extract(t).data, newFixture(t)
-			w.must("cluster", "restore", filepath.Join(from, "backup"), "--passphrase-file", filepath.Join(from, "passphrase"))
+			w.must("cluster", "restore", filepath.Join(from, "backup"), "--passphrase-file", filepath.Join(from, "passphrase"), "--confirm")
 			w.startControl()
 			w.must("queue", "requeue", "mail") // the restore suspended its task, and lastError says so
 			w.checkRecordedAnswers(from, "lastError")

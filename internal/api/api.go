@@ -402,7 +402,7 @@ func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(&ResolveAPI{deps: d}, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{a.identity}, opts...))
 	if d.Backups != nil {
-		mux.Handle(fairleadv1connect.NewBackupAPIServiceHandler(backupAPI{d.Backups}, opts...))
+		mux.Handle(fairleadv1connect.NewBackupAPIServiceHandler(backupAPI{d.Backups, d}, opts...))
 	}
 	mux.Handle(fairleadv1connect.NewAttestationServiceHandler(a.Attestation, opts...))
 	mux.Handle(fairleadv1connect.NewUserAPIServiceHandler(a.users, opts...))

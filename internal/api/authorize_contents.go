@@ -124,11 +124,6 @@ func (p *permissions) checkSettings(ctx context.Context, name string, oldSpec, n
 			return fmt.Errorf("cannot add an alias: %w", err)
 		}
 	}
-	if port := spec.GetExposure().GetTcpPort(); port != 0 && port != old.GetExposure().GetTcpPort() {
-		if err := p.checkLostRoutesKnown(ctx); err != nil {
-			return err
-		}
-	}
 	if err := p.checkConsulTags(old.GetConsulTags(), spec.GetConsulTags()); err != nil {
 		return err
 	}

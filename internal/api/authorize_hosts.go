@@ -28,7 +28,7 @@ type hostUse struct {
 	name       string     // of the service or route
 	route      *rules.Set // nil for a service
 	alias      bool       // the public listeners do not serve it
-	lost       bool       // see [service.LostAddresses]
+	reserved   bool       // see [service.Reservation]
 	tenant     string     // see [service.HostNameClaim]; for a route, it is read on demand
 	version    uint64     // of its record
 }
@@ -52,7 +52,7 @@ func (u hostUse) matches(host string) bool {
 // intercepts reports whether u can get requests that would otherwise go to later.
 func (u hostUse) intercepts(later hostUse) bool {
 	switch {
-	case u.alias || u.lost || u.host != later.host && !u.isAbove(later.host) && !later.isAbove(u.host):
+	case u.alias || u.reserved || u.host != later.host && !u.isAbove(later.host) && !later.isAbove(u.host):
 		return false
 	case u.String() == later.String():
 		return false
@@ -100,21 +100,21 @@ func hostUses(ctx context.Context, db *table.DB) ([]hostUse, error) {
 	return uses, cmp.Or(err, policiesErr, setsErr)
 }
 
-// hostUses is like the function of that name, but includes the names that are reserved after a restore.
+// hostUses is like the function of that name, but includes the reserved names.
 func (p *permissions) hostUses(ctx context.Context) ([]hostUse, error) {
 	uses, err := hostUses(ctx, p.store)
 	if err != nil || p.state == nil {
 		return uses, err
 	}
-	lost, err := p.state.LostAddresses(ctx)
-	for name, reserved := range lost {
-		for text, a := range reserved { // a port overlaps no host name
-			u := hostUse{name: name}
-			if strings.Contains(name, ".") {
-				u = routeUse(&rules.Set{Name: name, Services: a.Backends}, "")
+	reservations, err := p.state.Reservations(ctx)
+	for _, r := range reservations {
+		for text, a := range r.Addresses { // a port overlaps no host name
+			u := hostUse{name: r.Holder}
+			if strings.Contains(r.Holder, ".") {
+				u = routeUse(&rules.Set{Name: r.Holder, Services: a.Backends}, "")
 			}
 			u.host, u.path = naming.CutPath(text)
-			u.lost = true
+			u.reserved = true
 			uses = append(uses, u)
 		}
 	}
@@ -176,13 +176,12 @@ func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []s
 	if err != nil || len(hosts) == 0 {
 		return err
 	}
-	unreported := p.checkLostRoutesKnown(ctx)
 	uses, err := p.hostUses(ctx)
 	for _, text := range hosts {
 		host, path := naming.CutPath(text)
 		u := hostUse{host: host, path: path, name: name}
 		if err == nil && !slices.ContainsFunc(uses, func(other hostUse) bool { other.tenant, other.version = "", 0; return other == u }) {
-			err = cmp.Or(p.checkNewHost(ctx, u, uses), unreported, p.checkKnownAfterRestore(ctx, u, uses))
+			err = cmp.Or(p.checkNewHost(ctx, u, uses), p.checkHeldAddress(ctx, u, uses))
 		}
 	}
 	return err
@@ -196,12 +195,12 @@ func (p *permissions) checkNewHost(ctx context.Context, u hostUse, uses []hostUs
 	return cmp.Or(p.checkDomain(ctx, u), p.checkOverlaps(ctx, u, uses), p.checkIntercepted(ctx, u, uses))
 }
 
-// checkKnownAfterRestore lets a scoped user add only a name whose requests a service in the store already gets, for a day after
-// a restore. checkNewHost decides whether it is that user's. A route or an alias is not enough, because another team may have
+// checkHeldAddress lets a scoped user add only a name whose requests a service in the store already gets, until
+// [policy.Hold.NewAddressesUntil]. checkNewHost decides whether it is that user's. A route or an alias is not enough, because another team may have
 // had the requests that it does not match. Nor is a reservation, because the name may have changed hands since a gateway had it.
-func (p *permissions) checkKnownAfterRestore(ctx context.Context, u hostUse, uses []hostUse) error {
+func (p *permissions) checkHeldAddress(ctx context.Context, u hostUse, uses []hostUse) error {
 	known := func(other hostUse) bool {
-		if other.route != nil || other.alias || other.lost || other.host != u.host {
+		if other.route != nil || other.alias || other.reserved || other.host != u.host {
 			return false
 		}
 		// A service's *.example matches one label. With a path, or in a route, it matches any number, and so is wider.
@@ -211,25 +210,13 @@ func (p *permissions) checkKnownAfterRestore(ctx context.Context, u hostUse, use
 		return nil
 	}
 	if u.route != nil {
-		return p.state.CheckNoRecentRestore(ctx, "requests for "+u.host+" to "+u.String())
+		return p.state.CheckNewAddress(ctx, "requests for "+u.host+" to "+u.String())
 	}
-	return p.state.CheckNoRecentRestore(ctx, "host name "+u.host+u.path)
-}
-
-// checkLostRoutesKnown requires a permission for every service until the gateways have reported after a restore.
-// Call it before reading the names in use, or a report that arrives in between is missed by both checks.
-func (p *permissions) checkLostRoutesKnown(ctx context.Context) error {
-	if p.deploysAnything() || p.state == nil {
-		return nil
-	}
-	return p.state.CheckLostRoutesKnown(ctx, p.leader.Epoch().Number)
+	return p.state.CheckNewAddress(ctx, "host name "+u.host+u.path)
 }
 
 // reasonHostNameIntercepted refuses a host name, because another team would get some of its requests.
 const reasonHostNameIntercepted = "HostNameIntercepted"
-
-// kindRouteTenant has, by the name of a route's set, the last user who changed it and could not deploy every service.
-var kindRouteTenant = kind.New[string]("route-tenant")
 
 // checkIntercepted refuses a new host name if an earlier path, route or name would take some of its requests, and
 // comes from a user who could not add it afterwards. Otherwise a tenant could lie in wait on a free name.
@@ -240,7 +227,7 @@ func (p *permissions) checkIntercepted(ctx context.Context, u hostUse, uses []ho
 		}
 		if other.route != nil {
 			var err error
-			if other.tenant, _, _, err = records.Get(ctx, p.store, kindRouteTenant, other.route.Name); records.IgnoreCorrupt(err) != nil {
+			if other.tenant, _, _, err = records.Get(ctx, p.store, service.KindRouteTenant, other.route.Name); records.IgnoreCorrupt(err) != nil {
 				return err
 			}
 		}
@@ -318,14 +305,13 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 	} else if len(s.Hosts) == 0 && !(same && len(old.Listeners) > 0) && !p.deploysAnything() {
 		return fmt.Errorf("spec.hostnames: %w", p.denied(rbac.DeployServices, "for every host name"))
 	}
-	unreported := p.checkLostRoutesKnown(ctx)
 	uses, err := p.hostUses(ctx)
 	for i := 0; i < len(hostnames) && err == nil; i++ {
 		u := routeUse(s, strings.TrimSuffix(strings.ToLower(hostnames[i]), "."))
 		if len(old.Listeners) == 0 || !slices.Contains(old.Hosts, u.host) {
-			err = cmp.Or(p.checkNewHost(ctx, u, uses), unreported, p.checkKnownAfterRestore(ctx, u, uses))
+			err = cmp.Or(p.checkNewHost(ctx, u, uses), p.checkHeldAddress(ctx, u, uses))
 		} else if !same && !old.Covers(s) {
-			err = p.checkKnownAfterRestore(ctx, u, uses)
+			err = p.checkHeldAddress(ctx, u, uses)
 		}
 		if err != nil {
 			return fmt.Errorf("spec.hostnames[%d]: %w", i, err)
@@ -352,7 +338,7 @@ func (p *permissions) checkKeptHosts(ctx context.Context, s *rules.Set, next []s
 		u := routeUse(s, host)
 		releases := !slices.Contains(next, host) && rules.DenyProtected(rules.Encode(s)) == "" // that cannot harm a lost user of the name
 		sharing := slices.DeleteFunc(slices.Clone(uses), func(other hostUse) bool {
-			return releases && other.lost || other.host != host && !(u.isAbove(other.host) && (other.route != nil || other.path != ""))
+			return releases && other.reserved || other.host != host && !(u.isAbove(other.host) && (other.route != nil || other.path != ""))
 		})
 		err = cmp.Or(err, p.checkOverlaps(ctx, u, sharing))
 	}
@@ -397,7 +383,7 @@ func (p *permissions) checkOverlaps(ctx context.Context, u hostUse, uses []hostU
 	}
 	for _, other := range uses {
 		takes := other.host == u.host || u.matches(other.host) || other.isAbove(u.host) && rules.Specificity(other.host) >= closest
-		if !takes || u.route != nil && other.route != nil && !other.lost && u.route.Name == other.route.Name {
+		if !takes || u.route != nil && other.route != nil && !other.reserved && u.route.Name == other.route.Name {
 			continue
 		}
 		if ok, err := p.controls(ctx, other); err != nil {
@@ -412,8 +398,8 @@ func (p *permissions) checkOverlaps(ctx context.Context, u hostUse, uses []hostU
 			owner = other.name
 		}
 		denial, holds := p.denied(rbac.DeployServices, "for "+owner), "has "+other.host
-		if other.lost {
-			denial.Hint, holds = "ask an administrator to make this change", "had "+other.host+" before the store was restored"
+		if other.reserved {
+			denial.Hint, holds = "ask an administrator to make this change", "has a reservation for "+other.host
 		}
 		return fmt.Errorf("cannot use host name %s, because another %s %s: %w", u.host, what, holds, denial)
 	}

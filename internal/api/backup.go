@@ -17,7 +17,10 @@ import (
 const backupMessageBytes = 256 << 10
 
 // backupAPI implements BackupAPIService.
-type backupAPI struct{ source *backup.Source }
+type backupAPI struct {
+	source *backup.Source
+	deps   *deps
+}
 
 // CreateBackup streams a backup that is encrypted for the request's recipient.
 func (a backupAPI) CreateBackup(ctx context.Context, req *fairleadv1.CreateBackupRequest, stream *connect.ServerStream[fairleadv1.CreateBackupResponse]) error {

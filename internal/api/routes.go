@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
@@ -107,9 +108,6 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 	if rules.Encode(s) == rules.Encode(&old) && h.state.GatewayWithOrphanedRoute(s.Name) == "" { // only a write replaces an orphan
 		return nil
 	}
-	if err := h.authorizer.permissions(ctx).checkLostRoutesKnown(ctx); err != nil {
-		return err
-	}
 	s.Written = h.writtenAfter(ctx, &old)
 	notes, err := h.checkOtherRoutes(ctx, s, &old)
 	if c.Add(notes...); err != nil {
@@ -117,7 +115,7 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 	}
 	records.Put(&tx, rules.Kind, s.Name, version, *s)
 	if tenant := authorOf(ctx).Tenant; tenant != "" {
-		records.Overwrite(&tx, kindRouteTenant, s.Name, tenant)
+		records.Overwrite(&tx, service.KindRouteTenant, s.Name, tenant)
 	}
 	h.awaitRules(ctx, len(s.Listeners)+len(old.Listeners) > 0, c.Add)
 	return tx.Commit(ctx, h.Store)
@@ -141,13 +139,13 @@ func (h routeHandler[S]) Delete(ctx context.Context, c *resource.Change[S]) erro
 	name := workloadpb.RouteSetName(c.Name, c.Old)
 	old, version, err := h.storedSet(ctx, name)
 	if user := h.authorizer.permissions(ctx); err == nil {
-		err = cmp.Or(user.checkKeptHosts(ctx, &old, nil), user.checkLostRoutesKnown(ctx))
+		err = user.checkKeptHosts(ctx, &old, nil)
 	}
 	if err != nil || version == 0 {
 		return err
 	}
 	var tx records.Tx
-	tx.Add(records.Removal(kindRouteTenant, name))
+	tx.Add(records.Removal(service.KindRouteTenant, name))
 	// A gateway cannot tell a deleted protected route from one that a restore has lost, so an empty set records the deletion.
 	protected := slices.ContainsFunc(old.Rules, func(r rules.Rule) bool { return r.Protection != nil })
 	if protected || old.Lost != "" || h.state.GatewayWithOrphanedRoute(name) != "" {

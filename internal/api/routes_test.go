@@ -7,24 +7,23 @@ import (
 	"testing"
 	"time"
 
-	"github.com/oklog/ulid/v2"
 	"golang.org/x/crypto/bcrypt"
 
 	"google.golang.org/protobuf/encoding/protojson"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 func httpRoute(name string, fields ...string) string {
@@ -631,6 +630,19 @@ func TestRoutes_ScopedUserCannotReplaceLostProtection(t *testing.T) {
 	}
 }
 
+// holdAddresses stores the hold of a restore that happened the given time ago.
+func (w resourceFixture) holdAddresses(age time.Duration) {
+	w.put(policy.KindHold.Name, apikind.Singleton, policy.Hold{NewAddressesUntil: time.Now().Add(service.ReservationPeriod - age)})
+}
+
+func (w resourceFixture) reserve(holder string, age time.Duration, backends []string, addresses ...string) {
+	r := service.Reservation{Holder: holder, Addresses: map[string]service.ReservedAddress{}}
+	for _, address := range addresses {
+		r.Addresses[address] = service.ReservedAddress{Backends: backends, Since: time.Now().Add(-age)}
+	}
+	w.put(service.KindReservation.Name, holder, r)
+}
+
 func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
 	t.Parallel()
 	w := newResourceFixture(t)
@@ -642,38 +654,10 @@ func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
 	}
 	lost := rules.DenyProtected(`[{"name": "httproute.pay", "hosts": ["*.pay.example"], "listeners": ["http"],
 		"rules": [{"matches": [{}], "backends": [{"service": "pay", "weight": 1}], "protection": {}}]}]`)
-	report := func(g routing.GatewayState) {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		g.Name, g.Connected = "g", true
-		w.gateways = []routing.GatewayState{g}
-	}
-	w.put(service.KindRestore.Name, service.RestoreName, service.LostPeriod{To: ulid.Make().String()})
-	if err := claim("web.example"); errcode.ReasonOf(err) != rpcauth.ReasonLeaderRequired {
-		t.Errorf("on a standby: %v", err)
-	}
-	w.cluster.Store(&service.ClusterState{})
-	if err := claim("web.example"); errcode.ReasonOf(err) != state.ReasonGatewayUnreported {
-		t.Errorf("before unknown gateways have had time to connect: %v", err)
-	}
-	w.cluster.Store(&service.ClusterState{TermAge: time.Minute})
-	w.put(service.KindGateway.Name, "g", service.Gateway{Name: "g", Serving: view.Version{Epoch: 3}})
-	for epoch, want := range map[uint64]string{4: "", 1003: state.ReasonGatewayUnreported} {
-		if err := w.api.deps.state.CheckLostRoutesKnown(w.ctx, epoch); errcode.ReasonOf(err) != want || (err == nil) != (want == "") {
-			t.Errorf("in epoch %d: %v, want reason %q", epoch, err, want)
-		}
-	}
-	report(routing.GatewayState{Denials: map[string]string{"httproute.pay": lost}})
-	if err := claim("a.pay.example"); errcode.ReasonOf(err) != state.ReasonGatewayUnreported {
-		t.Errorf("before the lost route is recorded: %v", err)
-	}
-	if _, err := scoped.apply(resources(`{"name": "web", "service": {"exposure": {"tcpPort": 6000}}}`)); errcode.ReasonOf(err) != state.ReasonGatewayUnreported {
-		t.Errorf("a TCP port, before the gateways have reported: %v", err)
-	}
+	w.holdAddresses(time.Hour)
 	w.mustApply(resources(httpRoute("admin", onHost("admin.example"), toBackend("web"))))
 	w.put(rules.Kind.Name, "httproute.pay", rules.Set{Name: "httproute.pay", Lost: lost})
-	report(routing.GatewayState{})
-	if err := claim("a.pay.example"); errcode.CodeOf(err) != errcode.Forbidden || errcode.ReasonOf(err) == state.ReasonRecentRestore {
+	if err := claim("a.pay.example"); errcode.CodeOf(err) != errcode.Forbidden || errcode.ReasonOf(err) == state.ReasonAddressesHeld {
 		t.Errorf("afterwards: %v", err)
 	}
 	if err := claim("web.localhost"); err != nil {
@@ -687,25 +671,11 @@ func TestRoutes_ScopedUserAddsOnlyOwnAddressesAfterARestore(t *testing.T) {
 	w.mustApply(deploys("web", `"instances": 1`))
 	w.mustApply(`"deploys": [{"service": "db", "template": {"command": ["app"], "protocol": "tcp"}}]`)
 	w.mustApply(resources(httpRoute("web", onHost("moved.example"), toBackend("web"))))
-	w.cluster.Store(&service.ClusterState{TermAge: time.Minute})
-	backup := view.Version{Incarnation: "i", Epoch: 1001, Counter: 10}
-	restoredAgo := func(d time.Duration) {
-		w.put(service.KindRestore.Name, service.RestoreName, service.LostPeriod{To: ulid.MustNewDefault(time.Now().Add(-d)).String(), Backup: backup})
-	}
-	restoredAgo(time.Hour)
-	givenUp := routing.LostAddress{Service: "pay", Address: "former.example", Listed: view.Version{Incarnation: "i", Epoch: 1001, Counter: 20}}
-	w.mu.Lock()
-	w.gateways = []routing.GatewayState{{Name: "g", Losses: routing.Losses{Addresses: []routing.LostAddress{
-		{Service: "httproute.web", Address: "own.example", Backends: []string{"web"}},
-		{Service: "httproute.db", Address: "pay.example", Backends: []string{"pay"}},
-		{Service: "pay", Address: "moved.example"},
-		{Service: "db", Address: ":6000"},
-		{Service: "pay", Address: "outdated.example", Listed: view.Version{Incarnation: "i", Epoch: 1001, Counter: 9}},
-		{Service: "pay", Address: "earlier.example", Listed: view.Version{Incarnation: "i", Epoch: 1, Counter: 9}},
-		givenUp,
-	}}}, {Name: "current", Losses: routing.Losses{Tables: []view.Version{{Incarnation: "i", Epoch: 1002, Counter: 30}}}}}
-	w.mu.Unlock()
-	w.put(service.KindLostAddresses.Name, "pay", service.LostAddresses{Service: "pay", Addresses: map[string]routing.LostAddress{givenUp.Address: givenUp}})
+	w.holdAddresses(time.Hour)
+	w.reserve("httproute.web", 0, []string{"web"}, "own.example")
+	w.reserve("httproute.db", 0, []string{"pay"}, "pay.example")
+	w.reserve("pay", 0, nil, "moved.example")
+	w.reserve("db", 0, nil, ":6000")
 	scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web", "db", "new", "given"}})
 	check := func(request string, allowed bool) error {
 		t.Helper()
@@ -721,49 +691,38 @@ func TestRoutes_ScopedUserAddsOnlyOwnAddressesAfterARestore(t *testing.T) {
 	}
 	check(deploys("new", `"hostNames": ["new.localhost"]`), true)
 	for _, request := range []string{route("free.example"), route("own.example"), deploys("web", `"hostNames": ["free.example"]`), port("6000"), port("6001")} {
-		if err := check(request, false); errcode.ReasonOf(err) != state.ReasonRecentRestore {
+		if err := check(request, false); errcode.ReasonOf(err) != state.ReasonAddressesHeld {
 			t.Errorf("%s: the reason is %q", request, errcode.ReasonOf(err))
 		}
 	}
 	w.mustApply(deploys("given", `"hostNames": ["given.example"]`))
 	check(route("given.example"), true) // this also gives up moved.example
-	restoredAgo(25 * time.Hour)
+	w.holdAddresses(25 * time.Hour)
 	check(route("free.example"), true)
 	check(port("6000"), true)
 	check(route("own.example"), true)
 	check(route("pay.example"), false)
-	check(route("former.example"), true)
-	check(route("outdated.example"), true)
-	check(route("earlier.example"), false)
 }
 
 func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {
 	t.Parallel()
 	addresses := []string{"pay.example", "shop.example/pay", "*.cards.example", "pay.corp.example", ":6000"}
-	for _, known := range []string{"reported", "stored", "expired"} {
+	for _, known := range []string{"still served", "stored", "expired"} {
 		w := newResourceFixture(t)
 		w.mustApply(deploys("web", `"instances": 1`))
 		w.mustApply(`"deploys": [{"service": "db", "template": {"command": ["app"], "protocol": "tcp"}}]`)
 		want, wantPort, age := errcode.Forbidden, "TCPPortTaken", time.Minute
 		if known == "expired" {
-			want, wantPort, age = errcode.CodeOf(nil), "", routing.LostAddressPeriod+time.Minute
+			want, wantPort, age = errcode.CodeOf(nil), "", service.ReservationPeriod+time.Minute
 		}
-		g := routing.GatewayState{Name: "g"}
-		for name, addresses := range map[string][]string{"pay": addresses, "httproute.docs": {"*.docs.example"}} {
-			lost := service.LostAddresses{Service: name, Addresses: map[string]routing.LostAddress{}}
-			for _, address := range addresses {
-				lost.Addresses[address] = routing.LostAddress{Service: name, Address: address, Removed: time.Now().Add(-age)}
-				g.Losses.Addresses = append(g.Losses.Addresses, lost.Addresses[address])
-			}
-			if known != "reported" {
-				w.put(service.KindLostAddresses.Name, name, lost)
-			}
-		}
-		if known != "stored" {
+		if known == "still served" {
+			age = 2 * service.ReservationPeriod
 			w.mu.Lock()
-			w.gateways = []routing.GatewayState{g}
+			w.gateways = []routing.GatewayState{{Name: "g", Orphaned: []string{"httproute.docs", "pay"}}}
 			w.mu.Unlock()
 		}
+		w.reserve("pay", age, nil, addresses...)
+		w.reserve("httproute.docs", age, nil, "*.docs.example")
 		apply := func(scope, request string) error {
 			_, err := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{scope}}).apply(request)
 			return err
@@ -784,7 +743,7 @@ func TestRoutes_ScopedUserCannotTakeALostServicesHostName(t *testing.T) {
 			t.Errorf("%s: the lost service itself: %v", known, err)
 		}
 		w.mustApply(deploys("docs", `"instances": 1`))
-		if err := apply("docs", resources(httpRoute("docs", onHost("*.docs.example"), toBackend("docs")))); err != nil && known != "expired" {
+		if err := apply("docs", resources(httpRoute("docs", onHost("*.docs.example"), toBackend("docs")))); err != nil && known == "stored" {
 			t.Errorf("%s: the lost route itself: %v", known, err)
 		}
 	}
@@ -832,11 +791,11 @@ func TestRoutes_ScopedUserCannotWidenARouteAfterARestore(t *testing.T) {
 			w.cluster.Store(&service.ClusterState{TermAge: time.Minute})
 			scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web", "new"}})
 			applyAfter := func(d time.Duration) error {
-				w.put(service.KindRestore.Name, service.RestoreName, service.LostPeriod{To: ulid.MustNewDefault(time.Now().Add(-d)).String()})
+				w.holdAddresses(d)
 				_, err := scoped.apply(c.request)
 				return err
 			}
-			if err := applyAfter(time.Hour); c.allowed && err != nil || !c.allowed && errcode.ReasonOf(err) != state.ReasonRecentRestore {
+			if err := applyAfter(time.Hour); c.allowed && err != nil || !c.allowed && errcode.ReasonOf(err) != state.ReasonAddressesHeld {
 				t.Errorf("an hour after the restore: %v, want allowed = %v", err, c.allowed)
 			}
 			if err := applyAfter(25 * time.Hour); err != nil {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,11 +15,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/oklog/ulid/v2"
-
 	"github.com/fairlead-platform/fairlead/internal/access/carotation"
-	"github.com/fairlead-platform/fairlead/internal/access/users"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
+	"github.com/fairlead-platform/fairlead/internal/backup/restore"
+	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
@@ -28,9 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
-	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
@@ -71,8 +67,10 @@ type Target struct {
 	// Region, if set, must be the backup's region.
 	Region string
 	// Replace allows Store to have documents.
-	Replace  bool
-	Operator string // for the audit log
+	Replace bool
+	// Confirmed opens at once what would otherwise wait for [restore.Confirm].
+	Confirmed bool
+	Operator  string // for the audit log
 }
 
 // Restore is a verified backup.
@@ -85,18 +83,10 @@ type Restore struct {
 	file      *currentFormat
 	ca        *identity.ImportedCA
 	secretKey []byte
-	jobNames  map[string]bool
-	numbers   map[string][sha256.Size]byte // digests of its documents of kind service.KindUserNumber
-	suspended []store.Document             // restored in place of the backup's, like the staged records
-	malformed store.Key                    // a document that is not JSON, if there is one
-
-	peerRemovals map[string]bool  // the names of its documents of kind peering.KindRemoval
-	removedPeers peering.Removals // since the backup
-
-	accounts []store.Document
-	peers    []store.Key
-	members  map[store.Key]bool
-	amended  []store.Document // by keepLaterFacts, and restored like the suspended ones
+	content   *restore.Backup
+	suspended []store.Document // restored in place of the backup's, like the staged records
+	amended   []store.Write    // likewise
+	malformed store.Key        // a document that is not JSON, if there is one
 
 	highestSecretVersion int
 }
@@ -107,27 +97,11 @@ func Verify(ctx context.Context, original *backupfile.File) (*Restore, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Restore{
-		file: file, Staged: memory.Open(memory.Options{}),
-		numbers: map[string][sha256.Size]byte{}, peerRemovals: map[string]bool{}, members: map[store.Key]bool{},
-	}
-	stagedBytes, work := 0, suspender{statuses: map[string]job.Status{}, jobNames: map[string]bool{}}
+	r := &Restore{file: file, Staged: memory.Open(memory.Options{}), content: restore.NewBackup()}
+	stagedBytes := 0
 	r.Summary, err = file.Read(ctx, backupfile.Visitor{
 		Document: func(d backupfile.Document) error {
 			key, body := store.Key{Kind: d.Kind, Name: d.Name}, []byte(d.Body)
-			if d.Kind == service.KindUserNumber.Name && len(r.numbers) <= service.UserNumbers {
-				r.numbers[d.Name] = sha256.Sum256(body)
-			}
-			switch {
-			case d.Kind == peering.KindRemoval.Name:
-				r.peerRemovals[d.Name] = true
-			case d.Kind == service.KindHost.Name, d.Kind == service.KindGateway.Name:
-				r.members[key] = true
-			case peering.IsPeer(key):
-				r.peers = append(r.peers, key)
-			case users.IsAccount(key):
-				r.accounts = append(r.accounts, store.Document{Key: key, Body: body})
-			}
 			if key.Validate() != nil || len(body) > store.MaxBodyBytes {
 				return backupfile.Corrupt(fmt.Errorf("document %.100q has an invalid name or is too large", key))
 			}
@@ -136,7 +110,8 @@ func Verify(ctx context.Context, original *backupfile.File) (*Restore, error) {
 				return nil
 			}
 			r.highestSecretVersion = max(r.highestSecretVersion, secret.HighestVersion(store.Document{Key: key, Body: body}))
-			if work.add(store.Document{Key: key, Body: body}); d.Kind != leader.Kind.Name {
+			r.content.Add(store.Document{Key: key, Version: d.Version, Body: body})
+			if d.Kind != leader.Kind.Name {
 				return nil
 			}
 			if stagedBytes += store.MaxNameBytes + len(body); stagedBytes > maxStagedBytes {
@@ -157,8 +132,7 @@ func Verify(ctx context.Context, original *backupfile.File) (*Restore, error) {
 	if stored, err := peering.RecordedRegion(ctx, r.Staged); err != nil || stored != r.Region {
 		return nil, backupfile.Corrupt(errors.New("its manifest and its documents do not name the same region"))
 	}
-	r.jobNames = work.jobNames
-	if r.suspended, r.Suspended, err = work.suspend(time.Now().UTC()); err != nil {
+	if r.suspended, r.Suspended, err = r.content.Suspend(time.Now().UTC()); err != nil {
 		return nil, fmt.Errorf("cannot suspend the backup's jobs and tasks: %w", err)
 	}
 	return r, nil
@@ -243,10 +217,10 @@ func (r *Restore) apply(ctx context.Context, t Target, b bucket.Bucket) error {
 	if err := r.copyBlobs(ctx, b); err != nil {
 		return err
 	}
-	if err := r.stage(ctx, t, attempt); err != nil {
+	if err := r.amend(ctx, t, b); err != nil {
 		return err
 	}
-	if err := r.keepLaterFacts(ctx, t, b); err != nil {
+	if err := r.stage(ctx, t, attempt); err != nil {
 		return err
 	}
 	// The incarnation and the versions are kept, because gateways compare their route tables with them.
@@ -306,29 +280,52 @@ func (r *Restore) copyBlobs(ctx context.Context, b bucket.Bucket) error {
 	return err
 }
 
-// stage writes the records that a restore adds or changes.
-func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
-	epoch, err := leader.PrepareRestore(ctx, r.Staged, t.Store)
+// amend gathers what has survived since the backup, and decides on the changes to its documents.
+func (r *Restore) amend(ctx context.Context, t Target, b bucket.Bucket) error {
+	backupEpoch, epoch, err := leader.PrepareRestore(ctx, r.Staged, t.Store)
 	if err != nil {
 		return err
 	}
+	r.content.ID, r.content.Time = r.ID, r.Time
+	r.content.Version = view.Version{Incarnation: r.Incarnation, Epoch: backupEpoch, Counter: r.Sequence}
+	survivors, err := restore.Gather(ctx, r.content, t.Store, b, t.EndedTokensFile)
+	if err != nil {
+		return err
+	}
+	result := r.content.Amend(survivors, restore.Options{Epoch: epoch, Confirmed: t.Confirmed, Now: time.Now().UTC()})
+	r.amended, r.Kept, r.Waiting, r.Trusted = result.Writes, result.Kept, result.Waiting, result.Trusted
+	if names, _ := t.Store.Names(ctx, leader.Kind.Name); len(names) > 0 {
+		return nil // it has any later rotation
+	}
+	return r.listRoots(t.CADir, survivors.RootRetired)
+}
+
+// listRoots adds the roots that the CA directory trusts to r.Trusted. retired says that one was retired after the backup.
+func (r *Restore) listRoots(dir string, retired bool) error {
+	ca, err := identity.OpenCA(dir, identity.CAOptions{Shared: true})
+	if err != nil {
+		return err
+	}
+	roots, oldest := ca.Roots(), 0
+	if roots.Phase() == identity.Reissuing {
+		oldest = 1
+	}
+	for i, root := range roots.Trusted {
+		r.Trusted = append(r.Trusted, backupfile.Trust{
+			Kind: backupfile.TrustedRoot, Name: credential.Fingerprint(root), Retired: retired && i == oldest && roots.Version == r.ca.Version,
+		})
+	}
+	return ca.Close()
+}
+
+// stage writes the records that a restore adds or changes.
+func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
 	if err := secret.PrepareRestore(ctx, r.Staged, r.highestSecretVersion, time.Since(r.Time)); err != nil {
 		return err
 	}
-	var lost records.Tx
-	records.Overwrite(&lost, service.KindRestore, service.RestoreName, service.LostPeriod{
-		From: r.ID, To: ulid.Make().String(), Jobs: r.lostJobs(ctx, t),
-		Backup: view.Version{Incarnation: r.Incarnation, Epoch: epoch, Counter: r.Sequence},
-	})
-	lost.Add(r.lostUserNumbers(ctx, t)...)
-	carotation.KeepLaterRotation(ctx, t.Store, r.ca, &lost)
-	r.removedPeers = peering.Removals{}
-	for _, name := range replacedNames(ctx, t, peering.KindRemoval.Name) {
-		if !r.peerRemovals[name] {
-			r.removedPeers.Add(ctx, t.Store, name, &lost)
-		}
-	}
-	if err := lost.Commit(ctx, r.Staged); err != nil {
+	var rotation records.Tx
+	carotation.KeepLaterRotation(ctx, t.Store, r.ca, &rotation)
+	if err := rotation.Commit(ctx, r.Staged); err != nil {
 		return err
 	}
 	// A backup of SQLite names no CA, and a replica without the CA directory would create another.
@@ -340,45 +337,13 @@ func (r *Restore) stage(ctx context.Context, t Target, attempt record) error {
 	if err := put(ctx, r.Staged, nameConfirmed, record{ID: r.ID}); err != nil {
 		return err
 	}
-	request, _ := json.Marshal(map[string]any{"backupTime": r.Time, "sequence": r.Sequence, "replaced": !t.Store.Empty()}) // cannot fail
+	request, _ := json.Marshal(map[string]any{"backupTime": r.Time, "sequence": r.Sequence, "replaced": !t.Store.Empty(), "confirmed": t.Confirmed}) // cannot fail
 	ctx, end := audit.NewRecorder(r.Staged, nil).Begin(ctx, audit.Record{
 		Actor: audit.Actor(identity.Operator, t.Operator), Address: "local", Action: "RestoreBackup", Object: r.ID, Request: request,
 	}, false)
-	err = put(ctx, audit.Store{Store: r.Staged}, nameRestored, attempt)
+	err := put(ctx, audit.Store{Store: r.Staged}, nameRestored, attempt)
 	end(err)
 	return err
-}
-
-// replacedNames returns the names of a kind's documents in the store that is being replaced, if it is readable.
-func replacedNames(ctx context.Context, t Target, kind string) []string {
-	old, ok := t.Store.(interface {
-		Names(ctx context.Context, kind string) ([]string, error)
-	})
-	if !ok {
-		return nil
-	}
-	names, _ := old.Names(ctx, kind) // a damaged store must not prevent its restore
-	return names
-}
-
-// lostJobs returns the jobs that only the store that is being replaced has. An idle job leaves no other trace.
-func (r *Restore) lostJobs(ctx context.Context, t Target) []string {
-	return slices.DeleteFunc(replacedNames(ctx, t, job.KindJob.Name), func(name string) bool { return r.jobNames[name] })
-}
-
-// lostUserNumbers returns the writes that keep the user IDs allocated since the backup from other workloads.
-func (r *Restore) lostUserNumbers(ctx context.Context, t Target) (writes []store.Write) {
-	for _, name := range replacedNames(ctx, t, service.KindUserNumber.Name) {
-		d, err := t.Store.Get(ctx, store.Key{Kind: service.KindUserNumber.Name, Name: name})
-		inBackup, found := r.numbers[name]
-		if found && name == service.UserNumberCluster && inBackup != sha256.Sum256(d.Body) {
-			return nil // another cluster is being replaced
-		}
-		if err == nil && !found && json.Valid(d.Body) {
-			writes = append(writes, store.Write{Key: store.Key{Kind: service.KindUserNumber.Name, Name: name}, Unconditional: true, Body: d.Body})
-		}
-	}
-	return writes
 }
 
 // copyDocuments passes the staged documents to put, and all others from the backup.
@@ -388,7 +353,13 @@ func (r *Restore) copyDocuments(ctx context.Context, put func(store.Document) er
 		return err
 	}
 	replaced := map[store.Key]bool{}
-	for _, d := range slices.Concat(staged, r.suspended, r.amended) {
+	for _, w := range r.amended {
+		replaced[w.Key] = true
+		if !w.Delete {
+			staged = append(staged, store.Document{Key: w.Key, Body: w.Body})
+		}
+	}
+	for _, d := range slices.Concat(staged, r.suspended) {
 		// They count as part of the backup's last commit. A later number may be one that a gateway has seen.
 		replaced[d.Key], d.Version = true, r.Sequence
 		if err := put(d); err != nil {
@@ -399,10 +370,10 @@ func (r *Restore) copyDocuments(ctx context.Context, put func(store.Document) er
 	_, err = r.file.Read(ctx, backupfile.Visitor{
 		Document: func(d backupfile.Document) error {
 			key := store.Key{Kind: d.Kind, Name: d.Name}
-			if doc, keep := r.removedPeers.Apply(store.Document{Key: key, Version: d.Version, Body: []byte(d.Body)}); keep && !replaced[key] {
-				return put(doc)
+			if replaced[key] {
+				return nil
 			}
-			return nil
+			return put(store.Document{Key: key, Version: d.Version, Body: []byte(d.Body)})
 		},
 		Keys: func(backupfile.Keys) error { return errDone },
 	})

@@ -145,7 +145,8 @@ type restoreCmd struct {
 	IdentityFile   string `placeholder:"FILE" help:"Decrypt with the age private key in this file."`
 	PassphraseFile string `placeholder:"FILE" help:"Decrypt with the passphrase in this file instead."`
 	DryRun         bool   `help:"Only verify and describe the file. The control plane may be running."`
-	Replace        bool   `help:"Replace a store that is not empty. Every change since the backup is lost."`
+	Replace        bool   `help:"Replace a store that is not empty. Every change since the backup is lost, except those that restrict access."`
+	Confirm        bool   `help:"Also do what 'fairlead cluster confirm' does: open the tokens, public services and exclusive instances that no surviving record vouches for."`
 	Store          string `env:"FAIRLEAD_STORE" placeholder:"URL" help:"PostgreSQL URL: postgres://USER@HOST/DATABASE. Default: SQLite in the data directory."`
 	Bucket         string `placeholder:"DIR|URL" help:"The control plane's bucket: a directory or s3://NAME[/PREFIX]. Default: bucket/ in the data directory."`
 	ReplaceBucket  bool   `name:"new-bucket" help:"Use --bucket although the backup records another S3 bucket, or another cluster has used this one. That cluster's artifacts will be deleted."`
@@ -177,6 +178,7 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 	}
 	summary, err := c.env.Roles.Restore(c.ctx, options.Restore{
 		Process: processOptions(c, options.Process{LogLevel: "warn", LogFormat: "text"}), File: file, DryRun: cmd.DryRun, Replace: cmd.Replace,
+		Confirm: cmd.Confirm,
 		ControlPlane: options.ControlPlane{
 			Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock,
 			CADir: cmd.CADir, SecretKeyFile: cmd.SecretKeyFile, Region: cmd.Region,
@@ -233,6 +235,7 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 		Id: s.ID, Region: s.Region, Time: timestamppb.New(s.Time), Version: s.Version, DataFormat: int32(s.DataFormat), Engine: s.Engine,
 		Ca: s.Roots[0], SecretKey: s.HasSecretKey, Documents: s.Documents, Artifacts: s.Artifacts, AuditSegments: s.AuditSegments,
 		MissingArtifacts: s.MissingArtifacts, BucketOmitted: s.BucketOmitted, SizeBytes: s.SizeBytes, Suspended: suspended, Trusted: trusted,
+		Access: restoredAccessProto(s),
 	}, func(m *fairleadv1.BackupSummary) {
 		var documents int64
 		for _, n := range m.GetDocuments() {
@@ -258,6 +261,7 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 		printSuspendedWork(c, s.Suspended)
 		printRestoredTrust(c, s.Trusted)
 		printIfSet(c.out, "%s", next)
+		printRestoredAccess(c, s)
 	})
 }
 
@@ -306,8 +310,5 @@ func printRestoredTrust(c *invocation, trusted []backupfile.Trust) {
 		if t.Retired {
 			c.out.line("Root %s was retired after the backup, and is trusted again. Roles with certificates of a newer root must rejoin.", t.Name)
 		}
-	}
-	if trusted[len(trusted)-1].Kind == backupfile.TrustedRoot { // listed last, and only if the replaced store is lost
-		c.out.line("If a host joined after the backup and is now unreachable, shut it down first: an exclusive service could run twice.")
 	}
 }

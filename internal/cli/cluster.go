@@ -65,6 +65,7 @@ type clusterCmd struct {
 	Doctor   doctorCmd      `cmd:"" help:"Check connectivity, clocks, certificates, disk and runtime; exit 1 on failure."`
 	Backup   backupCmd      `cmd:"" help:"Write an encrypted backup of the store, the keys and the uploaded programs."`
 	Restore  restoreCmd     `cmd:"" help:"Restore a backup while the control plane is stopped."`
+	Confirm  confirmCmd     `cmd:"" help:"After a restore, open the tokens, public services and exclusive instances that wait."`
 	Hosts    hostsCmd       `cmd:"" help:"Drain and retire hosts."`
 	Gateways gatewaysCmd    `cmd:"" help:"Retire gateways."`
 	Drill    drillCmd       `cmd:"" help:"Simulate an outage, or test the rebuild of health verdicts."`

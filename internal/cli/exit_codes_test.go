@@ -62,7 +62,7 @@ var immediateChanges = map[string]string{
 	"queue publish": "mail --payload 1", "queue requeue": "mail", "queue purge": "mail --all",
 	"expose": "web", "alerts test": "team", "token create": "--role host",
 	"cluster backup": "$DIR/backup --passphrase-file $DIR/api.yaml", "cluster ca retire": "",
-	"cluster hosts undrain": "h1", "cluster hosts retire": "h1", "cluster gateways retire": "g1",
+	"cluster confirm": "", "cluster hosts undrain": "h1", "cluster hosts retire": "h1", "cluster gateways retire": "g1",
 	"cluster drill control-plane": "--yes", "cluster drill end": "", "cluster drill rebuild": "", "cluster audit verify": "",
 	"auth add-user": "bob --role viewer", "auth token create": "bob", "auth token revoke": "bob id",
 	"identity caller": "client --out $DIR/client", "identity revoke": "host/h1",

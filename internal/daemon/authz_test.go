@@ -49,7 +49,7 @@ var rpcAccess = []struct {
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "Exec ListVolumes DeleteVolume ExportVolume ImportVolume RollbackApplication", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
-	{methods: "CreateBackup ConfirmBackup", control: "operator"},
+	{methods: "CreateBackup ConfirmBackup ConfirmRestore", control: "operator"},
 	{methods: "GetRegionSignal", control: "operator"},
 	{methods: "Attest GetSTSParameters", control: "anonymous"},
 	{methods: "ListAlerts TestAlertReceiver", control: "operator"},

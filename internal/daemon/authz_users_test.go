@@ -50,7 +50,7 @@ var userAccess = []struct {
 		PrepareDrill StartDrill StopDrill RetireGateway RetireHost DrainHost UndrainHost
 		VerifyAuditLog`},
 	{"admin", "cluster", `
-		CreateBackup ConfirmBackup
+		CreateBackup ConfirmBackup ConfirmRestore
 		CreatePeerToken AddPeer RemovePeer ReconcilePeer
 		TestAlertReceiver
 		CreateToken IssueCaller RevokeIdentity GetCAStatus RotateCA RetireCA

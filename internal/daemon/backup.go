@@ -46,7 +46,7 @@ func (Roles) Restore(ctx context.Context, o options.Restore) (backupfile.Summary
 		return backupfile.Summary{}, err
 	}
 	c := &controlRole{p: p, opts: o.ControlPlane, region: string(o.Region), store: r.Staged}
-	err = errors.Join(c.restore(ctx, r, o.Replace), c.runClosers())
+	err = errors.Join(c.restore(ctx, r, o), c.runClosers())
 	if migrated := r.Migration(); err == nil && migrated != nil {
 		p.log.Warn("migrated the backup's records; the file is unchanged", "from_format", r.DataFormat, "converted", migrated.Written)
 		p.logMigrationWarnings(*migrated)
@@ -59,12 +59,12 @@ func (Roles) Restore(ctx context.Context, o options.Restore) (backupfile.Summary
 }
 
 // restore finds the store, the bucket and the keys in the same way as a replica that starts.
-func (c *controlRole) restore(ctx context.Context, r *backup.Restore, replace bool) error {
+func (c *controlRole) restore(ctx context.Context, r *backup.Restore, o options.Restore) error {
 	if err := checkControlData(c.p.Data, c.opts.Store); err != nil {
 		return err
 	}
 	// A restore reads the store that it replaces, for what was revoked since the backup.
-	if replace {
+	if o.Replace {
 		if err := c.migrateStore(ctx, r.SecretKey()); err != nil {
 			return err
 		}
@@ -76,7 +76,7 @@ func (c *controlRole) restore(ctx context.Context, r *backup.Restore, replace bo
 	c.closers = append(c.closers, restorer.Close)
 	target := backup.Target{
 		Store: restorer, Shared: c.hasSharedStore(), CADir: c.caDir(), SecretKeyFile: c.secretKeyFile(),
-		MarkerFile: restoreMarker(c.p.Data), Region: c.region, Replace: replace, Operator: operatorName(),
+		MarkerFile: restoreMarker(c.p.Data), Region: c.region, Replace: o.Replace, Confirmed: o.Confirm, Operator: operatorName(),
 		EndedTokensFile: endedTokensFile(c.p.Data),
 	}
 	if err := r.Check(ctx, target); err != nil {

@@ -21,6 +21,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/access/enrollment"
 	"github.com/fairlead-platform/fairlead/internal/api"
+	"github.com/fairlead-platform/fairlead/internal/backup/restore"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
@@ -123,11 +124,13 @@ func (c *controlRole) wireComponents() {
 		},
 		AssignmentOf: func(i fleet.Instance) (service.Assignment, bool) { return c.deploy.AssignmentOf(i) },
 	})
+	restoring := &restore.Phase{DB: c.db}
 	c.gateways = routestream.New(routestream.Config{
 		PeerName: peerName, Log: c.p.log.With("component", "stream"),
 		Admit: func(ctx context.Context, g routing.GatewayState) (view.Epoch, error) {
 			return c.deploy.AdmitGateway(ctx, g)
 		},
+		Inspect:    restoring.Inspect,
 		Deregister: func(ctx context.Context, name string) error { return c.deploy.DeregisterGateway(ctx, name) },
 		Federation: &c.federation, FederationLoaded: func() bool { return c.discovery.Publishing() },
 	})
@@ -203,6 +206,7 @@ func (c *controlRole) wireComponents() {
 			return c.leaderProxy.SendClaim(ctx, address, claim)
 		},
 	})
+	restoring.Elector = c.elector
 	metrics.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "fairlead_control_store_outage_seconds", Help: "How long this leader has been unable to write to the store, or 0.",
 	}, func() float64 { return c.elector.StoreOutage().Seconds() })
@@ -267,7 +271,7 @@ func (c *controlRole) wireComponents() {
 	// The leader starts these in order. Evacuations, peers and sinks must precede discovery's first views.
 	c.components = leader.Components{Metrics: c.p.ops.Registry(), Log: c.p.log}
 	c.components.Add(
-		c.deploy, c.queues, c.api.Queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
+		restoring, c.deploy, c.queues, c.api.Queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
 		c.discovery, leader.Func(c.runDiscovery), moves, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.DefaultAccess.MTLS, c.api.Overrides,
 		artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log), enrollment.NewACMEStore(c.store, c.keyring),

@@ -25,6 +25,10 @@ type Snapshot struct {
 type Restorer interface {
 	// Getter reads the content that the store had before Replace.
 	Getter
+	// Names returns the names of the documents of a kind that the store has before Replace.
+	Names(ctx context.Context, kind string) ([]string, error)
+	// Head returns the store's incarnation and newest commit before Replace. They are zero if it does not exist.
+	Head(ctx context.Context) (incarnation string, sequence uint64, err error)
 	// Empty reports whether the store is known to have no documents.
 	Empty() bool
 	// Replace makes s the store's content. If it fails or is interrupted, the store has none of s or

@@ -7,12 +7,13 @@
 package fairleadv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -219,7 +220,9 @@ type BackupSummary struct {
 	// What a restore suspends, because it may have happened since the backup. Set only by a restore.
 	Suspended []*SuspendedWork `protobuf:"bytes,15,rep,name=suspended,proto3" json:"suspended,omitempty"`
 	// What a restore trusts without knowing whether that has ended since the backup. Set only by a restore.
-	Trusted       []*RestoredTrust `protobuf:"bytes,16,rep,name=trusted,proto3" json:"trusted,omitempty"`
+	Trusted []*RestoredTrust `protobuf:"bytes,16,rep,name=trusted,proto3" json:"trusted,omitempty"`
+	// Where the restored region is stricter than the backup. Set only by a restore.
+	Access        *RestoredAccess `protobuf:"bytes,40,opt,name=access,proto3" json:"access,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -366,6 +369,13 @@ func (x *BackupSummary) GetTrusted() []*RestoredTrust {
 	return nil
 }
 
+func (x *BackupSummary) GetAccess() *RestoredAccess {
+	if x != nil {
+		return x.Access
+	}
+	return nil
+}
+
 // RestoredTrust is a credential that is valid in a backup.
 type RestoredTrust struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -503,6 +513,262 @@ func (x *SuspendedWork) GetCount() int64 {
 	return 0
 }
 
+// RestoredAccess says where a restored region is stricter than its backup.
+type RestoredAccess struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kept          []*KeptRestriction     `protobuf:"bytes,1,rep,name=kept,proto3" json:"kept,omitempty"`
+	Waiting       *AccessHold            `protobuf:"bytes,2,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoredAccess) Reset() {
+	*x = RestoredAccess{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoredAccess) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoredAccess) ProtoMessage() {}
+
+func (x *RestoredAccess) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoredAccess.ProtoReflect.Descriptor instead.
+func (*RestoredAccess) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RestoredAccess) GetKept() []*KeptRestriction {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
+}
+
+func (x *RestoredAccess) GetWaiting() *AccessHold {
+	if x != nil {
+		return x.Waiting
+	}
+	return nil
+}
+
+// KeptRestriction is a change from after the backup that a restore keeps.
+type KeptRestriction struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Object        string                 `protobuf:"bytes,1,opt,name=object,proto3" json:"object,omitempty"` // Such as service/web.
+	Effect        string                 `protobuf:"bytes,2,opt,name=effect,proto3" json:"effect,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeptRestriction) Reset() {
+	*x = KeptRestriction{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeptRestriction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeptRestriction) ProtoMessage() {}
+
+func (x *KeptRestriction) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeptRestriction.ProtoReflect.Descriptor instead.
+func (*KeptRestriction) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *KeptRestriction) GetObject() string {
+	if x != nil {
+		return x.Object
+	}
+	return ""
+}
+
+func (x *KeptRestriction) GetEffect() string {
+	if x != nil {
+		return x.Effect
+	}
+	return ""
+}
+
+// AccessHold is what a restore keeps closed until it is confirmed.
+type AccessHold struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tokens        bool                   `protobuf:"varint,1,opt,name=tokens,proto3" json:"tokens,omitempty"`       // Users' tokens and OIDC sessions.
+	Services      []string               `protobuf:"bytes,2,rep,name=services,proto3" json:"services,omitempty"`    // Their public addresses.
+	Exclusive     bool                   `protobuf:"varint,3,opt,name=exclusive,proto3" json:"exclusive,omitempty"` // The start of exclusive instances.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AccessHold) Reset() {
+	*x = AccessHold{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AccessHold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AccessHold) ProtoMessage() {}
+
+func (x *AccessHold) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AccessHold.ProtoReflect.Descriptor instead.
+func (*AccessHold) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *AccessHold) GetTokens() bool {
+	if x != nil {
+		return x.Tokens
+	}
+	return false
+}
+
+func (x *AccessHold) GetServices() []string {
+	if x != nil {
+		return x.Services
+	}
+	return nil
+}
+
+func (x *AccessHold) GetExclusive() bool {
+	if x != nil {
+		return x.Exclusive
+	}
+	return false
+}
+
+type ConfirmRestoreRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmRestoreRequest) Reset() {
+	*x = ConfirmRestoreRequest{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmRestoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmRestoreRequest) ProtoMessage() {}
+
+func (x *ConfirmRestoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmRestoreRequest.ProtoReflect.Descriptor instead.
+func (*ConfirmRestoreRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{10}
+}
+
+type ConfirmRestoreResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Opened *AccessHold            `protobuf:"bytes,1,opt,name=opened,proto3" json:"opened,omitempty"`
+	// The connected gateways that have not acknowledged the change.
+	PendingGateways []string `protobuf:"bytes,2,rep,name=pending_gateways,json=pendingGateways,proto3" json:"pending_gateways,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ConfirmRestoreResponse) Reset() {
+	*x = ConfirmRestoreResponse{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmRestoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmRestoreResponse) ProtoMessage() {}
+
+func (x *ConfirmRestoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmRestoreResponse.ProtoReflect.Descriptor instead.
+func (*ConfirmRestoreResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ConfirmRestoreResponse) GetOpened() *AccessHold {
+	if x != nil {
+		return x.Opened
+	}
+	return nil
+}
+
+func (x *ConfirmRestoreResponse) GetPendingGateways() []string {
+	if x != nil {
+		return x.PendingGateways
+	}
+	return nil
+}
+
 var File_fairlead_v1_backup_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_backup_proto_rawDesc = "" +
@@ -516,7 +782,7 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\"&\n" +
 	"\x14ConfirmBackupRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x17\n" +
-	"\x15ConfirmBackupResponse\"\x98\x05\n" +
+	"\x15ConfirmBackupResponse\"\xcd\x05\n" +
 	"\rBackupSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12.\n" +
@@ -537,7 +803,8 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x0e \x01(\x03R\tsizeBytes\x128\n" +
 	"\tsuspended\x18\x0f \x03(\v2\x1a.fairlead.v1.SuspendedWorkR\tsuspended\x124\n" +
-	"\atrusted\x18\x10 \x03(\v2\x1a.fairlead.v1.RestoredTrustR\atrusted\x1a<\n" +
+	"\atrusted\x18\x10 \x03(\v2\x1a.fairlead.v1.RestoredTrustR\atrusted\x123\n" +
+	"\x06access\x18( \x01(\v2\x1b.fairlead.v1.RestoredAccessR\x06access\x1a<\n" +
 	"\x0eDocumentsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"e\n" +
@@ -549,12 +816,29 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\rSuspendedWork\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
-	"\x05count\x18\x03 \x01(\x03R\x05count2\xf3\x01\n" +
+	"\x05count\x18\x03 \x01(\x03R\x05count\"u\n" +
+	"\x0eRestoredAccess\x120\n" +
+	"\x04kept\x18\x01 \x03(\v2\x1c.fairlead.v1.KeptRestrictionR\x04kept\x121\n" +
+	"\awaiting\x18\x02 \x01(\v2\x17.fairlead.v1.AccessHoldR\awaiting\"A\n" +
+	"\x0fKeptRestriction\x12\x16\n" +
+	"\x06object\x18\x01 \x01(\tR\x06object\x12\x16\n" +
+	"\x06effect\x18\x02 \x01(\tR\x06effect\"^\n" +
+	"\n" +
+	"AccessHold\x12\x16\n" +
+	"\x06tokens\x18\x01 \x01(\bR\x06tokens\x12\x1a\n" +
+	"\bservices\x18\x02 \x03(\tR\bservices\x12\x1c\n" +
+	"\texclusive\x18\x03 \x01(\bR\texclusive\"\x17\n" +
+	"\x15ConfirmRestoreRequest\"t\n" +
+	"\x16ConfirmRestoreResponse\x12/\n" +
+	"\x06opened\x18\x01 \x01(\v2\x17.fairlead.v1.AccessHoldR\x06opened\x12)\n" +
+	"\x10pending_gateways\x18\x02 \x03(\tR\x0fpendingGateways2\xe7\x02\n" +
 	"\x10BackupAPIService\x12o\n" +
 	"\fCreateBackup\x12 .fairlead.v1.CreateBackupRequest\x1a!.fairlead.v1.CreateBackupResponse\"\x18\xea\xe0\x18\x14\n" +
 	"\x0ebackups.create \x020\x010\x01\x12n\n" +
 	"\rConfirmBackup\x12!.fairlead.v1.ConfirmBackupRequest\x1a\".fairlead.v1.ConfirmBackupResponse\"\x16\xea\xe0\x18\x12\n" +
-	"\x0ebackups.create0\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x0ebackups.create0\x01\x12r\n" +
+	"\x0eConfirmRestore\x12\".fairlead.v1.ConfirmRestoreRequest\x1a#.fairlead.v1.ConfirmRestoreResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\x11cluster.configureBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_backup_proto_rawDescOnce sync.Once
@@ -568,32 +852,46 @@ func file_fairlead_v1_backup_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_backup_proto_rawDescData
 }
 
-var file_fairlead_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
-var file_fairlead_v1_backup_proto_goTypes = []any{
-	(*CreateBackupRequest)(nil),   // 0: fairlead.v1.CreateBackupRequest
-	(*CreateBackupResponse)(nil),  // 1: fairlead.v1.CreateBackupResponse
-	(*ConfirmBackupRequest)(nil),  // 2: fairlead.v1.ConfirmBackupRequest
-	(*ConfirmBackupResponse)(nil), // 3: fairlead.v1.ConfirmBackupResponse
-	(*BackupSummary)(nil),         // 4: fairlead.v1.BackupSummary
-	(*RestoredTrust)(nil),         // 5: fairlead.v1.RestoredTrust
-	(*SuspendedWork)(nil),         // 6: fairlead.v1.SuspendedWork
-	nil,                           // 7: fairlead.v1.BackupSummary.DocumentsEntry
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
-}
+var (
+	file_fairlead_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+	file_fairlead_v1_backup_proto_goTypes  = []any{
+		(*CreateBackupRequest)(nil),    // 0: fairlead.v1.CreateBackupRequest
+		(*CreateBackupResponse)(nil),   // 1: fairlead.v1.CreateBackupResponse
+		(*ConfirmBackupRequest)(nil),   // 2: fairlead.v1.ConfirmBackupRequest
+		(*ConfirmBackupResponse)(nil),  // 3: fairlead.v1.ConfirmBackupResponse
+		(*BackupSummary)(nil),          // 4: fairlead.v1.BackupSummary
+		(*RestoredTrust)(nil),          // 5: fairlead.v1.RestoredTrust
+		(*SuspendedWork)(nil),          // 6: fairlead.v1.SuspendedWork
+		(*RestoredAccess)(nil),         // 7: fairlead.v1.RestoredAccess
+		(*KeptRestriction)(nil),        // 8: fairlead.v1.KeptRestriction
+		(*AccessHold)(nil),             // 9: fairlead.v1.AccessHold
+		(*ConfirmRestoreRequest)(nil),  // 10: fairlead.v1.ConfirmRestoreRequest
+		(*ConfirmRestoreResponse)(nil), // 11: fairlead.v1.ConfirmRestoreResponse
+		nil,                            // 12: fairlead.v1.BackupSummary.DocumentsEntry
+		(*timestamppb.Timestamp)(nil),  // 13: google.protobuf.Timestamp
+	}
+)
+
 var file_fairlead_v1_backup_proto_depIdxs = []int32{
-	8, // 0: fairlead.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
-	7, // 1: fairlead.v1.BackupSummary.documents:type_name -> fairlead.v1.BackupSummary.DocumentsEntry
-	6, // 2: fairlead.v1.BackupSummary.suspended:type_name -> fairlead.v1.SuspendedWork
-	5, // 3: fairlead.v1.BackupSummary.trusted:type_name -> fairlead.v1.RestoredTrust
-	0, // 4: fairlead.v1.BackupAPIService.CreateBackup:input_type -> fairlead.v1.CreateBackupRequest
-	2, // 5: fairlead.v1.BackupAPIService.ConfirmBackup:input_type -> fairlead.v1.ConfirmBackupRequest
-	1, // 6: fairlead.v1.BackupAPIService.CreateBackup:output_type -> fairlead.v1.CreateBackupResponse
-	3, // 7: fairlead.v1.BackupAPIService.ConfirmBackup:output_type -> fairlead.v1.ConfirmBackupResponse
-	6, // [6:8] is the sub-list for method output_type
-	4, // [4:6] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	13, // 0: fairlead.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
+	12, // 1: fairlead.v1.BackupSummary.documents:type_name -> fairlead.v1.BackupSummary.DocumentsEntry
+	6,  // 2: fairlead.v1.BackupSummary.suspended:type_name -> fairlead.v1.SuspendedWork
+	5,  // 3: fairlead.v1.BackupSummary.trusted:type_name -> fairlead.v1.RestoredTrust
+	7,  // 4: fairlead.v1.BackupSummary.access:type_name -> fairlead.v1.RestoredAccess
+	8,  // 5: fairlead.v1.RestoredAccess.kept:type_name -> fairlead.v1.KeptRestriction
+	9,  // 6: fairlead.v1.RestoredAccess.waiting:type_name -> fairlead.v1.AccessHold
+	9,  // 7: fairlead.v1.ConfirmRestoreResponse.opened:type_name -> fairlead.v1.AccessHold
+	0,  // 8: fairlead.v1.BackupAPIService.CreateBackup:input_type -> fairlead.v1.CreateBackupRequest
+	2,  // 9: fairlead.v1.BackupAPIService.ConfirmBackup:input_type -> fairlead.v1.ConfirmBackupRequest
+	10, // 10: fairlead.v1.BackupAPIService.ConfirmRestore:input_type -> fairlead.v1.ConfirmRestoreRequest
+	1,  // 11: fairlead.v1.BackupAPIService.CreateBackup:output_type -> fairlead.v1.CreateBackupResponse
+	3,  // 12: fairlead.v1.BackupAPIService.ConfirmBackup:output_type -> fairlead.v1.ConfirmBackupResponse
+	11, // 13: fairlead.v1.BackupAPIService.ConfirmRestore:output_type -> fairlead.v1.ConfirmRestoreResponse
+	11, // [11:14] is the sub-list for method output_type
+	8,  // [8:11] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_backup_proto_init() }
@@ -608,7 +906,7 @@ func file_fairlead_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_backup_proto_rawDesc), len(file_fairlead_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

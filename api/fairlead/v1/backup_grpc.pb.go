@@ -8,6 +8,7 @@ package fairleadv1
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -19,8 +20,9 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	BackupAPIService_CreateBackup_FullMethodName  = "/fairlead.v1.BackupAPIService/CreateBackup"
-	BackupAPIService_ConfirmBackup_FullMethodName = "/fairlead.v1.BackupAPIService/ConfirmBackup"
+	BackupAPIService_CreateBackup_FullMethodName   = "/fairlead.v1.BackupAPIService/CreateBackup"
+	BackupAPIService_ConfirmBackup_FullMethodName  = "/fairlead.v1.BackupAPIService/ConfirmBackup"
+	BackupAPIService_ConfirmRestore_FullMethodName = "/fairlead.v1.BackupAPIService/ConfirmRestore"
 )
 
 // BackupAPIServiceClient is the client API for BackupAPIService service.
@@ -34,6 +36,8 @@ type BackupAPIServiceClient interface {
 	// ConfirmBackup records that the caller has saved and verified a backup. It sets the metric
 	// fairlead_backup_last_success_timestamp_seconds.
 	ConfirmBackup(ctx context.Context, in *ConfirmBackupRequest, opts ...grpc.CallOption) (*ConfirmBackupResponse, error)
+	// ConfirmRestore opens what a restore has kept closed, because nothing that survived vouches for it.
+	ConfirmRestore(ctx context.Context, in *ConfirmRestoreRequest, opts ...grpc.CallOption) (*ConfirmRestoreResponse, error)
 }
 
 type backupAPIServiceClient struct {
@@ -73,6 +77,16 @@ func (c *backupAPIServiceClient) ConfirmBackup(ctx context.Context, in *ConfirmB
 	return out, nil
 }
 
+func (c *backupAPIServiceClient) ConfirmRestore(ctx context.Context, in *ConfirmRestoreRequest, opts ...grpc.CallOption) (*ConfirmRestoreResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ConfirmRestoreResponse)
+	err := c.cc.Invoke(ctx, BackupAPIService_ConfirmRestore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BackupAPIServiceServer is the server API for BackupAPIService service.
 // All implementations must embed UnimplementedBackupAPIServiceServer
 // for forward compatibility.
@@ -84,6 +98,8 @@ type BackupAPIServiceServer interface {
 	// ConfirmBackup records that the caller has saved and verified a backup. It sets the metric
 	// fairlead_backup_last_success_timestamp_seconds.
 	ConfirmBackup(context.Context, *ConfirmBackupRequest) (*ConfirmBackupResponse, error)
+	// ConfirmRestore opens what a restore has kept closed, because nothing that survived vouches for it.
+	ConfirmRestore(context.Context, *ConfirmRestoreRequest) (*ConfirmRestoreResponse, error)
 	mustEmbedUnimplementedBackupAPIServiceServer()
 }
 
@@ -97,8 +113,13 @@ type UnimplementedBackupAPIServiceServer struct{}
 func (UnimplementedBackupAPIServiceServer) CreateBackup(*CreateBackupRequest, grpc.ServerStreamingServer[CreateBackupResponse]) error {
 	return status.Error(codes.Unimplemented, "method CreateBackup not implemented")
 }
+
 func (UnimplementedBackupAPIServiceServer) ConfirmBackup(context.Context, *ConfirmBackupRequest) (*ConfirmBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfirmBackup not implemented")
+}
+
+func (UnimplementedBackupAPIServiceServer) ConfirmRestore(context.Context, *ConfirmRestoreRequest) (*ConfirmRestoreResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ConfirmRestore not implemented")
 }
 func (UnimplementedBackupAPIServiceServer) mustEmbedUnimplementedBackupAPIServiceServer() {}
 func (UnimplementedBackupAPIServiceServer) testEmbeddedByValue()                          {}
@@ -150,6 +171,24 @@ func _BackupAPIService_ConfirmBackup_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _BackupAPIService_ConfirmRestore_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConfirmRestoreRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupAPIServiceServer).ConfirmRestore(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupAPIService_ConfirmRestore_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupAPIServiceServer).ConfirmRestore(ctx, req.(*ConfirmRestoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // BackupAPIService_ServiceDesc is the grpc.ServiceDesc for BackupAPIService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -160,6 +199,10 @@ var BackupAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ConfirmBackup",
 			Handler:    _BackupAPIService_ConfirmBackup_Handler,
+		},
+		{
+			MethodName: "ConfirmRestore",
+			Handler:    _BackupAPIService_ConfirmRestore_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

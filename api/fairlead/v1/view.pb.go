@@ -7,13 +7,14 @@
 package fairleadv1
 
 import (
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
+
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
 )
 
 const (
@@ -149,6 +150,7 @@ type WatchRoutesRequest struct {
 	//	*WatchRoutesRequest_Ack
 	//	*WatchRoutesRequest_Heartbeat
 	//	*WatchRoutesRequest_Goodbye
+	//	*WatchRoutesRequest_Served
 	Message       isWatchRoutesRequest_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -227,6 +229,15 @@ func (x *WatchRoutesRequest) GetGoodbye() *RouteGoodbye {
 	return nil
 }
 
+func (x *WatchRoutesRequest) GetServed() *ServedRoutes {
+	if x != nil {
+		if x, ok := x.Message.(*WatchRoutesRequest_Served); ok {
+			return x.Served
+		}
+	}
+	return nil
+}
+
 type isWatchRoutesRequest_Message interface {
 	isWatchRoutesRequest_Message()
 }
@@ -247,6 +258,10 @@ type WatchRoutesRequest_Goodbye struct {
 	Goodbye *RouteGoodbye `protobuf:"bytes,4,opt,name=goodbye,proto3,oneof"`
 }
 
+type WatchRoutesRequest_Served struct {
+	Served *ServedRoutes `protobuf:"bytes,5,opt,name=served,proto3,oneof"`
+}
+
 func (*WatchRoutesRequest_Hello) isWatchRoutesRequest_Message() {}
 
 func (*WatchRoutesRequest_Ack) isWatchRoutesRequest_Message() {}
@@ -254,6 +269,98 @@ func (*WatchRoutesRequest_Ack) isWatchRoutesRequest_Message() {}
 func (*WatchRoutesRequest_Heartbeat) isWatchRoutesRequest_Message() {}
 
 func (*WatchRoutesRequest_Goodbye) isWatchRoutesRequest_Message() {}
+
+func (*WatchRoutesRequest_Served) isWatchRoutesRequest_Message() {}
+
+// ServedRoutesWanted asks a gateway, before its welcome, for the routes that it serves.
+type ServedRoutesWanted struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServedRoutesWanted) Reset() {
+	*x = ServedRoutesWanted{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServedRoutesWanted) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServedRoutesWanted) ProtoMessage() {}
+
+func (x *ServedRoutesWanted) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServedRoutesWanted.ProtoReflect.Descriptor instead.
+func (*ServedRoutesWanted) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{1}
+}
+
+// ServedRoutes is a part of the answer to ServedRoutesWanted. The routes have no splits, limits or revoked slots.
+type ServedRoutes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Routes        []*Route               `protobuf:"bytes,1,rep,name=routes,proto3" json:"routes,omitempty"`
+	Last          bool                   `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServedRoutes) Reset() {
+	*x = ServedRoutes{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServedRoutes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServedRoutes) ProtoMessage() {}
+
+func (x *ServedRoutes) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServedRoutes.ProtoReflect.Descriptor instead.
+func (*ServedRoutes) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ServedRoutes) GetRoutes() []*Route {
+	if x != nil {
+		return x.Routes
+	}
+	return nil
+}
+
+func (x *ServedRoutes) GetLast() bool {
+	if x != nil {
+		return x.Last
+	}
+	return false
+}
 
 // RouteHello identifies a gateway and the route tables that it has.
 type RouteHello struct {
@@ -275,6 +382,8 @@ type RouteHello struct {
 	InternalAddress string `protobuf:"bytes,9,opt,name=internal_address,json=internalAddress,proto3" json:"internal_address,omitempty"`
 	// The public listeners serve the services' built-in names only to clients on loopback.
 	LoopbackNames bool `protobuf:"varint,10,opt,name=loopback_names,json=loopbackNames,proto3" json:"loopback_names,omitempty"`
+	// The gateway answers ServedRoutesWanted.
+	ReportsRoutes bool `protobuf:"varint,40,opt,name=reports_routes,json=reportsRoutes,proto3" json:"reports_routes,omitempty"`
 	// The address at which the gateways of other regions reach this one. Empty if there is none.
 	PeerAddress   string `protobuf:"bytes,150,opt,name=peer_address,json=peerAddress,proto3" json:"peer_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -283,7 +392,7 @@ type RouteHello struct {
 
 func (x *RouteHello) Reset() {
 	*x = RouteHello{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[1]
+	mi := &file_fairlead_v1_view_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -295,7 +404,7 @@ func (x *RouteHello) String() string {
 func (*RouteHello) ProtoMessage() {}
 
 func (x *RouteHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[1]
+	mi := &file_fairlead_v1_view_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -308,7 +417,7 @@ func (x *RouteHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteHello.ProtoReflect.Descriptor instead.
 func (*RouteHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{1}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *RouteHello) GetName() string {
@@ -381,6 +490,13 @@ func (x *RouteHello) GetLoopbackNames() bool {
 	return false
 }
 
+func (x *RouteHello) GetReportsRoutes() bool {
+	if x != nil {
+		return x.ReportsRoutes
+	}
+	return false
+}
+
 func (x *RouteHello) GetPeerAddress() string {
 	if x != nil {
 		return x.PeerAddress
@@ -399,7 +515,7 @@ type SnapshotRef struct {
 
 func (x *SnapshotRef) Reset() {
 	*x = SnapshotRef{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[2]
+	mi := &file_fairlead_v1_view_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -411,7 +527,7 @@ func (x *SnapshotRef) String() string {
 func (*SnapshotRef) ProtoMessage() {}
 
 func (x *SnapshotRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[2]
+	mi := &file_fairlead_v1_view_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -424,7 +540,7 @@ func (x *SnapshotRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRef.ProtoReflect.Descriptor instead.
 func (*SnapshotRef) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SnapshotRef) GetVersion() *Version {
@@ -451,17 +567,17 @@ type RouteAck struct {
 	// Why the active table could not be persisted. Empty on success.
 	PersistError string `protobuf:"bytes,4,opt,name=persist_error,json=persistError,proto3" json:"persist_error,omitempty"`
 	// Set if the disk is so full that the gateway has less than its reserve for route tables.
-	DiskFull      bool           `protobuf:"varint,5,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
+	DiskFull bool `protobuf:"varint,5,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
+	// These two are unused.
 	LostAddresses []*LostAddress `protobuf:"bytes,6,rep,name=lost_addresses,json=lostAddresses,proto3" json:"lost_addresses,omitempty"`
-	// The version of the table before each of the last restores, oldest first.
-	LostTables    []*Version `protobuf:"bytes,7,rep,name=lost_tables,json=lostTables,proto3" json:"lost_tables,omitempty"`
+	LostTables    []*Version     `protobuf:"bytes,7,rep,name=lost_tables,json=lostTables,proto3" json:"lost_tables,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteAck) Reset() {
 	*x = RouteAck{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[3]
+	mi := &file_fairlead_v1_view_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -473,7 +589,7 @@ func (x *RouteAck) String() string {
 func (*RouteAck) ProtoMessage() {}
 
 func (x *RouteAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[3]
+	mi := &file_fairlead_v1_view_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -486,7 +602,7 @@ func (x *RouteAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteAck.ProtoReflect.Descriptor instead.
 func (*RouteAck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RouteAck) GetServing() *SnapshotRef {
@@ -538,8 +654,7 @@ func (x *RouteAck) GetLostTables() []*Version {
 	return nil
 }
 
-// LostAddress is a host name or TCP port that a gateway served before the store was restored or replaced, and that
-// the store has not given to the same service or route again.
+// LostAddress is unused. Gateways of earlier releases send it.
 type LostAddress struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The route table entry that had it.
@@ -560,7 +675,7 @@ type LostAddress struct {
 
 func (x *LostAddress) Reset() {
 	*x = LostAddress{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[4]
+	mi := &file_fairlead_v1_view_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -572,7 +687,7 @@ func (x *LostAddress) String() string {
 func (*LostAddress) ProtoMessage() {}
 
 func (x *LostAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[4]
+	mi := &file_fairlead_v1_view_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -585,7 +700,7 @@ func (x *LostAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostAddress.ProtoReflect.Descriptor instead.
 func (*LostAddress) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LostAddress) GetService() string {
@@ -640,7 +755,7 @@ type ServiceRejection struct {
 	Retry *durationpb.Duration `protobuf:"bytes,3,opt,name=retry,proto3" json:"retry,omitempty"`
 	// Set if the gateway still serves the route although its table omits the service.
 	Orphaned bool `protobuf:"varint,4,opt,name=orphaned,proto3" json:"orphaned,omitempty"`
-	// If that route has rules with protection: encoded rules that refuse the same requests.
+	// Unused.
 	Denials string `protobuf:"bytes,5,opt,name=denials,proto3" json:"denials,omitempty"`
 	// Set if the region denies by default. The rejection does not imply that the service exists, and
 	// an agent must not reveal it to its workloads.
@@ -651,7 +766,7 @@ type ServiceRejection struct {
 
 func (x *ServiceRejection) Reset() {
 	*x = ServiceRejection{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[5]
+	mi := &file_fairlead_v1_view_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -663,7 +778,7 @@ func (x *ServiceRejection) String() string {
 func (*ServiceRejection) ProtoMessage() {}
 
 func (x *ServiceRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[5]
+	mi := &file_fairlead_v1_view_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -676,7 +791,7 @@ func (x *ServiceRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceRejection.ProtoReflect.Descriptor instead.
 func (*ServiceRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ServiceRejection) GetService() string {
@@ -752,7 +867,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -764,7 +879,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[6]
+	mi := &file_fairlead_v1_view_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -777,7 +892,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Heartbeat) GetHosts() []string {
@@ -869,7 +984,7 @@ type TCPPortState struct {
 
 func (x *TCPPortState) Reset() {
 	*x = TCPPortState{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -881,7 +996,7 @@ func (x *TCPPortState) String() string {
 func (*TCPPortState) ProtoMessage() {}
 
 func (x *TCPPortState) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[7]
+	mi := &file_fairlead_v1_view_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -894,7 +1009,7 @@ func (x *TCPPortState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TCPPortState.ProtoReflect.Descriptor instead.
 func (*TCPPortState) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TCPPortState) GetService() string {
@@ -933,7 +1048,7 @@ type RegionTraffic struct {
 
 func (x *RegionTraffic) Reset() {
 	*x = RegionTraffic{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[8]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1060,7 @@ func (x *RegionTraffic) String() string {
 func (*RegionTraffic) ProtoMessage() {}
 
 func (x *RegionTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[8]
+	mi := &file_fairlead_v1_view_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1073,7 @@ func (x *RegionTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionTraffic.ProtoReflect.Descriptor instead.
 func (*RegionTraffic) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RegionTraffic) GetService() string {
@@ -1002,7 +1117,7 @@ type HTTPSReport struct {
 
 func (x *HTTPSReport) Reset() {
 	*x = HTTPSReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1014,7 +1129,7 @@ func (x *HTTPSReport) String() string {
 func (*HTTPSReport) ProtoMessage() {}
 
 func (x *HTTPSReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[9]
+	mi := &file_fairlead_v1_view_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1027,7 +1142,7 @@ func (x *HTTPSReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HTTPSReport.ProtoReflect.Descriptor instead.
 func (*HTTPSReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *HTTPSReport) GetPort() uint32 {
@@ -1068,7 +1183,7 @@ type HostCertificate struct {
 
 func (x *HostCertificate) Reset() {
 	*x = HostCertificate{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1080,7 +1195,7 @@ func (x *HostCertificate) String() string {
 func (*HostCertificate) ProtoMessage() {}
 
 func (x *HostCertificate) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[10]
+	mi := &file_fairlead_v1_view_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1093,7 +1208,7 @@ func (x *HostCertificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostCertificate.ProtoReflect.Descriptor instead.
 func (*HostCertificate) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *HostCertificate) GetService() string {
@@ -1145,7 +1260,7 @@ type Saturation struct {
 
 func (x *Saturation) Reset() {
 	*x = Saturation{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1157,7 +1272,7 @@ func (x *Saturation) String() string {
 func (*Saturation) ProtoMessage() {}
 
 func (x *Saturation) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[11]
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1170,7 +1285,7 @@ func (x *Saturation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saturation.ProtoReflect.Descriptor instead.
 func (*Saturation) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Saturation) GetService() string {
@@ -1208,7 +1323,7 @@ type HandshakeFailure struct {
 
 func (x *HandshakeFailure) Reset() {
 	*x = HandshakeFailure{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1335,7 @@ func (x *HandshakeFailure) String() string {
 func (*HandshakeFailure) ProtoMessage() {}
 
 func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[12]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1348,7 @@ func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandshakeFailure.ProtoReflect.Descriptor instead.
 func (*HandshakeFailure) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *HandshakeFailure) GetService() string {
@@ -1274,7 +1389,7 @@ type WaitingRequests struct {
 
 func (x *WaitingRequests) Reset() {
 	*x = WaitingRequests{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1286,7 +1401,7 @@ func (x *WaitingRequests) String() string {
 func (*WaitingRequests) ProtoMessage() {}
 
 func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1299,7 +1414,7 @@ func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRequests.ProtoReflect.Descriptor instead.
 func (*WaitingRequests) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WaitingRequests) GetService() string {
@@ -1325,7 +1440,7 @@ type RouteGoodbye struct {
 
 func (x *RouteGoodbye) Reset() {
 	*x = RouteGoodbye{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1337,7 +1452,7 @@ func (x *RouteGoodbye) String() string {
 func (*RouteGoodbye) ProtoMessage() {}
 
 func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1350,7 +1465,7 @@ func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteGoodbye.ProtoReflect.Descriptor instead.
 func (*RouteGoodbye) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
 }
 
 type WatchRoutesResponse struct {
@@ -1361,6 +1476,7 @@ type WatchRoutesResponse struct {
 	//	*WatchRoutesResponse_Routes
 	//	*WatchRoutesResponse_Heartbeat
 	//	*WatchRoutesResponse_Rejection
+	//	*WatchRoutesResponse_ServedWanted
 	//	*WatchRoutesResponse_Federation
 	Message       isWatchRoutesResponse_Message `protobuf_oneof:"message"`
 	unknownFields protoimpl.UnknownFields
@@ -1369,7 +1485,7 @@ type WatchRoutesResponse struct {
 
 func (x *WatchRoutesResponse) Reset() {
 	*x = WatchRoutesResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1381,7 +1497,7 @@ func (x *WatchRoutesResponse) String() string {
 func (*WatchRoutesResponse) ProtoMessage() {}
 
 func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1394,7 +1510,7 @@ func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesResponse.ProtoReflect.Descriptor instead.
 func (*WatchRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WatchRoutesResponse) GetMessage() isWatchRoutesResponse_Message {
@@ -1440,6 +1556,15 @@ func (x *WatchRoutesResponse) GetRejection() *StreamRejection {
 	return nil
 }
 
+func (x *WatchRoutesResponse) GetServedWanted() *ServedRoutesWanted {
+	if x != nil {
+		if x, ok := x.Message.(*WatchRoutesResponse_ServedWanted); ok {
+			return x.ServedWanted
+		}
+	}
+	return nil
+}
+
 func (x *WatchRoutesResponse) GetFederation() []byte {
 	if x != nil {
 		if x, ok := x.Message.(*WatchRoutesResponse_Federation); ok {
@@ -1469,6 +1594,10 @@ type WatchRoutesResponse_Rejection struct {
 	Rejection *StreamRejection `protobuf:"bytes,4,opt,name=rejection,proto3,oneof"`
 }
 
+type WatchRoutesResponse_ServedWanted struct {
+	ServedWanted *ServedRoutesWanted `protobuf:"bytes,5,opt,name=served_wanted,json=servedWanted,proto3,oneof"`
+}
+
 type WatchRoutesResponse_Federation struct {
 	// The peers, exports and region signal, as JSON. It replaces the previous value.
 	Federation []byte `protobuf:"bytes,150,opt,name=federation,proto3,oneof"`
@@ -1482,6 +1611,8 @@ func (*WatchRoutesResponse_Heartbeat) isWatchRoutesResponse_Message() {}
 
 func (*WatchRoutesResponse_Rejection) isWatchRoutesResponse_Message() {}
 
+func (*WatchRoutesResponse_ServedWanted) isWatchRoutesResponse_Message() {}
+
 func (*WatchRoutesResponse_Federation) isWatchRoutesResponse_Message() {}
 
 // RouteWelcome carries the leader's epoch and precedes the first route table.
@@ -1494,7 +1625,7 @@ type RouteWelcome struct {
 
 func (x *RouteWelcome) Reset() {
 	*x = RouteWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1506,7 +1637,7 @@ func (x *RouteWelcome) String() string {
 func (*RouteWelcome) ProtoMessage() {}
 
 func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1519,7 +1650,7 @@ func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteWelcome.ProtoReflect.Descriptor instead.
 func (*RouteWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RouteWelcome) GetEpoch() *Epoch {
@@ -1545,7 +1676,7 @@ type StreamRejection struct {
 
 func (x *StreamRejection) Reset() {
 	*x = StreamRejection{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1688,7 @@ func (x *StreamRejection) String() string {
 func (*StreamRejection) ProtoMessage() {}
 
 func (x *StreamRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1701,7 @@ func (x *StreamRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRejection.ProtoReflect.Descriptor instead.
 func (*StreamRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StreamRejection) GetReason() string {
@@ -1617,7 +1748,7 @@ type RouteDelta struct {
 
 func (x *RouteDelta) Reset() {
 	*x = RouteDelta{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +1760,7 @@ func (x *RouteDelta) String() string {
 func (*RouteDelta) ProtoMessage() {}
 
 func (x *RouteDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,7 +1773,7 @@ func (x *RouteDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteDelta.ProtoReflect.Descriptor instead.
 func (*RouteDelta) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RouteDelta) GetBase() *Version {
@@ -1708,7 +1839,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1720,7 +1851,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1733,7 +1864,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SubscribeRequest) GetMessage() isSubscribeRequest_Message {
@@ -1876,7 +2007,7 @@ type RelayState struct {
 
 func (x *RelayState) Reset() {
 	*x = RelayState{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1888,7 +2019,7 @@ func (x *RelayState) String() string {
 func (*RelayState) ProtoMessage() {}
 
 func (x *RelayState) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1901,7 +2032,7 @@ func (x *RelayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayState.ProtoReflect.Descriptor instead.
 func (*RelayState) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RelayState) GetAddress() string {
@@ -1946,7 +2077,7 @@ type SubscribeHello struct {
 
 func (x *SubscribeHello) Reset() {
 	*x = SubscribeHello{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1958,7 +2089,7 @@ func (x *SubscribeHello) String() string {
 func (*SubscribeHello) ProtoMessage() {}
 
 func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1971,7 +2102,7 @@ func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeHello.ProtoReflect.Descriptor instead.
 func (*SubscribeHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SubscribeHello) GetName() string {
@@ -2031,7 +2162,7 @@ type OutageReport struct {
 
 func (x *OutageReport) Reset() {
 	*x = OutageReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +2174,7 @@ func (x *OutageReport) String() string {
 func (*OutageReport) ProtoMessage() {}
 
 func (x *OutageReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,7 +2187,7 @@ func (x *OutageReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutageReport.ProtoReflect.Descriptor instead.
 func (*OutageReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *OutageReport) GetDurationMs() uint64 {
@@ -2099,7 +2230,7 @@ type SubscriptionEdit struct {
 
 func (x *SubscriptionEdit) Reset() {
 	*x = SubscriptionEdit{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2242,7 @@ func (x *SubscriptionEdit) String() string {
 func (*SubscriptionEdit) ProtoMessage() {}
 
 func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2255,7 @@ func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionEdit.ProtoReflect.Descriptor instead.
 func (*SubscriptionEdit) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SubscriptionEdit) GetAdd() []*Subscription {
@@ -2152,7 +2283,7 @@ type Subscription struct {
 
 func (x *Subscription) Reset() {
 	*x = Subscription{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2164,7 +2295,7 @@ func (x *Subscription) String() string {
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2177,7 +2308,7 @@ func (x *Subscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subscription.ProtoReflect.Descriptor instead.
 func (*Subscription) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Subscription) GetService() string {
@@ -2210,7 +2341,7 @@ type ViewsApplied struct {
 
 func (x *ViewsApplied) Reset() {
 	*x = ViewsApplied{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2222,7 +2353,7 @@ func (x *ViewsApplied) String() string {
 func (*ViewsApplied) ProtoMessage() {}
 
 func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2235,7 +2366,7 @@ func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewsApplied.ProtoReflect.Descriptor instead.
 func (*ViewsApplied) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ViewsApplied) GetViews() []*AppliedView {
@@ -2273,7 +2404,7 @@ type ServiceUse struct {
 
 func (x *ServiceUse) Reset() {
 	*x = ServiceUse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2416,7 @@ func (x *ServiceUse) String() string {
 func (*ServiceUse) ProtoMessage() {}
 
 func (x *ServiceUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2429,7 @@ func (x *ServiceUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceUse.ProtoReflect.Descriptor instead.
 func (*ServiceUse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ServiceUse) GetService() string {
@@ -2349,7 +2480,7 @@ type DownstreamClient struct {
 
 func (x *DownstreamClient) Reset() {
 	*x = DownstreamClient{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2361,7 +2492,7 @@ func (x *DownstreamClient) String() string {
 func (*DownstreamClient) ProtoMessage() {}
 
 func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2374,7 +2505,7 @@ func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DownstreamClient.ProtoReflect.Descriptor instead.
 func (*DownstreamClient) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DownstreamClient) GetId() uint64 {
@@ -2449,7 +2580,7 @@ type AppliedView struct {
 
 func (x *AppliedView) Reset() {
 	*x = AppliedView{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2461,7 +2592,7 @@ func (x *AppliedView) String() string {
 func (*AppliedView) ProtoMessage() {}
 
 func (x *AppliedView) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2474,7 +2605,7 @@ func (x *AppliedView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedView.ProtoReflect.Descriptor instead.
 func (*AppliedView) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AppliedView) GetService() string {
@@ -2534,7 +2665,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2546,7 +2677,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2559,7 +2690,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SubscribeResponse) GetMessage() isSubscribeResponse_Message {
@@ -2711,7 +2842,7 @@ type ViewChanges struct {
 
 func (x *ViewChanges) Reset() {
 	*x = ViewChanges{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2723,7 +2854,7 @@ func (x *ViewChanges) String() string {
 func (*ViewChanges) ProtoMessage() {}
 
 func (x *ViewChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2736,7 +2867,7 @@ func (x *ViewChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChanges.ProtoReflect.Descriptor instead.
 func (*ViewChanges) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ViewChanges) GetChanges() []*ViewChange {
@@ -2765,7 +2896,7 @@ type AdmissionParams struct {
 
 func (x *AdmissionParams) Reset() {
 	*x = AdmissionParams{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2777,7 +2908,7 @@ func (x *AdmissionParams) String() string {
 func (*AdmissionParams) ProtoMessage() {}
 
 func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2790,7 +2921,7 @@ func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmissionParams.ProtoReflect.Descriptor instead.
 func (*AdmissionParams) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AdmissionParams) GetRelays() []string {
@@ -2846,7 +2977,7 @@ type SubscribeWelcome struct {
 
 func (x *SubscribeWelcome) Reset() {
 	*x = SubscribeWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2858,7 +2989,7 @@ func (x *SubscribeWelcome) String() string {
 func (*SubscribeWelcome) ProtoMessage() {}
 
 func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2871,7 +3002,7 @@ func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeWelcome.ProtoReflect.Descriptor instead.
 func (*SubscribeWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SubscribeWelcome) GetEpoch() *Epoch {
@@ -2918,7 +3049,7 @@ type SubscriptionsRejected struct {
 
 func (x *SubscriptionsRejected) Reset() {
 	*x = SubscriptionsRejected{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2930,7 +3061,7 @@ func (x *SubscriptionsRejected) String() string {
 func (*SubscriptionsRejected) ProtoMessage() {}
 
 func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2943,7 +3074,7 @@ func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionsRejected.ProtoReflect.Descriptor instead.
 func (*SubscriptionsRejected) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SubscriptionsRejected) GetServices() []*ServiceRejection {
@@ -2988,7 +3119,7 @@ type ViewChange struct {
 
 func (x *ViewChange) Reset() {
 	*x = ViewChange{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3000,7 +3131,7 @@ func (x *ViewChange) String() string {
 func (*ViewChange) ProtoMessage() {}
 
 func (x *ViewChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3013,7 +3144,7 @@ func (x *ViewChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChange.ProtoReflect.Descriptor instead.
 func (*ViewChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ViewChange) GetService() string {
@@ -3198,7 +3329,7 @@ type ViewAttributes struct {
 
 func (x *ViewAttributes) Reset() {
 	*x = ViewAttributes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3210,7 +3341,7 @@ func (x *ViewAttributes) String() string {
 func (*ViewAttributes) ProtoMessage() {}
 
 func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3223,7 +3354,7 @@ func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewAttributes.ProtoReflect.Descriptor instead.
 func (*ViewAttributes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ViewAttributes) GetProtocol() string {
@@ -3477,7 +3608,7 @@ type ViewPort struct {
 
 func (x *ViewPort) Reset() {
 	*x = ViewPort{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3620,7 @@ func (x *ViewPort) String() string {
 func (*ViewPort) ProtoMessage() {}
 
 func (x *ViewPort) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3633,7 @@ func (x *ViewPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewPort.ProtoReflect.Descriptor instead.
 func (*ViewPort) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ViewPort) GetName() string {
@@ -3537,7 +3668,7 @@ type RevisionProtocol struct {
 
 func (x *RevisionProtocol) Reset() {
 	*x = RevisionProtocol{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3549,7 +3680,7 @@ func (x *RevisionProtocol) String() string {
 func (*RevisionProtocol) ProtoMessage() {}
 
 func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3562,7 +3693,7 @@ func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionProtocol.ProtoReflect.Descriptor instead.
 func (*RevisionProtocol) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RevisionProtocol) GetRevision() string {
@@ -3598,7 +3729,7 @@ type DirectoryEntry struct {
 
 func (x *DirectoryEntry) Reset() {
 	*x = DirectoryEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +3741,7 @@ func (x *DirectoryEntry) String() string {
 func (*DirectoryEntry) ProtoMessage() {}
 
 func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +3754,7 @@ func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DirectoryEntry.ProtoReflect.Descriptor instead.
 func (*DirectoryEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DirectoryEntry) GetName() string {
@@ -3682,7 +3813,7 @@ type ViewFailureCodes struct {
 
 func (x *ViewFailureCodes) Reset() {
 	*x = ViewFailureCodes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +3825,7 @@ func (x *ViewFailureCodes) String() string {
 func (*ViewFailureCodes) ProtoMessage() {}
 
 func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,7 +3838,7 @@ func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailureCodes.ProtoReflect.Descriptor instead.
 func (*ViewFailureCodes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ViewFailureCodes) GetHttp() []uint32 {
@@ -3739,7 +3870,7 @@ type ViewSlowThreshold struct {
 
 func (x *ViewSlowThreshold) Reset() {
 	*x = ViewSlowThreshold{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3751,7 +3882,7 @@ func (x *ViewSlowThreshold) String() string {
 func (*ViewSlowThreshold) ProtoMessage() {}
 
 func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3764,7 +3895,7 @@ func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewSlowThreshold.ProtoReflect.Descriptor instead.
 func (*ViewSlowThreshold) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ViewSlowThreshold) GetDisabled() bool {
@@ -3803,7 +3934,7 @@ type ViewFailover struct {
 
 func (x *ViewFailover) Reset() {
 	*x = ViewFailover{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3815,7 +3946,7 @@ func (x *ViewFailover) String() string {
 func (*ViewFailover) ProtoMessage() {}
 
 func (x *ViewFailover) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3828,7 +3959,7 @@ func (x *ViewFailover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailover.ProtoReflect.Descriptor instead.
 func (*ViewFailover) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ViewFailover) GetRegions() []*RegionStatus {
@@ -3868,7 +3999,7 @@ type RegionStatus struct {
 
 func (x *RegionStatus) Reset() {
 	*x = RegionStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3880,7 +4011,7 @@ func (x *RegionStatus) String() string {
 func (*RegionStatus) ProtoMessage() {}
 
 func (x *RegionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3893,7 +4024,7 @@ func (x *RegionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionStatus.ProtoReflect.Descriptor instead.
 func (*RegionStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RegionStatus) GetName() string {
@@ -3936,7 +4067,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +4079,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +4092,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -3989,7 +4120,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4001,7 +4132,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4014,7 +4145,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RouteTag) GetName() string {
@@ -4046,7 +4177,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4058,7 +4189,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4071,7 +4202,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -4116,7 +4247,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4128,7 +4259,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4141,7 +4272,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -4185,7 +4316,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4197,7 +4328,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4210,7 +4341,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -4288,7 +4419,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4300,7 +4431,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4313,7 +4444,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -4351,7 +4482,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[49]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4363,7 +4494,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[49]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4376,7 +4507,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -4415,7 +4546,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[50]
+	mi := &file_fairlead_v1_view_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4427,7 +4558,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[50]
+	mi := &file_fairlead_v1_view_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4440,7 +4571,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -4496,7 +4627,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[51]
+	mi := &file_fairlead_v1_view_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4508,7 +4639,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[51]
+	mi := &file_fairlead_v1_view_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4521,7 +4652,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -4643,7 +4774,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[52]
+	mi := &file_fairlead_v1_view_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4655,7 +4786,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[52]
+	mi := &file_fairlead_v1_view_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4668,7 +4799,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Endpoint) GetId() string {
@@ -4792,7 +4923,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[53]
+	mi := &file_fairlead_v1_view_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4804,7 +4935,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[53]
+	mi := &file_fairlead_v1_view_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4817,7 +4948,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -4859,13 +4990,18 @@ var File_fairlead_v1_view_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/view.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xea\x01\n" +
+	"\x16fairlead/v1/view.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x9f\x02\n" +
 	"\x12WatchRoutesRequest\x12/\n" +
 	"\x05hello\x18\x01 \x01(\v2\x17.fairlead.v1.RouteHelloH\x00R\x05hello\x12)\n" +
 	"\x03ack\x18\x02 \x01(\v2\x15.fairlead.v1.RouteAckH\x00R\x03ack\x126\n" +
 	"\theartbeat\x18\x03 \x01(\v2\x16.fairlead.v1.HeartbeatH\x00R\theartbeat\x125\n" +
-	"\agoodbye\x18\x04 \x01(\v2\x19.fairlead.v1.RouteGoodbyeH\x00R\agoodbyeB\t\n" +
-	"\amessage\"\xae\x03\n" +
+	"\agoodbye\x18\x04 \x01(\v2\x19.fairlead.v1.RouteGoodbyeH\x00R\agoodbye\x123\n" +
+	"\x06served\x18\x05 \x01(\v2\x19.fairlead.v1.ServedRoutesH\x00R\x06servedB\t\n" +
+	"\amessage\"\x14\n" +
+	"\x12ServedRoutesWanted\"N\n" +
+	"\fServedRoutes\x12*\n" +
+	"\x06routes\x18\x01 \x03(\v2\x12.fairlead.v1.RouteR\x06routes\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\bR\x04last\"\xd5\x03\n" +
 	"\n" +
 	"RouteHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -4878,7 +5014,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\alibrary\x18\b \x01(\tR\alibrary\x12)\n" +
 	"\x10internal_address\x18\t \x01(\tR\x0finternalAddress\x12%\n" +
 	"\x0eloopback_names\x18\n" +
-	" \x01(\bR\rloopbackNames\x12\"\n" +
+	" \x01(\bR\rloopbackNames\x12%\n" +
+	"\x0ereports_routes\x18( \x01(\bR\rreportsRoutes\x12\"\n" +
 	"\fpeer_address\x18\x96\x01 \x01(\tR\vpeerAddress\"U\n" +
 	"\vSnapshotRef\x12.\n" +
 	"\aversion\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\aversion\x12\x16\n" +
@@ -4951,12 +5088,13 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x0fWaitingRequests\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brequests\x18\x02 \x01(\x05R\brequests\"\x0e\n" +
-	"\fRouteGoodbye\"\xa3\x02\n" +
+	"\fRouteGoodbye\"\xeb\x02\n" +
 	"\x13WatchRoutesResponse\x125\n" +
 	"\awelcome\x18\x01 \x01(\v2\x19.fairlead.v1.RouteWelcomeH\x00R\awelcome\x121\n" +
 	"\x06routes\x18\x02 \x01(\v2\x17.fairlead.v1.RouteDeltaH\x00R\x06routes\x126\n" +
 	"\theartbeat\x18\x03 \x01(\v2\x16.fairlead.v1.HeartbeatH\x00R\theartbeat\x12<\n" +
-	"\trejection\x18\x04 \x01(\v2\x1c.fairlead.v1.StreamRejectionH\x00R\trejection\x12!\n" +
+	"\trejection\x18\x04 \x01(\v2\x1c.fairlead.v1.StreamRejectionH\x00R\trejection\x12F\n" +
+	"\rserved_wanted\x18\x05 \x01(\v2\x1f.fairlead.v1.ServedRoutesWantedH\x00R\fservedWanted\x12!\n" +
 	"\n" +
 	"federation\x18\x96\x01 \x01(\fH\x00R\n" +
 	"federationB\t\n" +
@@ -5279,171 +5417,179 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_view_proto_rawDescData
 }
 
-var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
-var file_fairlead_v1_view_proto_goTypes = []any{
-	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
-	(Verdict)(0),                  // 1: fairlead.v1.Verdict
-	(*WatchRoutesRequest)(nil),    // 2: fairlead.v1.WatchRoutesRequest
-	(*RouteHello)(nil),            // 3: fairlead.v1.RouteHello
-	(*SnapshotRef)(nil),           // 4: fairlead.v1.SnapshotRef
-	(*RouteAck)(nil),              // 5: fairlead.v1.RouteAck
-	(*LostAddress)(nil),           // 6: fairlead.v1.LostAddress
-	(*ServiceRejection)(nil),      // 7: fairlead.v1.ServiceRejection
-	(*Heartbeat)(nil),             // 8: fairlead.v1.Heartbeat
-	(*TCPPortState)(nil),          // 9: fairlead.v1.TCPPortState
-	(*RegionTraffic)(nil),         // 10: fairlead.v1.RegionTraffic
-	(*HTTPSReport)(nil),           // 11: fairlead.v1.HTTPSReport
-	(*HostCertificate)(nil),       // 12: fairlead.v1.HostCertificate
-	(*Saturation)(nil),            // 13: fairlead.v1.Saturation
-	(*HandshakeFailure)(nil),      // 14: fairlead.v1.HandshakeFailure
-	(*WaitingRequests)(nil),       // 15: fairlead.v1.WaitingRequests
-	(*RouteGoodbye)(nil),          // 16: fairlead.v1.RouteGoodbye
-	(*WatchRoutesResponse)(nil),   // 17: fairlead.v1.WatchRoutesResponse
-	(*RouteWelcome)(nil),          // 18: fairlead.v1.RouteWelcome
-	(*StreamRejection)(nil),       // 19: fairlead.v1.StreamRejection
-	(*RouteDelta)(nil),            // 20: fairlead.v1.RouteDelta
-	(*SubscribeRequest)(nil),      // 21: fairlead.v1.SubscribeRequest
-	(*RelayState)(nil),            // 22: fairlead.v1.RelayState
-	(*SubscribeHello)(nil),        // 23: fairlead.v1.SubscribeHello
-	(*OutageReport)(nil),          // 24: fairlead.v1.OutageReport
-	(*SubscriptionEdit)(nil),      // 25: fairlead.v1.SubscriptionEdit
-	(*Subscription)(nil),          // 26: fairlead.v1.Subscription
-	(*ViewsApplied)(nil),          // 27: fairlead.v1.ViewsApplied
-	(*ServiceUse)(nil),            // 28: fairlead.v1.ServiceUse
-	(*DownstreamClient)(nil),      // 29: fairlead.v1.DownstreamClient
-	(*AppliedView)(nil),           // 30: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),     // 31: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),           // 32: fairlead.v1.ViewChanges
-	(*AdmissionParams)(nil),       // 33: fairlead.v1.AdmissionParams
-	(*SubscribeWelcome)(nil),      // 34: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRejected)(nil), // 35: fairlead.v1.SubscriptionsRejected
-	(*ViewChange)(nil),            // 36: fairlead.v1.ViewChange
-	(*ViewAttributes)(nil),        // 37: fairlead.v1.ViewAttributes
-	(*ViewPort)(nil),              // 38: fairlead.v1.ViewPort
-	(*RevisionProtocol)(nil),      // 39: fairlead.v1.RevisionProtocol
-	(*DirectoryEntry)(nil),        // 40: fairlead.v1.DirectoryEntry
-	(*ViewFailureCodes)(nil),      // 41: fairlead.v1.ViewFailureCodes
-	(*ViewSlowThreshold)(nil),     // 42: fairlead.v1.ViewSlowThreshold
-	(*ViewFailover)(nil),          // 43: fairlead.v1.ViewFailover
-	(*RegionStatus)(nil),          // 44: fairlead.v1.RegionStatus
-	(*EndpointRemoval)(nil),       // 45: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 46: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 47: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 48: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 49: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 50: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 51: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 52: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 53: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 54: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 55: fairlead.v1.ZoneStatus
-	nil,                           // 56: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Epoch)(nil),                 // 57: fairlead.v1.Epoch
-	(*Version)(nil),               // 58: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 59: google.protobuf.Duration
-	(*TCPPort)(nil),               // 60: fairlead.v1.TCPPort
-	(*timestamppb.Timestamp)(nil), // 61: google.protobuf.Timestamp
-	(*Route)(nil),                 // 62: fairlead.v1.Route
-}
+var (
+	file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+	file_fairlead_v1_view_proto_msgTypes  = make([]protoimpl.MessageInfo, 57)
+	file_fairlead_v1_view_proto_goTypes   = []any{
+		RemovalReason(0),              // 0: fairlead.v1.RemovalReason
+		Verdict(0),                    // 1: fairlead.v1.Verdict
+		(*WatchRoutesRequest)(nil),    // 2: fairlead.v1.WatchRoutesRequest
+		(*ServedRoutesWanted)(nil),    // 3: fairlead.v1.ServedRoutesWanted
+		(*ServedRoutes)(nil),          // 4: fairlead.v1.ServedRoutes
+		(*RouteHello)(nil),            // 5: fairlead.v1.RouteHello
+		(*SnapshotRef)(nil),           // 6: fairlead.v1.SnapshotRef
+		(*RouteAck)(nil),              // 7: fairlead.v1.RouteAck
+		(*LostAddress)(nil),           // 8: fairlead.v1.LostAddress
+		(*ServiceRejection)(nil),      // 9: fairlead.v1.ServiceRejection
+		(*Heartbeat)(nil),             // 10: fairlead.v1.Heartbeat
+		(*TCPPortState)(nil),          // 11: fairlead.v1.TCPPortState
+		(*RegionTraffic)(nil),         // 12: fairlead.v1.RegionTraffic
+		(*HTTPSReport)(nil),           // 13: fairlead.v1.HTTPSReport
+		(*HostCertificate)(nil),       // 14: fairlead.v1.HostCertificate
+		(*Saturation)(nil),            // 15: fairlead.v1.Saturation
+		(*HandshakeFailure)(nil),      // 16: fairlead.v1.HandshakeFailure
+		(*WaitingRequests)(nil),       // 17: fairlead.v1.WaitingRequests
+		(*RouteGoodbye)(nil),          // 18: fairlead.v1.RouteGoodbye
+		(*WatchRoutesResponse)(nil),   // 19: fairlead.v1.WatchRoutesResponse
+		(*RouteWelcome)(nil),          // 20: fairlead.v1.RouteWelcome
+		(*StreamRejection)(nil),       // 21: fairlead.v1.StreamRejection
+		(*RouteDelta)(nil),            // 22: fairlead.v1.RouteDelta
+		(*SubscribeRequest)(nil),      // 23: fairlead.v1.SubscribeRequest
+		(*RelayState)(nil),            // 24: fairlead.v1.RelayState
+		(*SubscribeHello)(nil),        // 25: fairlead.v1.SubscribeHello
+		(*OutageReport)(nil),          // 26: fairlead.v1.OutageReport
+		(*SubscriptionEdit)(nil),      // 27: fairlead.v1.SubscriptionEdit
+		(*Subscription)(nil),          // 28: fairlead.v1.Subscription
+		(*ViewsApplied)(nil),          // 29: fairlead.v1.ViewsApplied
+		(*ServiceUse)(nil),            // 30: fairlead.v1.ServiceUse
+		(*DownstreamClient)(nil),      // 31: fairlead.v1.DownstreamClient
+		(*AppliedView)(nil),           // 32: fairlead.v1.AppliedView
+		(*SubscribeResponse)(nil),     // 33: fairlead.v1.SubscribeResponse
+		(*ViewChanges)(nil),           // 34: fairlead.v1.ViewChanges
+		(*AdmissionParams)(nil),       // 35: fairlead.v1.AdmissionParams
+		(*SubscribeWelcome)(nil),      // 36: fairlead.v1.SubscribeWelcome
+		(*SubscriptionsRejected)(nil), // 37: fairlead.v1.SubscriptionsRejected
+		(*ViewChange)(nil),            // 38: fairlead.v1.ViewChange
+		(*ViewAttributes)(nil),        // 39: fairlead.v1.ViewAttributes
+		(*ViewPort)(nil),              // 40: fairlead.v1.ViewPort
+		(*RevisionProtocol)(nil),      // 41: fairlead.v1.RevisionProtocol
+		(*DirectoryEntry)(nil),        // 42: fairlead.v1.DirectoryEntry
+		(*ViewFailureCodes)(nil),      // 43: fairlead.v1.ViewFailureCodes
+		(*ViewSlowThreshold)(nil),     // 44: fairlead.v1.ViewSlowThreshold
+		(*ViewFailover)(nil),          // 45: fairlead.v1.ViewFailover
+		(*RegionStatus)(nil),          // 46: fairlead.v1.RegionStatus
+		(*EndpointRemoval)(nil),       // 47: fairlead.v1.EndpointRemoval
+		(*RouteTag)(nil),              // 48: fairlead.v1.RouteTag
+		(*RouteShare)(nil),            // 49: fairlead.v1.RouteShare
+		(*RelayTally)(nil),            // 50: fairlead.v1.RelayTally
+		(*SubscriberCounts)(nil),      // 51: fairlead.v1.SubscriberCounts
+		(*VersionTally)(nil),          // 52: fairlead.v1.VersionTally
+		(*RosterRequest)(nil),         // 53: fairlead.v1.RosterRequest
+		(*Roster)(nil),                // 54: fairlead.v1.Roster
+		(*RosterEntry)(nil),           // 55: fairlead.v1.RosterEntry
+		(*Endpoint)(nil),              // 56: fairlead.v1.Endpoint
+		(*ZoneStatus)(nil),            // 57: fairlead.v1.ZoneStatus
+		nil,                           // 58: fairlead.v1.ViewAttributes.LabelsEntry
+		(*Route)(nil),                 // 59: fairlead.v1.Route
+		(*Epoch)(nil),                 // 60: fairlead.v1.Epoch
+		(*Version)(nil),               // 61: fairlead.v1.Version
+		(*durationpb.Duration)(nil),   // 62: google.protobuf.Duration
+		(*TCPPort)(nil),               // 63: fairlead.v1.TCPPort
+		(*timestamppb.Timestamp)(nil), // 64: google.protobuf.Timestamp
+	}
+)
+
 var file_fairlead_v1_view_proto_depIdxs = []int32{
-	3,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
-	5,  // 1: fairlead.v1.WatchRoutesRequest.ack:type_name -> fairlead.v1.RouteAck
-	8,  // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	16, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
-	4,  // 4: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
-	4,  // 5: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	57, // 6: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	58, // 7: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
-	4,  // 8: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
-	4,  // 9: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
-	7,  // 10: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
-	6,  // 11: fairlead.v1.RouteAck.lost_addresses:type_name -> fairlead.v1.LostAddress
-	58, // 12: fairlead.v1.RouteAck.lost_tables:type_name -> fairlead.v1.Version
-	59, // 13: fairlead.v1.LostAddress.age:type_name -> google.protobuf.Duration
-	58, // 14: fairlead.v1.LostAddress.listed:type_name -> fairlead.v1.Version
-	59, // 15: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
-	15, // 16: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	59, // 17: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
-	11, // 18: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
-	13, // 19: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
-	14, // 20: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
-	10, // 21: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
-	9,  // 22: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
-	60, // 23: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
-	12, // 24: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	61, // 25: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
-	18, // 26: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
-	20, // 27: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
-	8,  // 28: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	19, // 29: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	57, // 30: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	59, // 31: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	58, // 32: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	58, // 33: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	57, // 34: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	62, // 35: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
-	23, // 36: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
-	25, // 37: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
-	27, // 38: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	8,  // 39: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	48, // 40: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	52, // 41: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
-	22, // 42: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	24, // 43: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
-	26, // 44: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	4,  // 45: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	30, // 46: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	29, // 47: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
-	28, // 48: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
-	30, // 49: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
-	34, // 50: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	36, // 51: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	35, // 52: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	8,  // 53: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	19, // 54: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	51, // 55: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	33, // 56: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	32, // 57: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	36, // 58: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	59, // 59: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	57, // 60: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	59, // 61: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	33, // 62: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	7,  // 63: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	54, // 64: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	45, // 65: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	55, // 66: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	37, // 67: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	57, // 68: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	56, // 69: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	46, // 70: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	47, // 71: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	43, // 72: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
-	41, // 73: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
-	42, // 74: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
-	38, // 75: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
-	39, // 76: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
-	40, // 77: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
-	44, // 78: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
-	0,  // 79: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	49, // 80: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	59, // 81: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	50, // 82: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	30, // 83: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
-	53, // 84: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	24, // 85: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 86: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 87: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 88: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	21, // 89: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	17, // 90: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	31, // 91: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	90, // [90:92] is the sub-list for method output_type
-	88, // [88:90] is the sub-list for method input_type
-	88, // [88:88] is the sub-list for extension type_name
-	88, // [88:88] is the sub-list for extension extendee
-	0,  // [0:88] is the sub-list for field type_name
+	5,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
+	7,  // 1: fairlead.v1.WatchRoutesRequest.ack:type_name -> fairlead.v1.RouteAck
+	10, // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	18, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
+	4,  // 4: fairlead.v1.WatchRoutesRequest.served:type_name -> fairlead.v1.ServedRoutes
+	59, // 5: fairlead.v1.ServedRoutes.routes:type_name -> fairlead.v1.Route
+	6,  // 6: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
+	6,  // 7: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
+	60, // 8: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	61, // 9: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	6,  // 10: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
+	6,  // 11: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
+	9,  // 12: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
+	8,  // 13: fairlead.v1.RouteAck.lost_addresses:type_name -> fairlead.v1.LostAddress
+	61, // 14: fairlead.v1.RouteAck.lost_tables:type_name -> fairlead.v1.Version
+	62, // 15: fairlead.v1.LostAddress.age:type_name -> google.protobuf.Duration
+	61, // 16: fairlead.v1.LostAddress.listed:type_name -> fairlead.v1.Version
+	62, // 17: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	17, // 18: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	62, // 19: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	13, // 20: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
+	15, // 21: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
+	16, // 22: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
+	12, // 23: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
+	11, // 24: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
+	63, // 25: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
+	14, // 26: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
+	64, // 27: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	20, // 28: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
+	22, // 29: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
+	10, // 30: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	21, // 31: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	3,  // 32: fairlead.v1.WatchRoutesResponse.served_wanted:type_name -> fairlead.v1.ServedRoutesWanted
+	60, // 33: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	62, // 34: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	61, // 35: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	61, // 36: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	60, // 37: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	59, // 38: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	25, // 39: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
+	27, // 40: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
+	29, // 41: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
+	10, // 42: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	50, // 43: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	54, // 44: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	24, // 45: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
+	26, // 46: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
+	28, // 47: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
+	6,  // 48: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
+	32, // 49: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	31, // 50: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
+	30, // 51: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
+	32, // 52: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
+	36, // 53: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	38, // 54: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	37, // 55: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	10, // 56: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	21, // 57: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	53, // 58: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	35, // 59: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	34, // 60: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	38, // 61: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	62, // 62: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	60, // 63: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	62, // 64: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	35, // 65: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	9,  // 66: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	56, // 67: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	47, // 68: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	57, // 69: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	39, // 70: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	60, // 71: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	58, // 72: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	48, // 73: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	49, // 74: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	45, // 75: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	43, // 76: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	44, // 77: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	40, // 78: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
+	41, // 79: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
+	42, // 80: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
+	46, // 81: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 82: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	51, // 83: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	62, // 84: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	52, // 85: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	32, // 86: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
+	55, // 87: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	26, // 88: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 89: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 90: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 91: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	23, // 92: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	19, // 93: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	33, // 94: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	93, // [93:95] is the sub-list for method output_type
+	91, // [91:93] is the sub-list for method input_type
+	91, // [91:91] is the sub-list for extension type_name
+	91, // [91:91] is the sub-list for extension extendee
+	0,  // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -5457,15 +5603,17 @@ func file_fairlead_v1_view_proto_init() {
 		(*WatchRoutesRequest_Ack)(nil),
 		(*WatchRoutesRequest_Heartbeat)(nil),
 		(*WatchRoutesRequest_Goodbye)(nil),
+		(*WatchRoutesRequest_Served)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[15].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[17].OneofWrappers = []any{
 		(*WatchRoutesResponse_Welcome)(nil),
 		(*WatchRoutesResponse_Routes)(nil),
 		(*WatchRoutesResponse_Heartbeat)(nil),
 		(*WatchRoutesResponse_Rejection)(nil),
+		(*WatchRoutesResponse_ServedWanted)(nil),
 		(*WatchRoutesResponse_Federation)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[19].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[21].OneofWrappers = []any{
 		(*SubscribeRequest_Hello)(nil),
 		(*SubscribeRequest_Edit)(nil),
 		(*SubscribeRequest_Applied)(nil),
@@ -5474,7 +5622,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*SubscribeRequest_Roster)(nil),
 		(*SubscribeRequest_Relay)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[29].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[31].OneofWrappers = []any{
 		(*SubscribeResponse_Welcome)(nil),
 		(*SubscribeResponse_Change)(nil),
 		(*SubscribeResponse_Rejected)(nil),
@@ -5490,7 +5638,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   55,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -14,6 +14,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 // Reasons for which a credential is denied or a call is ended.
@@ -21,7 +23,8 @@ const (
 	ReasonTokenInvalid     = "TokenInvalid" // malformed, forged, or its user was removed
 	ReasonTokenExpired     = "TokenExpired"
 	ReasonTokenRevoked     = "TokenRevoked"
-	ReasonWrongAudience    = "WrongAudience" // for another cluster or another OIDC client
+	ReasonTokenSuspended   = "TokenSuspended" // see [policy.Hold]
+	ReasonWrongAudience    = "WrongAudience"  // for another cluster or another OIDC client
 	ReasonTokenReplayed    = "TokenReplayed"
 	ReasonClaimInvalid     = "ClaimInvalid"
 	ReasonEmailUnverified  = "EmailUnverified"
@@ -77,7 +80,7 @@ func (a *Authenticator) count(method string, err error) {
 // Run ends calls as their tokens become invalid, until ctx is done. Known tokens stay valid while the
 // store is unavailable.
 func (a *Authenticator) Run(ctx context.Context) error {
-	for range a.cache.db.Changes(ctx, kindUser, kindOIDC) {
+	for range a.cache.db.Changes(ctx, KindAccount, KindOIDC) {
 		a.endInvalidCalls()
 	}
 	return nil
@@ -111,6 +114,9 @@ func (a *Authenticator) Authenticate(ctx context.Context, bearer string) (_ cont
 	}
 	token := *u.token(presented.ID())
 	grants, err := currentGrants(u, token, config)
+	if err == nil && a.isSuspended(token) {
+		grants, err = nil, deny(ReasonTokenSuspended, policy.HoldHint, "the credential of user %s is suspended until the restore is confirmed", u.Name)
+	}
 	peer := identity.Peer{
 		ID:       identity.ID{TrustDomain: a.ca.TrustDomain(), Role: identity.User, Name: u.Name},
 		NotAfter: token.ExpiresAt,
@@ -120,6 +126,12 @@ func (a *Authenticator) Authenticate(ctx context.Context, bearer string) (_ cont
 		return nil, peer, err // has no grants, and only names the user in the audit log
 	}
 	return a.trackLocked(ctx, u.Name, token, grants), peer, nil
+}
+
+// isSuspended reports whether the region's hold covers t. A hold begins only while no replica runs.
+func (a *Authenticator) isSuspended(t Token) bool {
+	through := table.Get(a.cache.db.Snapshot(), policy.KindHold, apikind.Singleton).Value.TokensThrough
+	return !through.IsZero() && (t.Provider != "" || !t.CreatedAt.After(through))
 }
 
 // currentGrants returns what a token may do now, or the reason why it is denied.

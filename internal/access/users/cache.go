@@ -41,9 +41,9 @@ func (c *cache) lookup(tokenID string) (*User, *OIDC) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.db.Snapshot()
-	if s.ChangedSince(c.indexed, kindUser) {
+	if s.ChangedSince(c.indexed, KindAccount) {
 		c.byToken = map[string]*User{}
-		for r := range table.All(s, kindUser, "") {
+		for r := range table.All(s, KindAccount, "") {
 			if r.Value == nil {
 				c.log.Error("cannot read a user's record; its tokens are denied", "user", r.Name, "error", r.Err)
 				continue
@@ -54,7 +54,7 @@ func (c *cache) lookup(tokenID string) (*User, *OIDC) {
 		}
 	}
 	c.indexed = s
-	return c.byToken[tokenID], table.Get(s, kindOIDC, oidcRecord).Value
+	return c.byToken[tokenID], table.Get(s, KindOIDC, oidcRecord).Value
 }
 
 // catchUp waits until the cache has every commit that preceded the call.
@@ -95,10 +95,10 @@ func (c *cache) scheduleRead() *sequenceRead {
 		c.mu.Unlock()
 		ctx, cancel := context.WithTimeout(context.Background(), catchUpTimeout)
 		defer cancel()
-		_, read.sequence, read.err = c.db.List(ctx, store.Query{Kind: kindOIDC.Name, Limit: 1})
+		_, read.sequence, read.err = c.db.List(ctx, store.Query{Kind: KindOIDC.Name, Limit: 1})
 	})
 	return read
 }
 
 // user returns nil if there is no such user.
-func (c *cache) user(name string) *User { return table.Get(c.db.Snapshot(), kindUser, name).Value }
+func (c *cache) user(name string) *User { return table.Get(c.db.Snapshot(), KindAccount, name).Value }

@@ -8,15 +8,11 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/store"
-	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // EndedTokens is a replica's own record of the tokens that were revoked, or whose users were removed. It
@@ -49,7 +45,7 @@ func (e *EndedTokens) Sync(ctx context.Context) error {
 		return err
 	}
 	active, readable := map[string]time.Time{}, true
-	for u := range table.All(snapshot, kindUser, "") {
+	for u := range table.All(snapshot, KindAccount, "") {
 		if u.Value == nil {
 			readable = false
 			continue
@@ -84,7 +80,7 @@ func (e *EndedTokens) Sync(ctx context.Context) error {
 // Alerts reports the users who are about to lose access. Tokens that were meant to be short-lived do not count.
 func (s *Service) Alerts() (out alert.List) {
 	const expiryWarning = 7 * 24 * time.Hour
-	for u := range table.All(s.store.Snapshot(), kindUser, "") {
+	for u := range table.All(s.store.Snapshot(), KindAccount, "") {
 		var last Token
 		for _, t := range cmp.Or(u.Value, &User{}).activeTokens(time.Now()) {
 			if t.ExpiresAt.After(last.ExpiresAt) {
@@ -99,54 +95,11 @@ func (s *Service) Alerts() (out alert.List) {
 	return out
 }
 
-// Endings has what is known of the tokens that have ended since a backup, for a restore.
-type Endings struct {
-	tokens map[string]time.Time // as in [EndedTokens]
-	users  map[string]bool      // removed
-}
-
-// ReadEndings starts with the file of an [EndedTokens], if that is readable.
-func ReadEndings(path string) Endings {
-	e := Endings{users: map[string]bool{}}
-	if content, err := os.ReadFile(path); err != nil || json.Unmarshal(content, &e.tokens) != nil || e.tokens == nil {
-		e.tokens = map[string]time.Time{}
+// ReadEndedTokens returns the IDs in the file of an [EndedTokens], or an empty map if that is unreadable.
+func ReadEndedTokens(path string) map[string]time.Time {
+	var ended map[string]time.Time
+	if content, err := os.ReadFile(path); err != nil || json.Unmarshal(content, &ended) != nil || ended == nil {
+		return map[string]time.Time{}
 	}
-	return e
-}
-
-// Add notes the audit record of a change that was made after the backup.
-func (e Endings) Add(r audit.Record) {
-	switch name, isUser := strings.CutPrefix(r.Object, "user/"); {
-	case r.Action == "RevokeUserToken":
-		e.tokens[r.Object] = r.Time
-	case r.Action == "Logout":
-		e.tokens[r.Credential] = r.Time
-	case r.Action == "DeleteResource" && isUser:
-		e.users[name] = true
-	}
-}
-
-// IsAccount reports whether a document is the record of a user.
-func IsAccount(key store.Key) bool { return key.Kind == kindUser.Name }
-
-// Apply keeps a restore from bringing back tokens that were revoked after the backup. d is a user's record in the
-// backup, and replaced is the store that the restore overwrites. Apply returns d with a token revoked if e or replaced
-// shows that it was revoked, or e that its user was removed. unconfirmed has the IDs of the tokens that stay active
-// although replaced has no readable record of them; they may have been revoked too.
-func (e Endings) Apply(ctx context.Context, d store.Document, replaced store.Getter) (_ store.Document, unconfirmed []string) {
-	u, err := kindUser.Decode(d.Body)
-	if err != nil || u == nil {
-		return d, nil // it grants nothing
-	}
-	later, _, _, _ := records.Get(ctx, replaced, kindUser, d.Name) // a damaged store must not prevent its restore
-	for _, t := range u.activeTokens(time.Now()) {
-		_, ended := e.tokens[t.ID]
-		if current := cmp.Or(later, &User{}).token(t.ID); ended || e.users[d.Name] || current != nil && current.Revoked {
-			t.Revoked = true
-			d.Body, _ = json.Marshal(u) // it has just been decoded
-		} else if current == nil {
-			unconfirmed = append(unconfirmed, t.ID)
-		}
-	}
-	return d, unconfirmed
+	return ended
 }

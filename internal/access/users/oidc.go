@@ -142,7 +142,7 @@ func (s *Service) startSession(ctx context.Context, login verifiedLogin) (Issued
 	issued := s.newToken(ctx, login.user, login.config.SessionTTL)
 	issued.CreatedBy, issued.Provider = login.user, login.config.ID
 	audit.Annotate(ctx, func(r *audit.Record) { r.Credential = issued.ID })
-	err := update(ctx, s, kindUser, login.user, func(u *User) (*User, error) {
+	err := update(ctx, s, KindAccount, login.user, func(u *User) (*User, error) {
 		u = cmp.Or(u, &User{Name: login.user})
 		if err := u.checkUnused(login.idToken); err != nil {
 			return nil, err
@@ -231,13 +231,13 @@ func noGrantsError(u *User) error {
 
 // Maintain deletes the OIDC users whose sessions all expired long ago.
 func (s *Service) Maintain(ctx context.Context) error {
-	docs, _, err := s.store.List(ctx, store.Query{Kind: kindUser.Name, Prefix: OIDCPrefix})
+	docs, _, err := s.store.List(ctx, store.Query{Kind: KindAccount.Name, Prefix: OIDCPrefix})
 	if err != nil {
 		return err
 	}
 	var tx records.Tx
 	for _, d := range docs {
-		u, _ := kindUser.Decode(d.Body)
+		u, _ := KindAccount.Decode(d.Body)
 		if u == nil || !slices.ContainsFunc(u.Tokens, func(t Token) bool { return time.Since(t.ExpiresAt) < sessionRetention }) {
 			tx.DeleteDocument(d)
 		}

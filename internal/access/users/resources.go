@@ -38,7 +38,7 @@ func (s *Service) Register(r *resource.Registry, apiURL string) {
 type userHandler struct{ *Service }
 
 func (h userHandler) Names(ctx context.Context) (names []string, _ error) {
-	docs, _, err := h.store.List(ctx, store.Query{Kind: kindUser.Name})
+	docs, _, err := h.store.List(ctx, store.Query{Kind: KindAccount.Name})
 	for _, d := range docs {
 		names = append(names, d.Name)
 	}
@@ -47,8 +47,8 @@ func (h userHandler) Names(ctx context.Context) (names []string, _ error) {
 
 // read returns a user, or nil, and the OIDC configuration, or nil.
 func (h userHandler) read(ctx context.Context, name string) (*User, *OIDC, error) {
-	u, _, _, err := records.Get(ctx, h.store, kindUser, name)
-	config, _, _, configErr := records.Get(ctx, h.store, kindOIDC, oidcRecord)
+	u, _, _, err := records.Get(ctx, h.store, KindAccount, name)
+	config, _, _, configErr := records.Get(ctx, h.store, KindOIDC, oidcRecord)
 	return u, config, cmp.Or(err, records.IgnoreCorrupt(configErr))
 }
 
@@ -99,7 +99,7 @@ func (h userHandler) Apply(ctx context.Context, c *resource.Change[*pb.UserSpec]
 		return errcode.New(errcode.Exists, "choose another name, so that the audit log distinguishes the two",
 			"the name %s is reserved for the operator credential, which is named after the account that runs the control plane", c.Name)
 	}
-	return update(ctx, h.Service, kindUser, c.Name, func(u *User) (*User, error) {
+	return update(ctx, h.Service, KindAccount, c.Name, func(u *User) (*User, error) {
 		u = cmp.Or(u, &User{Name: c.Name})
 		u.Grants = grants
 		return u, nil
@@ -109,7 +109,7 @@ func (h userHandler) Apply(ctx context.Context, c *resource.Change[*pb.UserSpec]
 // Delete deletes a local user. For an OIDC user it revokes all sessions, and keeps the record so that
 // used ID tokens still cannot be replayed.
 func (h userHandler) Delete(ctx context.Context, c *resource.Change[*pb.UserSpec]) error {
-	return update(ctx, h.Service, kindUser, c.Name, func(u *User) (*User, error) {
+	return update(ctx, h.Service, KindAccount, c.Name, func(u *User) (*User, error) {
 		if u == nil || !IsOIDC(c.Name) {
 			return nil, nil
 		}
@@ -131,7 +131,7 @@ func (providerHandler) Names(context.Context) ([]string, error) {
 }
 
 func (h providerHandler) Load(ctx context.Context, _ string) (*pb.OIDCProvider, error) {
-	c, _, _, err := records.Get(ctx, h.store, kindOIDC, oidcRecord)
+	c, _, _, err := records.Get(ctx, h.store, KindOIDC, oidcRecord)
 	if c == nil {
 		return nil, err
 	}
@@ -165,7 +165,7 @@ func (h providerHandler) Apply(ctx context.Context, c *resource.Change[*pb.OIDCP
 	}
 	c.Note("LoginCommand", "Users whose groups have roles log in with: fairlead auth login {url} --ca-fingerprint {fingerprint}",
 		h.apiURL, identity.ShortFingerprint(h.ca.Fingerprint()))
-	return update(ctx, h.Service, kindOIDC, oidcRecord, func(old *OIDC) (*OIDC, error) {
+	return update(ctx, h.Service, KindOIDC, oidcRecord, func(old *OIDC) (*OIDC, error) {
 		old = cmp.Or(old, &OIDC{})
 		config.Groups = old.Groups
 		if old.Issuer == p.Issuer && old.ClientID == p.ClientId && old.UsernameClaim == p.UsernameClaim && old.GroupsClaim == p.GroupsClaim {
@@ -177,13 +177,13 @@ func (h providerHandler) Apply(ctx context.Context, c *resource.Change[*pb.OIDCP
 
 // Delete also deletes the groups, and ends all sessions.
 func (h providerHandler) Delete(ctx context.Context, _ *resource.Change[*pb.OIDCProvider]) error {
-	return update(ctx, h.Service, kindOIDC, oidcRecord, func(*OIDC) (*OIDC, error) { return nil, nil })
+	return update(ctx, h.Service, KindOIDC, oidcRecord, func(*OIDC) (*OIDC, error) { return nil, nil })
 }
 
 type groupHandler struct{ *Service }
 
 func (h groupHandler) groups(ctx context.Context) (map[string]rbac.Grants, error) {
-	config, _, _, err := records.Get(ctx, h.store, kindOIDC, oidcRecord)
+	config, _, _, err := records.Get(ctx, h.store, KindOIDC, oidcRecord)
 	return cmp.Or(config, &OIDC{}).Groups, err
 }
 
@@ -206,7 +206,7 @@ func (h groupHandler) Apply(ctx context.Context, c *resource.Change[*pb.OIDCGrou
 	if err := checkGrants(grants); err != nil || c.Same() {
 		return err
 	}
-	return update(ctx, h.Service, kindOIDC, oidcRecord, func(config *OIDC) (*OIDC, error) {
+	return update(ctx, h.Service, KindOIDC, oidcRecord, func(config *OIDC) (*OIDC, error) {
 		switch {
 		case config == nil:
 			return nil, oidcNotConfigured()
@@ -221,7 +221,7 @@ func (h groupHandler) Apply(ctx context.Context, c *resource.Change[*pb.OIDCGrou
 }
 
 func (h groupHandler) Delete(ctx context.Context, c *resource.Change[*pb.OIDCGroupSpec]) error {
-	return update(ctx, h.Service, kindOIDC, oidcRecord, func(config *OIDC) (*OIDC, error) {
+	return update(ctx, h.Service, KindOIDC, oidcRecord, func(config *OIDC) (*OIDC, error) {
 		delete(cmp.Or(config, &OIDC{}).Groups, c.Name)
 		return config, nil
 	})

@@ -26,8 +26,8 @@ import (
 
 // Kinds of stored records.
 var (
-	kindUser     = kind.New[*User]("account")          // by name
-	kindOIDC     = kind.New[*OIDC]("oidc")             // one record
+	KindAccount  = kind.New[*User]("account")          // by name
+	KindOIDC     = kind.New[*OIDC]("oidc")             // one record
 	kindOperator = kind.New[struct{}]("operator-name") // the names that operator credentials use
 )
 
@@ -121,12 +121,12 @@ func (s *Service) ReserveOperatorName(ctx context.Context, name string) error {
 	}
 	var tx records.Tx
 	records.Put(&tx, kindOperator, name, 0, struct{}{})
-	tx.RequireVersion(kindUser, name, 0)
+	tx.RequireVersion(KindAccount, name, 0)
 	err = tx.Commit(ctx, s.store)
 	switch conflict := store.AsConflict(err); {
 	case conflict == nil:
 		return err
-	case conflict.Key.Kind == kindUser.Name:
+	case conflict.Key.Kind == KindAccount.Name:
 		return fmt.Errorf("a user is also named %s: remove that user, or run the control plane under another account", name)
 	}
 	return nil // another replica reserved it
@@ -134,21 +134,21 @@ func (s *Service) ReserveOperatorName(ctx context.Context, name string) error {
 
 // GrantsOf returns the present grants of a user, who may no longer exist.
 func GrantsOf(ctx context.Context, st store.Store, name string) (rbac.Grants, error) {
-	u, _, _, err := records.Get(ctx, st, kindUser, name)
+	u, _, _, err := records.Get(ctx, st, KindAccount, name)
 	if u == nil {
 		return nil, records.IgnoreCorrupt(err)
 	}
-	config, _, _, err := records.Get(ctx, st, kindOIDC, oidcRecord)
+	config, _, _, err := records.Get(ctx, st, KindOIDC, oidcRecord)
 	return config.grantsOf(u), err
 }
 
 // AllGrants returns the grants of all users and OIDC groups, in no order.
 func AllGrants(ctx context.Context, st store.Store) (grants rbac.Grants, _ error) {
-	all, err := records.List(ctx, st, kindUser, "")
+	all, err := records.List(ctx, st, KindAccount, "")
 	if err != nil {
 		return nil, err
 	}
-	config, _, _, err := records.Get(ctx, st, kindOIDC, oidcRecord)
+	config, _, _, err := records.Get(ctx, st, KindOIDC, oidcRecord)
 	for _, u := range all {
 		grants = append(grants, u.Grants...)
 	}
@@ -242,7 +242,7 @@ func (u *User) addToken(t Token) {
 }
 
 func (s *Service) updateUser(ctx context.Context, name string, change func(*User) error) error {
-	return update(ctx, s, kindUser, name, func(u *User) (*User, error) {
+	return update(ctx, s, KindAccount, name, func(u *User) (*User, error) {
 		if u == nil {
 			return nil, errcode.New(errcode.NotFound, "run `fairlead get users` to see all users", "user %s not found", name)
 		}

@@ -190,7 +190,7 @@ func TestAuthenticate_DeniesBadTokens(t *testing.T) {
 		docs, _, err := r.storeB.List(t.Context(), store.Query{})
 		r.must(err)
 		secret := strings.Split(valid.Secret.Reveal(), ".")[2]
-		if strings.Contains(fmt.Sprintf("%s %v %#v", docs[0].Body, valid, valid), secret) || docs[0].Key != records.Key(kindUser, "ann") {
+		if strings.Contains(fmt.Sprintf("%s %v %#v", docs[0].Body, valid, valid), secret) || docs[0].Key != records.Key(KindAccount, "ann") {
 			t.Error("the secret is stored or printed")
 		}
 	})
@@ -351,7 +351,7 @@ func TestEndedTokens_SurviveRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, path := newReplicas(t, 0), filepath.Join(t.TempDir(), "tokens")
 		kept, revoked, removed := r.create("ann", viewer, 0), r.create("bob", viewer, 0), r.create("cy", viewer, 0)
-		backup, err := records.List(t.Context(), r.a.store, kindUser, "")
+		backup, err := records.List(t.Context(), r.a.store, KindAccount, "")
 		r.must(err)
 		run := func(during func()) {
 			ended, err := r.a.OpenEndedTokens(path)
@@ -368,7 +368,7 @@ func TestEndedTokens_SurviveRestore(t *testing.T) {
 		})
 		var tx records.Tx
 		for _, u := range backup {
-			records.Overwrite(&tx, kindUser, u.Name, u)
+			records.Overwrite(&tx, KindAccount, u.Name, u)
 		}
 		r.must(tx.Commit(t.Context(), r.a.store))
 		synctest.Wait()

@@ -90,8 +90,10 @@ type Summary struct {
 	SizeBytes                int64
 	// Suspended is what a restore of the backup suspends. Reading a file does not set it.
 	Suspended []SuspendedWork
-	// Trusted is set by a restore.
+	// These are set by a restore.
 	Trusted []Trust
+	Kept    []Restriction
+	Waiting Waiting
 }
 
 // Kinds of [Trust].

@@ -89,6 +89,8 @@ var checkedByHandler = map[string]bool{
 	"Subscription.service":        true, // one bad name must not end the client's other subscriptions
 	"SubscriptionEdit.drop":       true,
 	"ServiceRejection.denials":    true, // as long as a route's rules
+	"Route.rules":                 true,
+	"Route.hosts":                 true, // with their paths
 	"SubscribeRequest.outcomes":   true,
 	"ProbeBatch.samples":          true, // too many for reflection
 

@@ -55,10 +55,10 @@ func TestRequest_ShortensDiagnostics(t *testing.T) {
 }
 
 func TestRequest_AllowsTheRulesOfALostRoute(t *testing.T) {
-	denials := strings.Repeat("x", 100_000)
-	ack := &pb.RouteAck{Rejected: []*pb.ServiceRejection{{Denials: denials}}}
-	if err := Request(ack); err != nil || ack.Rejected[0].Denials != denials {
-		t.Errorf("error = %v, with %d bytes left", err, len(ack.Rejected[0].Denials))
+	text := strings.Repeat("x", 100_000)
+	served := &pb.ServedRoutes{Routes: []*pb.Route{{Rules: text}}}
+	if err := Request(served); err != nil || served.Routes[0].Rules != text {
+		t.Errorf("error = %v, with %d bytes left", err, len(served.Routes[0].Rules))
 	}
 }
 

@@ -161,6 +161,8 @@ var classes = map[alert.Reason]class{
 	"TasksSuspended":       {Warning, 0, "queue", "store-restored"},
 	"JobLost":              {Warning, 0, "job", "store-restored"},
 	"OrphanedRun":          {Warning, 0, "run", "store-restored"},
+	"RestoreUnconfirmed":   {Critical, 0, "", "store-restored"},
+	"RestrictionKept":      {Warning, 0, "object effect", "store-restored"},
 	"RestorePending":       {Warning, 5 * time.Minute, "", "store-restored"},
 	"RevocationsMissing":   {Critical, time.Minute, "", "store-restored"},
 	"BucketUnavailable":    {Warning, time.Minute, "", "bucket-unavailable"},

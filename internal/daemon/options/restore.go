@@ -10,4 +10,5 @@ type Restore struct {
 	File    *backupfile.File
 	DryRun  bool // only verify File
 	Replace bool // allow a store that has documents
+	Confirm bool // open what no survivor vouches for
 }

@@ -24,7 +24,13 @@ func (sc *storeCache) tombstone(s *service.Snapshot) routing.Route {
 func (sc *storeCache) accessOf(s *service.Snapshot) exposure.Access {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	return sc.access.Access(s)
+	return sc.access.Access(s).InEffect()
+}
+
+func (sc *storeCache) regionHold() policy.Hold {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return sc.access.Hold()
 }
 
 func (sc *storeCache) policy(name string) service.Doc[policy.Policy] {

@@ -32,7 +32,6 @@ const (
 	ReasonRuntimePaused        alert.Reason = "RuntimePaused"
 	ReasonInvalidAssignment    alert.Reason = "InvalidAssignment"
 	ReasonOrphanedService      alert.Reason = "OrphanedService"
-	ReasonAddressReassigned    alert.Reason = "AddressReassigned"
 	ReasonUnreadableRecord     alert.Reason = "UnreadableRecord"
 	ReasonStoreRestored        alert.Reason = "StoreRestored"
 	ReasonRestorePending       alert.Reason = "RestorePending"
@@ -48,7 +47,7 @@ func (c *Controller) Alerts() alert.List {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
 		cs := t.cluster.clusterState()
 		out = slices.Concat(out, unschedulableAlerts(cs), t.cache.volumeAlerts(cs), loopbackAlerts(cs))
-		out = append(t.recovery.addOrphanAlerts(out), t.recovery.reassignmentAlerts()...)
+		out = t.recovery.addOrphanAlerts(out)
 		unhealthy := t.cluster.unhealthyHosts()
 		out = append(out, slices.DeleteFunc(t.cluster.failures.Alerts(""), func(a alert.Alert) bool { return unhealthy[a.Details["host"]] != "" })...)
 		for host, message := range unhealthy {
@@ -73,7 +72,7 @@ func (c *Controller) ConcernsAnother(name string, a alert.Alert) bool {
 	if orphan := a.Details["service"]; a.Reason == ReasonOrphanedService && orphan != "" {
 		return orphan != name
 	}
-	if a.Reason == ReasonAddressReassigned {
+	if a.Reason == "AddressReassigned" {
 		return a.Details["previous"] != name && a.Details["successor"] != name
 	}
 	queue, volume := a.Details["queue"], a.Details["volume"]

@@ -187,11 +187,17 @@ func (c *cluster) knownGateways() []service.KnownGateway {
 // considers every host known to the store or a gateway, unless it has shut down or is retired.
 func (c *cluster) unreportedHosts(w *service.ClusterState) []string {
 	names := slices.AppendSeq(c.cache.hostNames(), maps.Keys(w.GatewayByHost))
+	if c.cache.regionHold().Exclusive {
+		names = append(names, unknownHost)
+	}
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
 		return w.Hosts[name].Reported || w.Hosts[name].Left || w.IsRetired(name)
 	})
 }
+
+// unknownHost stands for the hosts that the store may lack; see [policy.Hold.Exclusive]. No host can have this name.
+const unknownHost = "(unknown)"
 
 // hostsReconnecting reports whether a new leader still expects over a tenth of the hosts to report.
 func (c *cluster) hostsReconnecting() bool {

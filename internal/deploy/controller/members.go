@@ -221,8 +221,6 @@ func (m *membership) runPeriodicChecks(ctx context.Context) {
 		now := time.Now()
 		m.expireGateways(ctx, min(now.Sub(last), 5*memberCheckInterval)) // the time spent waiting for the store does not count
 		m.readmitGateways(ctx)
-		m.recovery.recordLostRules(ctx)
-		m.recovery.recordLostAddresses(ctx, now.Sub(recorded) >= ackPersistInterval)
 		m.recovery.surveyHosts(ctx)
 		m.recovery.recordVolumes(ctx)
 		m.recovery.releaseRestoredRoutes(ctx)
@@ -230,7 +228,7 @@ func (m *membership) runPeriodicChecks(ctx context.Context) {
 		last = now
 		if now.Sub(recorded) >= ackPersistInterval {
 			m.persistAcks(ctx)
-			m.recovery.forgetDeletedRules(ctx)
+			m.forgetDeletedRules(ctx)
 			recorded = now
 		}
 	}

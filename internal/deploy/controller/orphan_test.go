@@ -9,7 +9,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
-	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
@@ -51,53 +50,6 @@ func (r *fixture) publishHostNames(name string, hosts ...string) {
 	})
 }
 
-func (r *fixture) isReserved(address, name string) bool {
-	lost, _ := get[service.LostAddresses](r, service.KindLostAddresses.Name, name)
-	return !lost.Addresses[address].Removed.IsZero()
-}
-
-func TestOrphan_ReassignedHostNameRaisesAnAlert(t *testing.T) {
-	withCluster(t, 1, func(r *fixture) {
-		a := r.start(options{})
-		r.publishHostNames("hello", "shop.example")
-		a.stop()
-		before := r.gateways.Gateway("g1").Table().Version
-		r.resetStore()
-		b := r.start(options{})
-		r.publishHostNames("web", "shop.example")
-		r.within(10*time.Second, "the alert is raised", func() bool {
-			return b.hasAlert(controller.ReasonAddressReassigned, "address", "shop.example", "previous", "hello", "successor", "web")
-		})
-		r.publishHostNames("web")
-		r.within(10*time.Second, "the alert ends", func() bool { return !b.hasAlert(controller.ReasonAddressReassigned) })
-		if !r.isReserved("shop.example", "hello") {
-			t.Error("the host name is no longer reserved")
-		}
-		if restore, _ := get[service.LostPeriod](r, service.KindRestore.Name, service.RestoreName); restore.LatestTable != before {
-			t.Errorf("the latest table is recorded as %s, want %s", restore.LatestTable, before)
-		}
-	})
-}
-
-func TestOrphan_EndedReservationIsRemoved(t *testing.T) {
-	withCluster(t, 1, func(r *fixture) {
-		lost := service.LostAddresses{Service: "hello", Addresses: map[string]routing.LostAddress{}}
-		for address, left := range map[string]time.Duration{"old.example": time.Minute, ":6000": 3 * time.Minute} {
-			lost.Addresses[address] = routing.LostAddress{Service: "hello", Address: address, Removed: time.Now().Add(left - routing.LostAddressPeriod)}
-		}
-		r.put(store.Key{Kind: service.KindLostAddresses.Name, Name: "hello"}, 0, lost)
-		r.start(options{})
-		time.Sleep(2 * time.Minute)
-		if r.isReserved("old.example", "hello") || !r.isReserved(":6000", "hello") {
-			t.Error("want only the port to be reserved")
-		}
-		r.within(2*time.Minute, "the record is removed", func() bool {
-			_, found := get[service.LostAddresses](r, service.KindLostAddresses.Name, "hello")
-			return !found
-		})
-	})
-}
-
 func TestOrphan_CanBeDeleted(t *testing.T) {
 	withCluster(t, 2, func(r *fixture) {
 		a := r.start(options{})
@@ -107,8 +59,11 @@ func TestOrphan_CanBeDeleted(t *testing.T) {
 		r.resetStore()
 		b := r.start(options{})
 		r.within(10*time.Second, "the alert is raised", func() bool { return b.hasAlert(controller.ReasonOrphanedService, "service", "hello") })
-		reserved := func() bool { return r.isReserved("shop.example", "hello") }
-		r.within(10*time.Second, "its host name is reserved", reserved)
+		r.put(store.Key{Kind: service.KindReservation.Name, Name: "hello"}, 0, service.Reservation{Holder: "hello"})
+		reserved := func() bool {
+			_, found := get[service.Reservation](r, service.KindReservation.Name, "hello")
+			return found
+		}
 		r.write("hello", func(d *service.Desired) { d.Deleted = true })
 		r.within(time.Minute, "the gateways drop the route", func() bool {
 			for _, g := range []string{"g1", "g2"} {

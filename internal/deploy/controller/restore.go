@@ -3,7 +3,6 @@ package controller
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -14,8 +13,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/internal/schema/rules"
-	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -103,13 +100,8 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 }
 
 // addOrphanAlerts adds an alert for each workload that was created after the restored backup and still
-// runs, unless alerts already has one because a gateway routes to it. It adds one for each lost route too.
+// runs, unless alerts already has one because a gateway routes to it.
 func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
-	for _, name := range r.cache.lostRuleSets() {
-		alerts.Add(ReasonOrphanedService, "The restored backup lacks the route {route}, or its latest protection. "+
-			"The gateways that had it still apply it, and others refuse the requests that it protects. "+
-			"Apply it again, or run `fairlead delete {route}`.", strings.Replace(name, ".", "/", 1))
-	}
 	w := r.cluster.clusterState()
 	for _, name := range r.cluster.tracker.index.serviceNames() {
 		s := r.cache.snapshot(name)
@@ -124,103 +116,6 @@ func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
 		}
 	}
 	return alerts
-}
-
-// recordLostRules stores the protection that only gateways still have, so that every gateway
-// enforces it. It takes nothing from a gateway but refusals.
-func (r *recovery) recordLostRules(ctx context.Context) {
-	restored := r.cache.lastRestore()
-	if !restored.AwaitsGateways() {
-		return
-	}
-	for _, g := range r.gateways.States() {
-		for name, denials := range g.Denials {
-			lost := rules.DenyProtected(denials)
-			if !strings.Contains(name, ".") || lost == "" || !g.Connected {
-				continue
-			}
-			set, version, _, err := records.Get(ctx, r.leadership.Reader(), rules.Kind, name)
-			answered := version > r.leadership.FirstCommit && set.Written >= restored.End().UnixNano() // by an operator
-			if err == nil && set.Lost == "" && !answered {
-				set.Name, set.Lost = name, lost
-				err = r.writer.commit(ctx, put(rules.Kind, name, version, set))
-			}
-			r.warn(ctx, ignoreError(records.IgnoreCorrupt(err), saga.ErrStale), "cannot record a route that the restored backup lacks", "route", name)
-		}
-	}
-}
-
-// recordLostAddresses maintains the [service.LostAddresses]. Unless prune is set, it does so only while gateways report any.
-func (r *recovery) recordLostAddresses(ctx context.Context, prune bool) {
-	restore, gateways := r.cache.lastRestore(), r.gateways.States()
-	r.recordLatestTable(ctx, restore.LatestTable, gateways)
-	if !prune && len(restore.Reported(gateways)) == 0 {
-		return
-	}
-	stored, err := records.List(ctx, r.leadership.Reader(), service.KindLostAddresses, "")
-	reserved := restore.Reserved(stored, gateways)
-	for name, addresses := range reserved {
-		for _, claim := range r.cache.snapshot(name).Claims {
-			delete(addresses, claim.Value)
-		}
-	}
-	var writes []any
-	same := func(a, b routing.LostAddress) bool { return a.Listed == b.Listed && a.Removed.Equal(b.Removed) }
-	for _, old := range stored {
-		if len(reserved[old.Service]) == 0 {
-			writes = append(writes, records.Removal(service.KindLostAddresses, old.Service))
-		} else if maps.EqualFunc(old.Addresses, reserved[old.Service], same) {
-			delete(reserved, old.Service)
-		}
-	}
-	for name, addresses := range reserved {
-		if len(addresses) > 0 && records.Key(service.KindLostAddresses, name).Validate() == nil {
-			writes = append(writes, records.Replacement(service.KindLostAddresses, name, service.LostAddresses{Service: name, Addresses: addresses}))
-		}
-	}
-	if err == nil {
-		err = r.writer.commit(ctx, writes[:min(len(writes), maxBatchSize)]...) // the rest follows at the next check
-	}
-	r.warn(ctx, err, "cannot record the host names and ports that a restore has removed")
-}
-
-// recordLatestTable maintains [service.LostPeriod.LatestTable], whose current value is stored.
-func (r *recovery) recordLatestTable(ctx context.Context, stored view.Version, gateways []routing.GatewayState) {
-	latest := stored
-	for _, g := range gateways {
-		if n := len(g.Losses.Tables); n > 0 && (latest.IsZero() || g.Losses.Tables[n-1].Compare(latest) == view.Newer) {
-			latest = g.Losses.Tables[n-1]
-		}
-	}
-	if latest == stored {
-		return
-	}
-	restore, version, _, err := records.Get(ctx, r.leadership.Reader(), service.KindRestore, service.RestoreName)
-	if restore.LatestTable = latest; err == nil {
-		err = r.writer.commit(ctx, put(service.KindRestore, service.RestoreName, version, restore))
-	}
-	r.warn(ctx, ignoreError(records.IgnoreCorrupt(err), saga.ErrStale), "cannot record the last route table before the restore")
-}
-
-// reassignmentAlerts returns an alert for each address that a restore has taken from one service or route, and that another has.
-func (r *recovery) reassignmentAlerts() (out alert.List) {
-	seen := map[[2]string]bool{}
-	for _, a := range r.cache.lastRestore().Reported(r.gateways.States()) {
-		if key := [2]string{a.Address, a.Successor}; a.Successor != "" && !seen[key] {
-			seen[key] = true
-			out.Add(ReasonAddressReassigned, "The restore took {address} from {previous}. If {successor} matches any of its requests, it gets them. "+
-				"If that is not intended, add it to {previous} again. If that is refused, first remove it from {successor}.",
-				a.Address, strings.Replace(a.Service, ".", "/", 1), strings.Replace(a.Successor, ".", "/", 1))
-		}
-	}
-	return out
-}
-
-// forgetDeletedRules removes the records of routes that were deleted long ago.
-func (r *recovery) forgetDeletedRules(ctx context.Context) {
-	if writes := r.cache.expiredRuleSets(); len(writes) > 0 {
-		r.warn(ctx, ignoreError(r.writer.commit(ctx, writes...), saga.ErrStale), "cannot remove the records of deleted routes")
-	}
 }
 
 // lostStopMargin allows for a lost revision's stop time, which is unknown, being longer than its successor's.
@@ -334,6 +229,9 @@ func (c *Controller) AssignmentOf(i fleet.Instance) (a service.Assignment, ok bo
 
 // unreportedHostAdvice returns advice about a host that has not reported since a store restore.
 func unreportedHostAdvice(host string) string {
+	if host == unknownHost {
+		return "a host that joined after the backup may run an instance; shut down any that is unreachable, and run `fairlead cluster confirm`"
+	}
 	return fmt.Sprintf("host %s has not reported since the store was restored and may run an instance; "+
 		"reconnect it, or shut it down and run `fairlead cluster hosts retire %[1]s`. "+
 		"A volume that was added to it after the backup then starts without its data on another host", host)
@@ -343,7 +241,7 @@ func unreportedHostAdvice(host string) string {
 // lose contact with them or the leader changes, and an operator can retire them.
 func (r *recovery) recordHosts(ctx context.Context, names []string) {
 	for _, name := range names {
-		if !r.cache.hostRecord(name).Exists() {
+		if name != unknownHost && !r.cache.hostRecord(name).Exists() {
 			err := r.writer.commit(ctx, put(service.KindHost, name, 0, fleet.Host{Name: name, Joined: time.Now()}))
 			r.warn(ctx, ignoreError(err, saga.ErrStale), "cannot record a host that joined after the backup", "host", name)
 		}

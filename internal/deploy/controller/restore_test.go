@@ -3,7 +3,6 @@ package controller_test
 import (
 	"context"
 	"fmt"
-	"net/netip"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -18,12 +17,15 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
 	hostsource "github.com/fairlead-platform/fairlead/internal/discovery/source/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewwatch"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -462,62 +464,6 @@ func TestRestore_RecreatedService(t *testing.T) {
 	}
 }
 
-func TestRestore_NewGatewayRefusesWhatALostRouteProtects(t *testing.T) {
-	t.Run("new route", func(t *testing.T) { testLostProtection(t, false, false) })
-	t.Run("existing route", func(t *testing.T) { testLostProtection(t, true, false) })
-	t.Run("new route, replaced by a scoped user", func(t *testing.T) { testLostProtection(t, false, true) })
-	t.Run("existing route, replaced by a scoped user", func(t *testing.T) { testLostProtection(t, true, true) })
-}
-
-func testLostProtection(t *testing.T, existed, replaced bool) {
-	withVolumes(t, func(r *volumeFixture) {
-		const name = "httproute.shop"
-		key := store.Key{Kind: rules.Kind.Name, Name: name}
-		route := rules.Set{Name: name, Listeners: []rules.Listener{rules.HTTP}, Rules: []rules.Rule{{
-			Matches: []rules.Match{{}}, Backends: []rules.Backend{{Service: "hello", Weight: 1}},
-			Protection: &rules.Protection{AllowFrom: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}},
-		}}}
-		expect := func(when, want string, alert bool) {
-			time.Sleep(10 * time.Second)
-			got, _ := r.gateways.Gateway("g1").Table().Route(name)
-			if got.Rules != want || r.leader.hasAlert(controller.ReasonOrphanedService, "route", "httproute/shop") != alert {
-				r.t.Errorf("%s, the gateway has the rules %q, want %q; alerts: %v", when, got.Rules, want, r.leader.Alerts())
-			}
-		}
-		apply := func(set rules.Set) {
-			stored, _ := r.store.Get(r.t.Context(), key)
-			r.put(key, stored.Version, set)
-		}
-		open := route
-		if open.Rules = []rules.Rule{{Matches: route.Rules[0].Matches, Backends: route.Rules[0].Backends}}; existed {
-			apply(open)
-		}
-		r.saveBackup()
-		r.deploy("hello", "one")
-		apply(route)
-		r.awaitServing(time.Minute, "hello", "hello-00001")
-		if r.loadBackup(); replaced {
-			r.gateways.Gateway("g1").Stop()
-			r.elect()
-			apply(open)
-			r.gateways.Gateway("g1").Start()
-			time.Sleep(time.Minute)
-		} else {
-			r.elect()
-		}
-		r.deploy("hello", "two")
-		expect("after the restore", rules.Encode(&route), true)
-		r.gateways.Gateway("g1").Stop()
-		r.gateways.Gateway("g1").LoseDisk()
-		r.gateways.Gateway("g1").Start()
-		r.elect()
-		expect("without its cache", rules.DenyProtected(rules.Encode(&route)), true)
-		route.Written = time.Now().UnixNano()
-		apply(route)
-		expect("once the route is applied", rules.Encode(&route), false)
-	})
-}
-
 func TestRestore_DuringAReleaseCommand(t *testing.T) {
 	for name, tc := range map[string]struct {
 		delay   time.Duration // until the restore
@@ -611,7 +557,7 @@ func TestRestore_ExclusiveRevisionWaitsAlthoughNoPeerRevealsIt(t *testing.T) {
 			r.gateways.Gateway("g1").Stop()
 			r.gateways.Gateway("g1").LoseDisk()
 			r.gateways.Gateway("g1").Start()
-			if _, err := leader.PrepareRestore(r.t.Context(), r.store, r.store); err != nil {
+			if _, _, err := leader.PrepareRestore(r.t.Context(), r.store, r.store); err != nil {
 				r.t.Fatal(err)
 			}
 			defer r.forbidOverlap(1)()
@@ -689,4 +635,36 @@ func TestRestore_ReusedSlotIDStartsOnItsOwnHost(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Nothing that survived knows host b, which runs the service and cannot be reached.
+func TestRestore_ExclusiveRevisionWaitsForConfirmation(t *testing.T) {
+	withVolumes(t, func(r *volumeFixture) {
+		r.write("hello", func(d *service.Desired) {
+			d.Template.Command, d.Template.Handover = []string{"one"}, service.HandoverExclusive
+		})
+		r.awaitServing(time.Minute, "hello", "hello-00001")
+		r.saveBackup()
+		if err := r.leader.DrainHost(r.t.Context(), "a", true); err != nil {
+			r.t.Fatal(err)
+		}
+		r.deploy("hello", "two")
+		r.awaitServing(time.Minute, "hello", "hello-00002")
+		time.Sleep(time.Minute)
+		r.loadBackup()
+		hold := store.Key{Kind: policy.KindHold.Name, Name: apikind.Singleton}
+		r.put(hold, 0, policy.Hold{Exclusive: true})
+		var forget records.Tx
+		forget.Add(records.Removal(service.KindHost, "b"))
+		if err := forget.Commit(r.t.Context(), r.store); err != nil {
+			r.t.Fatal(err)
+		}
+		r.elect("b")
+		time.Sleep(10 * time.Minute)
+		r.expect("hello@b")
+
+		stored, _ := r.store.Get(r.t.Context(), hold)
+		r.put(hold, stored.Version, policy.Hold{})
+		r.within(time.Minute, "the restored revision runs", func() bool { return r.liveCount("hello-00001") == 1 })
+	})
 }

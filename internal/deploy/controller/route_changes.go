@@ -49,7 +49,7 @@ func (r *staleRoutes) addRecord(k store.Key) {
 	switch k.Kind {
 	case policy.KindExposure.Name, policy.Kind.Name, policy.KindSources.Name:
 		r.add(k.Name)
-	case authz.KindMode.Name:
+	case authz.KindMode.Name, policy.KindHold.Name:
 		r.addAll()
 	}
 }

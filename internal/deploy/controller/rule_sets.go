@@ -2,11 +2,13 @@ package controller
 
 import (
 	"cmp"
+	"context"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
@@ -21,7 +23,6 @@ type ruleSets struct {
 	attached  map[string]map[string]*rules.Set // by service and set
 	published map[string]string                // view.Attributes.Rules, by service; filled on demand
 	sticky    map[string][]string              // by set, the back ends of its rules with session affinity, if any
-	lost      map[string]bool                  // the sets that stand for a route that a restore has lost
 	deletedAt map[string]time.Time             // for the empty sets that stand for a deleted route
 	// These tell which built-in names the public listeners may protect; see rules.Guards.
 	public   map[string]*rules.Set      // by name
@@ -35,7 +36,7 @@ func newRuleSets() *ruleSets {
 	return &ruleSets{
 		entries: map[string]routing.Route{}, parents: map[string][]string{}, attached: map[string]map[string]*rules.Set{},
 		published: map[string]string{}, public: map[string]*rules.Set{}, backends: map[string]map[string]bool{},
-		closed: map[string]*rules.Set{}, sticky: map[string][]string{}, lost: map[string]bool{}, deletedAt: map[string]time.Time{},
+		closed: map[string]*rules.Set{}, sticky: map[string][]string{}, deletedAt: map[string]time.Time{},
 	}
 }
 
@@ -72,16 +73,16 @@ func invalidEntry(d store.Document, encoded, cause string) routing.Route {
 	return routing.Route{Service: d.Name, Sequence: d.Version, Rules: strings.Replace(encoded, "{", `{"`+cause+`":true,`, 1)}
 }
 
-// lostRuleSets returns the names of the sets that have [rules.Set.Lost].
-func (sc *storeCache) lostRuleSets() []string {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	return slices.Collect(maps.Keys(sc.rules.lost))
-}
-
 // deletedRulesRetention is how long a gateway can be absent and still learn that a route was deleted, and not
 // lost in a restore.
 const deletedRulesRetention = 30 * 24 * time.Hour
+
+// forgetDeletedRules removes the records of routes that were deleted long ago.
+func (m *membership) forgetDeletedRules(ctx context.Context) {
+	if writes := m.cache.expiredRuleSets(); len(writes) > 0 {
+		m.warn(ctx, ignoreError(m.writer.commit(ctx, writes...), saga.ErrStale), "cannot remove the records of deleted routes")
+	}
+}
 
 // expiredRuleSets returns the deletions of up to maxBatchSize empty sets that are older than [deletedRulesRetention].
 func (sc *storeCache) expiredRuleSets() (writes []any) {
@@ -117,7 +118,7 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 		rs.deletedAt[s.Name] = time.Unix(0, s.Created)
 	}
 	if s.Lost != "" { // the gateways that have the route keep it, and the others refuse what it protects
-		rs.entries[s.Name], rs.lost[s.Name] = invalidEntry(d, s.Lost, rules.LostMarker), true
+		rs.entries[s.Name] = invalidEntry(d, s.Lost, rules.LostMarker)
 		stale.gateways.add(s.Name)
 	} else if forGateways := s; len(s.Listeners) > 0 || len(s.Rules) == 0 { // an empty set replaces an orphan
 		forGateways.Services = nil
@@ -181,7 +182,6 @@ func (rs *ruleSets) remove(name string, stale *staleRoutes) {
 	}
 	delete(rs.public, name)
 	delete(rs.sticky, name)
-	delete(rs.lost, name)
 	delete(rs.deletedAt, name)
 	delete(rs.entries, name)
 	delete(rs.parents, name)

@@ -153,7 +153,8 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 			affinity = append(affinity, change.Name)
 		}
 		routes = routes || change.Kind == service.KindRoutes.Name || change.Kind == policy.KindExposure.Name ||
-			change.Kind == policy.Kind.Name || change.Kind == policy.KindSources.Name || change.Kind == authz.KindMode.Name
+			change.Kind == policy.Kind.Name || change.Kind == policy.KindSources.Name || change.Kind == authz.KindMode.Name ||
+			change.Kind == policy.KindHold.Name
 		gateways = gateways || change.Kind == service.KindGateway.Name
 		_, revoked := revokedHost(change.Key)
 		before := sc.hosts[change.Name].Value
@@ -165,7 +166,7 @@ func (sc *storeCache) apply(commit store.Commit) (routes, gateways, hosts bool) 
 			u.addDocument(change.Document)
 		}
 		after := sc.hosts[change.Name].Value
-		hosts = hosts || revoked || before.Retired != after.Retired || before.Draining != after.Draining
+		hosts = hosts || revoked || change.Kind == policy.KindHold.Name || before.Retired != after.Retired || before.Draining != after.Draining
 	}
 	sc.sequence = commit.Sequence
 	if hosts { // a host may have been retired or revoked

@@ -197,7 +197,7 @@ func (t *teardownSaga) removeTombstone(ctx context.Context, r *saga.Run) error {
 		}
 		r.Stage(deleteDoc(service.KindDesired, t.op.service, s.Desired.Version), release)
 	}
-	r.Stage(records.Removal(service.KindLostAddresses, t.op.service))
+	r.Stage(records.Removal(service.KindReservation, t.op.service))
 	for _, c := range s.Claims {
 		r.Stage(deleteDoc(service.KindHostName, c.Value, c.Version))
 	}

@@ -128,19 +128,19 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 	// The holder is not named, because it may be outside the caller's scope.
 	taken := errcode.New(errcode.Invalid, "choose another port", "invalid exposure.tcpPort: another service has port %s", port).
 		WithReason("TCPPortTaken")
-	lost, err := w.State.LostAddresses(ctx)
+	reservations, err := w.State.Reservations(ctx)
 	if err != nil {
 		return err
 	}
-	for name, reserved := range lost {
-		if name == e.Service || e.TCPPort == oldPort || reserved[":"+port].Address == "" {
+	for _, r := range reservations {
+		if _, reserved := r.Addresses[":"+port]; !reserved || r.Holder == e.Service || e.TCPPort == oldPort {
 			continue
 		}
-		if w.State.GatewayWithOrphanedRoute(name) != "" {
+		if w.State.GatewayWithOrphanedRoute(r.Holder) != "" {
 			return taken
 		} else if by.Tenant != "" { // an unscoped user may take a port that is merely reserved
 			return errcode.New(errcode.Invalid, "ask an administrator to add it",
-				"invalid exposure.tcpPort: another service had port %s before the store was restored", port).WithReason("TCPPortTaken")
+				"invalid exposure.tcpPort: port %s is reserved for another service", port).WithReason("TCPPortTaken")
 		}
 	}
 	holder, version, _, err := records.Get(ctx, w.Store, policy.KindTCPPort, port)
@@ -151,7 +151,7 @@ func (w *Writer) claimTCPPort(ctx context.Context, tx *records.Tx, e policy.Expo
 		}
 	}
 	if by.Tenant != "" && e.TCPPort != oldPort {
-		if err := w.State.CheckNoRecentRestore(ctx, "TCP port "+port); err != nil {
+		if err := w.State.CheckNewAddress(ctx, "TCP port "+port); err != nil {
 			return err
 		}
 	}

@@ -25,6 +25,7 @@ const (
 	ReasonNotExposed       alert.Reason = "NotExposed"
 	ReasonTCP              alert.Reason = "TCPService"
 	ReasonPool             alert.Reason = "WorkerPool"
+	ReasonHeld             alert.Reason = "AwaitingConfirmation"
 	ReasonCorrupt          alert.Reason = "AccessRecordCorrupt"
 )
 
@@ -40,6 +41,8 @@ type Access struct {
 	Exposed    bool
 	// Opening is set while the service is cluster-local only because the deploy that makes it public is unfinished.
 	Opening bool
+	// Held is set while the region's [policy.Hold] closes a public service. See [Access.InEffect].
+	Held bool
 	// HasOtherSources is set if the service lists a source that Fairlead does not deploy.
 	HasOtherSources bool
 	// TCP is the gateways' port for the service, and ServicePort the one at which workloads call it. Both may be zero.
@@ -100,6 +103,20 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 	default:
 		a.Visibility, a.Reason = routing.Public, ReasonPublic
 	}
+	a.Held = ix.hold.Closes(s.Service) && a.IsPublic()
+	return a
+}
+
+// IsPublic reports whether the service is meant to be served on the gateways' public listeners, or on a public TCP port.
+func (a Access) IsPublic() bool {
+	return a.Visibility == routing.Public || a.TCP.Number != 0 && !a.TCP.Internal
+}
+
+// InEffect returns the access that gateways give now, which is cluster-local while a is held.
+func (a Access) InEffect() Access {
+	if a.Held {
+		a.Visibility, a.TCP.Internal = max(a.Visibility, routing.Internal), a.TCP.Number != 0
+	}
 	return a
 }
 
@@ -136,6 +153,9 @@ func (a Access) PublicNames() []string {
 // Summary says in a few words who can reach the service.
 func (a Access) Summary() string {
 	text := a.gatewaySummary()
+	if a.Held {
+		text += ", once `fairlead cluster confirm` has opened it"
+	}
 	if a.Opening {
 		text += ", until this release makes it public"
 	}
@@ -166,6 +186,10 @@ func (a Access) gatewaySummary() string {
 // Condition describes the decision for operators. The details "visibility" and "summary" are always set.
 func (a Access) Condition() alert.Alert {
 	c := alert.Alert{Reason: a.Reason, Details: map[string]string{"visibility": a.Visibility.String(), "summary": a.Summary()}}
+	if a.Held {
+		c.Reason, c.Details["visibility"] = ReasonHeld, a.InEffect().Visibility.String()
+		return c.Append("Not served publicly since the restore: " + policy.HoldHint + ".")
+	}
 	if a.Reason == ReasonTCP {
 		return a.describeTCP(c)
 	}

@@ -55,6 +55,7 @@ type Index struct {
 	policies  map[string]record[policy.Policy]
 	sources   map[string]record[policy.Sources]
 	mode      authz.Mode
+	hold      policy.Hold
 }
 
 // NewIndex returns an empty index.
@@ -64,7 +65,7 @@ func NewIndex() *Index {
 	}
 }
 
-// Put adds a store record. It ignores kinds other than exposures, policies, sources and the default access.
+// Put adds a store record. It ignores kinds other than exposures, policies, sources, the hold and the default access.
 func (ix *Index) Put(kind, name string, version uint64, body []byte) {
 	switch kind {
 	case policy.KindExposure.Name:
@@ -75,6 +76,8 @@ func (ix *Index) Put(kind, name string, version uint64, body []byte) {
 		ix.sources[name] = decode(policy.KindSources, version, body)
 	case authz.KindMode.Name:
 		ix.mode = authz.DecodeMode(body)
+	case policy.KindHold.Name:
+		ix.hold, _ = policy.KindHold.Decode(body)
 	}
 }
 
@@ -89,8 +92,13 @@ func (ix *Index) Delete(kind, name string) {
 		delete(ix.sources, name)
 	case authz.KindMode.Name:
 		ix.mode = authz.Allow
+	case policy.KindHold.Name:
+		ix.hold = policy.Hold{}
 	}
 }
+
+// Hold returns the region's hold.
+func (ix *Index) Hold() policy.Hold { return ix.hold }
 
 // Exposure returns a service's exposure. The value of a corrupt record is zero.
 func (ix *Index) Exposure(name string) service.Doc[policy.Exposure] { return ix.exposures[name].Doc }
@@ -119,7 +127,7 @@ func (ix *Index) Labels(s *service.Snapshot) map[string]string {
 // Route returns the gateways' route for a service, and whether it has one. deployed is the route of its
 // revisions, if routed is set.
 func (ix *Index) Route(s *service.Snapshot, deployed routing.Route, routed bool) (routing.Route, bool) {
-	e, access := ix.exposures[s.Service], ix.Access(s)
+	e, access := ix.exposures[s.Service], ix.Access(s).InEffect()
 	live := routed && !deployed.Deleted
 	if !e.Value.External && !(access.HasOtherSources && e.Exists()) {
 		if live {

@@ -25,20 +25,19 @@ import (
 
 // Intervals, timeouts and limits.
 const (
-	progressInterval   = 100 * time.Millisecond // between checks of a run's tasks
-	hostInterval       = time.Second            // between checks of a run's hosts
-	reassignInterval   = time.Minute            // between repetitions of a slot's assignment
-	clockInterval      = 10 * time.Second       // between checks of a schedule, in case the clock jumps
-	commandTimeout     = 15 * time.Second       // for a host to accept an assign or stop command
-	prepareTimeout     = 30 * time.Minute       // for a host to download a program or an image
-	leaseWait          = 20 * time.Second       // for a task, before a worker must ask again
-	resultTimeout      = 10 * time.Second       // for hosts to give a new leader the results that waited for it
-	lostJobAlertPeriod = 24 * time.Hour         // after a restore
-	orphanAlertPeriod  = time.Hour              // after the last sign of a run that the restored store lacks
-	initialBackoff     = time.Second
-	maxBackoff         = 30 * time.Second
-	maxListedTasks     = 100
-	maxBatchSize       = 100 // deletions per commit
+	progressInterval  = 100 * time.Millisecond // between checks of a run's tasks
+	hostInterval      = time.Second            // between checks of a run's hosts
+	reassignInterval  = time.Minute            // between repetitions of a slot's assignment
+	clockInterval     = 10 * time.Second       // between checks of a schedule, in case the clock jumps
+	commandTimeout    = 15 * time.Second       // for a host to accept an assign or stop command
+	prepareTimeout    = 30 * time.Minute       // for a host to download a program or an image
+	leaseWait         = 20 * time.Second       // for a task, before a worker must ask again
+	resultTimeout     = 10 * time.Second       // for hosts to give a new leader the results that waited for it
+	orphanAlertPeriod = time.Hour              // after the last sign of a run that the restored store lacks
+	initialBackoff    = time.Second
+	maxBackoff        = 30 * time.Second
+	maxListedTasks    = 100
+	maxBatchSize      = 100 // deletions per commit
 )
 
 // Queues stores the tasks of runs. [taskqueue.Manager] implements and documents it. A call that

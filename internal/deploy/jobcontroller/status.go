@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/oklog/ulid/v2"
-
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -194,17 +192,8 @@ func clockAlerts(s *snapshot) (alerts alert.List) {
 	return alerts
 }
 
-// orphanAlerts reports the jobs and runs that the restored store lacks.
+// orphanAlerts reports the runs that the restored store lacks.
 func (t *term) orphanAlerts() (alerts alert.List) {
-	lost := t.index.lostPeriod()
-	if restored, err := ulid.Parse(lost.To); err == nil && time.Since(restored.Timestamp()) < lostJobAlertPeriod {
-		for _, name := range lost.Jobs {
-			if t.index.get(name).job.Version == 0 {
-				alerts.Add("JobLost", "Job {job} was created after the restored backup, so it is not in the store and does not run. "+
-					"If it is needed, deploy it again.", name)
-			}
-		}
-	}
 	for _, value := range t.orphans.Range {
 		if r := value.(orphanedRun); time.Since(r.lastSeen) < orphanAlertPeriod {
 			alerts.Add("OrphanedRun", "Run {run} of job {job} was created after the restored backup, so it is not in the store. Its running "+

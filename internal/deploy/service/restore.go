@@ -1,7 +1,6 @@
 package service
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,7 +10,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // KindRestore and RestoreName are the key of the [LostPeriod] of the latest restore.
@@ -23,12 +21,6 @@ var KindRestore, RestoreName = kind.New[LostPeriod]("restore"), "latest"
 type LostPeriod struct {
 	From string `json:"from"`
 	To   string `json:"to"`
-	// Backup identifies the backup's leader term and last commit.
-	Backup view.Version `json:"backup,omitzero"`
-	// LatestTable is the latest of the [routing.Losses.Tables] that gateways have reported. It outlasts their membership.
-	LatestTable view.Version `json:"latestTable,omitzero"`
-	// Jobs lists the jobs that the replaced store had and the backup lacks.
-	Jobs []string `json:"jobs,omitempty"`
 }
 
 // Created reports whether the revision or run with the given UID was created in the period.
@@ -332,72 +324,10 @@ func (s Restoration) startBlockedByRestore(r Revision, cs *ClusterState) bool {
 	return r.Exclusive() && len(r.In(cs).MissingSlots()) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(cs)) > 0)
 }
 
-// lostRulesPeriod is how long after a restore gateways are believed about the routes that it has lost. A
-// compromised one could otherwise make all others refuse requests at any time.
-const lostRulesPeriod = 24 * time.Hour
-
 // End returns the time of the restore, or zero if there has been none.
 func (p LostPeriod) End() time.Time {
 	if p.To == "" {
 		return time.Time{}
 	}
 	return timeOfULID(p.To)
-}
-
-// AwaitsGateways reports whether gateways may still report routes that the restore has lost.
-func (p LostPeriod) AwaitsGateways() bool { return time.Since(p.End()) <= lostRulesPeriod }
-
-// KindLostAddresses is stored by [LostAddresses.Service].
-var KindLostAddresses = kind.New[LostAddresses]("lost-addresses")
-
-// LostAddresses reserves the addresses that a restore has taken from a service or route. The record covers restarts of the
-// leader, and of the gateways that reported them.
-type LostAddresses struct {
-	// Service is the service or route that had the addresses.
-	Service string `json:"service"`
-	// Addresses is its entry of [LostPeriod.Reserved].
-	Addresses map[string]routing.LostAddress `json:"addresses"`
-}
-
-// credible returns those of the addresses that have not expired, and that neither the backup nor a gateway's table makes outdated.
-func (p LostPeriod) credible(addresses []routing.LostAddress, gateways []routing.GatewayState) []routing.LostAddress {
-	later := []view.Version{p.Backup, p.LatestTable}
-	for _, g := range gateways {
-		later = append(later, g.Losses.Tables...)
-	}
-	return slices.DeleteFunc(addresses, func(a routing.LostAddress) bool {
-		return a.Expired(time.Now()) || slices.ContainsFunc(later, a.OutdatedBy)
-	})
-}
-
-// Reported returns the credible lost addresses of all gateways.
-func (p LostPeriod) Reported(gateways []routing.GatewayState) (all []routing.LostAddress) {
-	for _, g := range gateways {
-		all = append(all, g.Losses.Addresses...)
-	}
-	return p.credible(all, gateways)
-}
-
-// Reserved merges the stored and the reported addresses that are credible, by service and address. None has a successor, and
-// one that is still served counts as removed now. A report advances that time only by more than an hour, to save writes.
-func (p LostPeriod) Reserved(stored []LostAddresses, gateways []routing.GatewayState) map[string]map[string]routing.LostAddress {
-	var all []routing.LostAddress
-	for _, lost := range stored {
-		all = slices.AppendSeq(all, maps.Values(lost.Addresses))
-	}
-	byService := map[string]map[string]routing.LostAddress{}
-	for _, a := range append(p.credible(all, gateways), p.Reported(gateways)...) {
-		if byService[a.Service] == nil {
-			byService[a.Service] = map[string]routing.LostAddress{}
-		}
-		merged, found := byService[a.Service][a.Address]
-		if !found || a.Listed.Compare(merged.Listed) == view.Newer {
-			merged = routing.LostAddress{Service: a.Service, Address: a.Address, Backends: a.Backends, Listed: a.Listed, Removed: merged.Removed}
-		}
-		if removed := cmp.Or(a.Removed, time.Now()); removed.Sub(merged.Removed) > time.Hour {
-			merged.Removed = removed
-		}
-		byService[a.Service][a.Address] = merged
-	}
-	return byService
 }

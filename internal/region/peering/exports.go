@@ -52,11 +52,11 @@ func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.ExportSpec])
 			continue
 		}
 		// The write makes a concurrent removal of the peer start again, so that it ends this export too.
-		p, version, found, err := records.Get(ctx, m.cfg.Store, kindPeer, region)
+		p, version, found, err := records.Get(ctx, m.cfg.Store, KindPeer, region)
 		if err != nil || !found {
 			return cmp.Or(err, errNoPeer(region))
 		}
-		records.Put(&tx, kindPeer, region, version, p)
+		records.Put(&tx, KindPeer, region, version, p)
 	}
 	t.leader.Tables().OnCommit(ctx, t.reload)
 	return cmp.Or(t.checkExportable(ctx, &tx, c.Name, c.Exists), tx.Commit(ctx, m.cfg.Store))

@@ -111,7 +111,7 @@ func (m *Manager) Lead(l *leader.Term) {
 	})
 }
 
-var configKinds = []kind.Any{kindPeer, KindExport, kindReplica}
+var configKinds = []kind.Any{KindPeer, KindExport, kindReplica}
 
 func (m *Manager) leading() (*term, error) {
 	if m.cfg.Region == "" {
@@ -185,7 +185,7 @@ func (t *term) reloadLocked() {
 		next.replicas = replicaAddresses(s, t.cfg.Address)
 	}
 	var added []*link
-	for region, rec := range table.Map(s, kindPeer) {
+	for region, rec := range table.Map(s, KindPeer) {
 		p := &peer{Row: rec}
 		if before := old.peers[region]; before != nil && before.Value.TokenID == rec.Value.TokenID {
 			p.link = before.link

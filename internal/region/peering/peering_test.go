@@ -193,7 +193,7 @@ func TestRemove_RevokesAtOnce(t *testing.T) {
 		advance(time.Minute)
 		docs, _, _ := eu.store.List(t.Context(), store.Query{})
 		for _, d := range docs {
-			if strings.HasPrefix(d.Kind, kindPeer.Name) || d.Kind == KindExport.Name {
+			if strings.HasPrefix(d.Kind, KindPeer.Name) || d.Kind == KindExport.Name {
 				t.Errorf("%s is still stored", d.Key)
 			}
 		}

@@ -121,7 +121,7 @@ func (t *term) readdress(ctx context.Context, r *pb.AddPeerRequest) (result stri
 		if result = resultUnchanged; len(r.Addresses) > 0 && !slices.Equal(r.Addresses, p.Value.Addresses) {
 			rec := p.Value
 			rec.Addresses, result = r.Addresses, resultUpdated
-			records.Put(tx, kindPeer, r.Name, p.Version, rec)
+			records.Put(tx, KindPeer, r.Name, p.Version, rec)
 		}
 		return nil
 	})
@@ -197,9 +197,9 @@ func (t *term) stageNewPeer(c *config, tx *records.Tx, rec peerRecord, id *pb.Pe
 	if err != nil {
 		return err
 	}
-	records.Put(tx, kindPeer, id.GetRegion(), 0, rec)
+	records.Put(tx, KindPeer, id.GetRegion(), 0, rec)
 	first := replica{summary: &pb.PeerSummary{Identity: id, AdmitPercent: 100}}
-	records.Overwrite(tx, kindState, id.GetRegion(), first.record())
+	records.Overwrite(tx, KindState, id.GetRegion(), first.record())
 	t.deleteTokens(tx, id.GetRegion())
 	return t.checkNewPeer(c, own, id.GetRegion(), id.GetTrustDomain())
 }
@@ -218,8 +218,8 @@ func (m *Manager) RemovePeer(ctx context.Context, req *pb.RemovePeerRequest) (*p
 			return errNoPeer(region)
 		}
 		tx.Essential = true // a revocation must work on a full disk
-		tx.Delete(kindPeer, region, p.Version)
-		tx.Add(records.Removal(kindState, region))
+		tx.Delete(KindPeer, region, p.Version)
+		tx.Add(records.Removal(KindState, region))
 		records.Put(tx, KindRemoval, rand.Text(), 0, region)
 		out.UnexportedServices = c.exportedTo(region)
 		for _, name := range out.UnexportedServices {
@@ -232,9 +232,9 @@ func (m *Manager) RemovePeer(ctx context.Context, req *pb.RemovePeerRequest) (*p
 				tx.Delete(KindExport, name, e.Version)
 			}
 		}
-		views, _, err := t.cfg.Store.List(ctx, store.Query{Kind: kindView.Name, Prefix: region + "/"})
+		views, _, err := t.cfg.Store.List(ctx, store.Query{Kind: KindView.Name, Prefix: region + "/"})
 		for _, d := range views {
-			tx.Add(records.Removal(kindView, d.Name))
+			tx.Add(records.Removal(KindView, d.Name))
 		}
 		t.deleteTokens(tx, region)
 		return err

@@ -91,7 +91,7 @@ func decodeView(region string, body []byte) (*view.Service, error) {
 // loadLink restores a peer's replica. It skips corrupt records, because they must not prevent start-up.
 func (t *term) loadLink(s *table.Snapshot, region string, p peerRecord) *link {
 	// The link modifies its records, so they are decoded anew. Only a corrupt one is an error.
-	rec, _, _, err := records.Get(t.ctx, s, kindState, region)
+	rec, _, _, err := records.Get(t.ctx, s, KindState, region)
 	var summary pb.PeerSummary
 	var declarations pb.PeerDeclarationSet
 	if err := errors.Join(err, proto.Unmarshal(rec.Summary, &summary), proto.Unmarshal(rec.Declarations, &declarations)); err != nil {
@@ -106,7 +106,7 @@ func (t *term) loadLink(s *table.Snapshot, region string, p peerRecord) *link {
 	if rec.Declarations != nil {
 		r.Declarations = nonNil(declarations.Values)
 	}
-	docs, _, _ := s.List(t.ctx, store.Query{Kind: kindView.Name, Prefix: region + "/"})
+	docs, _, _ := s.List(t.ctx, store.Query{Kind: KindView.Name, Prefix: region + "/"})
 	for _, d := range docs {
 		v, err := decodeView(region, d.Body)
 		if err != nil {
@@ -159,16 +159,16 @@ func (t *term) save(ctx context.Context, final bool) error {
 			continue
 		}
 		var tx records.Tx
-		tx.RequireVersion(kindPeer, region, p.Version) // the state must not outlive the peer
-		records.Overwrite(&tx, kindState, region, r.record())
+		tx.RequireVersion(KindPeer, region, p.Version) // the state must not outlive the peer
+		records.Overwrite(&tx, KindState, region, r.record())
 		for name, s := range r.Services {
 			if s.View != p.saved.Services[name].View {
-				records.Overwrite(&tx, kindView, region+"/"+name, encodeView(s.View))
+				records.Overwrite(&tx, KindView, region+"/"+name, encodeView(s.View))
 			}
 		}
 		for name := range p.saved.Services {
 			if _, ok := r.Services[name]; !ok {
-				tx.Add(records.Removal(kindView, region+"/"+name))
+				tx.Add(records.Removal(KindView, region+"/"+name))
 			}
 		}
 		if _, err := t.leader.Apply(ctx, tx.Transaction); err != nil {

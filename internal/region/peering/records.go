@@ -19,12 +19,15 @@ import (
 // Kinds of stored records. A corrupt peer or export has the zero value, so it grants nothing and can
 // still be deleted.
 var (
-	kindPeer    = kind.New[peerRecord]("peer")               // by region
-	kindState   = kind.New[stateRecord]("peer-state")        // by region
-	kindView    = kind.New[viewRecord]("peer-view")          // by REGION/SERVICE
-	kindToken   = kind.New[tokenRecord]("peer-token")        // by ID
+	KindPeer    = kind.New[peerRecord]("peer")               // by region
+	KindState   = kind.New[stateRecord]("peer-state")        // by region
+	KindView    = kind.New[viewRecord]("peer-view")          // by REGION/SERVICE
+	KindToken   = kind.New[tokenRecord]("peer-token")        // by ID
 	kindReplica = kind.New[replicaRecord]("replica-address") // by address
 )
+
+// KindRemoval has a record with a random name for each removal of a peer. Its value is the region.
+var KindRemoval = kind.New[string]("removed-peer")
 
 // peerRecord is the part of a peer that only operators change.
 type peerRecord struct {

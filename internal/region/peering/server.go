@@ -113,7 +113,7 @@ func (h handler) RedeemPeerToken(ctx context.Context, req *pb.RedeemPeerTokenReq
 		rec := peerRecord{id.GetTrustDomain(), req.GetTokenId(), hashSecret(req.GetSecret()), req.GetAddressOverride()}
 		if p := c.peers[id.GetRegion()]; p != nil && p.Value.TokenID == rec.TokenID {
 			if len(rec.Addresses) > 0 { // a repeated request may correct them
-				records.Put(tx, kindPeer, id.GetRegion(), p.Version, rec)
+				records.Put(tx, KindPeer, id.GetRegion(), p.Version, rec)
 			}
 			return nil
 		}
@@ -145,7 +145,7 @@ func (t *term) checkToken(ctx context.Context, req *pb.RedeemPeerTokenRequest, f
 	if identity.CheckName(req.GetTokenId()) != nil {
 		return invalid
 	}
-	rec, _, found, err := records.Get(ctx, t.cfg.Store, kindToken, req.GetTokenId())
+	rec, _, found, err := records.Get(ctx, t.cfg.Store, KindToken, req.GetTokenId())
 	switch {
 	case err != nil:
 		return errcode.New(errcode.Unavailable, "", "cannot read the token")

@@ -96,7 +96,7 @@ func (m *Manager) CreatePeerToken(ctx context.Context, req *pb.CreatePeerTokenRe
 		if !tok.Override {
 			tok.Addresses = t.ownIdentity(own).GetAddresses()
 		}
-		records.Put(tx, kindToken, tok.ID, 0, tokenRecord{Region: region, SecretHash: hashSecret(tok.Secret), ExpiresAt: expiresAt})
+		records.Put(tx, KindToken, tok.ID, 0, tokenRecord{Region: region, SecretHash: hashSecret(tok.Secret), ExpiresAt: expiresAt})
 		t.deleteTokens(tx, "")
 		return t.checkNewRegion(c, region)
 	})
@@ -108,9 +108,9 @@ func (m *Manager) CreatePeerToken(ctx context.Context, req *pb.CreatePeerTokenRe
 
 // deleteTokens stages the deletion of the expired tokens, and of all tokens for region.
 func (t *term) deleteTokens(tx *records.Tx, region string) {
-	for r := range table.All(t.leader.Snapshot(), kindToken, "") {
+	for r := range table.All(t.leader.Snapshot(), KindToken, "") {
 		if r.Value.Region == region || time.Now().After(r.Value.ExpiresAt) {
-			tx.Delete(kindToken, r.Name, r.Version)
+			tx.Delete(KindToken, r.Name, r.Version)
 		}
 	}
 }

@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -19,7 +17,6 @@ import (
 //   - A new incarnation must send a full table over an authenticated stream.
 //   - Only a tombstone removes a route. A route that is merely absent is served as an "orphan".
 //     The store that issued a route may just omit it if it holds rules or is dispatched from a view.
-//   - Rules with protection also become an orphan if a restore of the store removes or changes that protection.
 //   - If a route is invalid, the service's previous route is served. Other routes still apply.
 //   - An old route that is still served loses any host name or TCP port that another service claims.
 type TableCache struct {
@@ -28,7 +25,6 @@ type TableCache struct {
 	rejected map[string]string       // validation error, by service
 	orphaned map[string]view.Version // last table version that listed each orphan
 	marks    viewdiff.HighestEpochs  // highest epoch and version accepted per incarnation
-	losses   Losses
 }
 
 var emptyCache TableCache
@@ -54,21 +50,8 @@ func (c *TableCache) EpochOf(incarnation string) view.Epoch {
 	return view.Epoch{}
 }
 
-// Orphaned returns, sorted, the services still served although the received table omits them or their protection.
+// Orphaned returns, sorted, the services still served although the received table omits them.
 func (c *TableCache) Orphaned() []string { return slices.Sorted(maps.Keys(c.orEmpty().orphaned)) }
-
-// Denials returns the result of [rules.DenyProtected] for each orphan that has rules.
-func (c *TableCache) Denials() (byName map[string]string) {
-	for _, name := range c.Orphaned() {
-		if r, _ := c.serving.Route(name); r.Rules != "" {
-			if byName == nil {
-				byName = map[string]string{}
-			}
-			byName[name] = rules.DenyProtected(r.Rules)
-		}
-	}
-	return byName
-}
 
 // DropOrphan returns a cache without a service's route, if that is an orphan from the given incarnation.
 // Otherwise it returns c.
@@ -79,8 +62,7 @@ func (c *TableCache) DropOrphan(service, incarnation string) *TableCache {
 	s := newServingBuilder(c)
 	s.drop(service)
 	delete(s.orphaned, service)
-	kept := slices.DeleteFunc(slices.Clone(c.losses.Addresses), func(a LostAddress) bool { return a.Service == service })
-	return s.cache(c.received, c.marks, Losses{kept, c.losses.Tables})
+	return s.cache(c.received, c.marks)
 }
 
 // ReasonOrphaned starts the message for a route that is still served although the table omits it.
@@ -95,11 +77,7 @@ func (c *TableCache) NackReasons() map[string]string {
 	out := make(map[string]string, len(c.rejected)+len(c.orphaned))
 	maps.Copy(out, c.rejected)
 	for s, v := range c.orphaned {
-		cause := "absent without a tombstone"
-		if c.received.entry(s) != nil {
-			cause = "a restore has undone its protection"
-		}
-		out[s] = fmt.Sprintf("%s%s; still served as of %s", ReasonOrphaned, cause, v)
+		out[s] = fmt.Sprintf("%sabsent without a tombstone; still served as of %s", ReasonOrphaned, v)
 	}
 	return out
 }
@@ -110,8 +88,6 @@ type ApplyOptions struct {
 	Authenticated bool
 	// Validate, if set, returns an error for a route that cannot be served. Deletions skip it.
 	Validate func(Route) error
-	// Now becomes the [LostAddress.Removed] of the addresses that the update removes.
-	Now time.Time
 }
 
 // ApplyResult describes the effects of an update that a client should report.
@@ -155,9 +131,7 @@ func (c *TableCache) Apply(d Delta, opts ApplyOptions) (*TableCache, ApplyResult
 
 	s := newServingBuilder(c.orEmpty())
 	for _, r := range d.Changed {
-		if e := received.entry(r.Service); !s.keepProtection(e, c.Received(), d.To) {
-			s.add(e, opts.Validate)
-		}
+		s.add(received.entry(r.Service), opts.Validate)
 	}
 	gone := d.Dropped
 	if d.Full() {
@@ -167,9 +141,7 @@ func (c *TableCache) Apply(d Delta, opts ApplyOptions) (*TableCache, ApplyResult
 	orphans := s.dropOrOrphan(gone, c.Received(), d.To)
 	s.releaseClaimedAddresses(d.Changed)
 	marks := c.orEmpty().marks.With(viewdiff.HighestEpoch{Epoch: d.Epoch, Version: d.To})
-	next := s.cache(received, marks, Losses{})
-	next.losses = c.orEmpty().lossesAfter(next, opts.Now)
-	return next, ApplyResult{NewIncarnation: foreign, Orphaned: orphans}, nil
+	return s.cache(received, marks), ApplyResult{NewIncarnation: foreign, Orphaned: orphans}, nil
 }
 
 func validateDelta(d Delta) error {

@@ -86,7 +86,7 @@ type TCPPort struct {
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
-// address returns the port in the format of [LostAddress.Address].
+// address returns the port as ":PORT".
 func (p TCPPort) address() string { return ":" + strconv.Itoa(p.Number) }
 
 // FromView reports whether gateways dispatch the route's requests from the service's view alone.

@@ -29,8 +29,8 @@ func newServingBuilder(c *TableCache) *servingBuilder {
 }
 
 // cache returns the cache that serves the builder's routes in place of received.
-func (s *servingBuilder) cache(received *Table, marks viewdiff.HighestEpochs, losses Losses) *TableCache {
-	return &TableCache{received, s.build(received.Version, received.Epoch), s.rejected, s.orphaned, marks, losses}
+func (s *servingBuilder) cache(received *Table, marks viewdiff.HighestEpochs) *TableCache {
+	return &TableCache{received, s.build(received.Version, received.Epoch), s.rejected, s.orphaned, marks}
 }
 
 // add serves a received route if it is valid. Otherwise the service keeps its previous route.
@@ -49,64 +49,11 @@ func (s *servingBuilder) add(e *entry, validate func(Route) error) {
 	s.put(e)
 }
 
-// keepProtection makes the served rules an orphan if e, which may be nil, lacks their protection because of a restore.
-// It reports whether it has done so. Only a write that advances [rules.Set.Written] replaces such rules.
-func (s *servingBuilder) keepProtection(e *entry, oldTable *Table, version view.Version) bool {
-	if e == nil || e.route.Rules == "" || oldTable == nil || oldTable.Version.Incarnation != version.Incarnation {
-		return false
-	}
-	name := e.route.Service
-	before, _ := oldTable.Route(name)
-	_, isOrphan := s.orphaned[name]
-	restored := e.route.Sequence < before.Sequence || isRestored(oldTable.Version, version)
-	if !restored && !isOrphan {
-		if s.rejected[name] == "" && strings.HasPrefix(e.route.Rules, `[{"`+rules.LostMarker) {
-			s.drop(name) // these rules came from the restored store, so e's denials must replace them
-		}
-		return false
-	}
-	served, _ := s.t.Route(name)
-	previous, _ := rules.Decode(served.Rules) // they are being served, so they are valid
-	next, err := rules.Decode(e.route.Rules)
-	if err != nil || rules.KeepsProtection(previous, next) {
-		return false
-	}
-	since := max(writtenAt(previous), previous[0].Created)
-	if !restored { // compare with the restored record, because the clock may have been set back since the orphan was written
-		stored, _ := rules.Decode(before.Rules)
-		since = writtenAt(stored)
-	}
-	if writtenAt(next) > since {
-		return false
-	}
-	if delete(s.rejected, name); !isOrphan {
-		s.orphaned[name] = oldTable.Version
-	}
-	return true
-}
-
-// writtenAt returns the [rules.Set.Written] of a route table's entry, or zero if it is absent.
-func writtenAt(sets []*rules.Set) int64 {
-	if len(sets) == 0 {
-		return 0
-	}
-	return sets[0].Written
-}
-
-// restoredEpochGap is more elections than a client is likely to miss, and fewer than a restore skips.
-const restoredEpochGap = 100
-
-// isRestored reports whether the store was restored between two versions of one incarnation.
-func isRestored(old, next view.Version) bool {
-	return next.Counter < old.Counter || PrecedesRestore(old, next.Epoch)
-}
-
-// PrecedesRestore reports whether a restore has happened between a table's version and the given epoch.
-func PrecedesRestore(v view.Version, epoch uint64) bool { return epoch > v.Epoch+restoredEpochGap }
-
 // restrict makes the route that is served in place of a rejected one no more visible than that.
 func (s *servingBuilder) restrict(rejected Route) {
-	if old, _ := s.t.Route(rejected.Service); old.Sequence == 0 && rejected.Rules != "" { // it has no rules but these denials
+	old, _ := s.t.Route(rejected.Service)
+	hasOnlyDenials := old.Sequence == 0
+	if rejected.Rules != "" && (hasOnlyDenials || !rules.MayKeep(old.Rules, old.Sequence, rejected.Rules)) {
 		if r := (Route{Service: rejected.Service, Rules: rules.DenyProtected(rejected.Rules)}); r.Rules != "" {
 			s.put(&entry{route: r, digest: DigestOf(r)})
 		}
@@ -133,8 +80,7 @@ func validateRoute(r Route, extraCheck func(Route) error) error {
 
 // dropOrOrphan handles services that have disappeared since oldTable. A service with a tombstone is
 // dropped, and so is one that is no longer exposed as of version. Any other becomes an orphan, which
-// keeps its old route. Rules from this incarnation become one only if they protect another, or have protection
-// and were lost in a restore.
+// keeps its old route. Rules from this incarnation become one only if they protect another.
 // It returns the new orphans, sorted.
 func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, version view.Version) []string {
 	var orphans []string
@@ -151,9 +97,6 @@ func (s *servingBuilder) dropOrOrphan(services []string, oldTable *Table, versio
 	}
 	orphans = slices.DeleteFunc(orphans, func(name string) bool {
 		r, _ := s.t.Route(name)
-		if isRestored(oldTable.Version, version) && rules.DenyProtected(r.Rules) != "" {
-			return false
-		}
 		deleted := r.Rules != "" && version.Incarnation == oldTable.Version.Incarnation && !s.protectsOrphan(r.Rules)
 		if deleted {
 			s.drop(name)

@@ -18,13 +18,12 @@ type TableSnapshot struct {
 	Fallbacks []FallbackRoute `json:"retained,omitempty"`
 	// HighWaterMarks has the highest epoch and version accepted from each store, most recent last.
 	HighWaterMarks []viewdiff.HighestEpoch `json:"marks"`
-	Losses         Losses                  `json:"losses,omitzero"`
 }
 
 // FallbackRoute is an earlier route that is served in place of a rejected or missing one.
 type FallbackRoute struct {
 	Route Route `json:"route"`
-	// OrphanedAfter is set only if the service is missing from the received table, or its protection is. It is the
+	// OrphanedAfter is set only if the service is missing from the received table. It is the
 	// last table version that included it.
 	OrphanedAfter view.Version `json:"orphaned,omitzero"`
 }
@@ -41,7 +40,7 @@ func (c *TableCache) SnapshotSince(base *Table) (s TableSnapshot, dropped []stri
 	if c == nil {
 		return TableSnapshot{}, nil
 	}
-	s.HighWaterMarks, s.Losses = c.marks, c.losses
+	s.HighWaterMarks = c.marks
 	s.Routes, dropped = c.received.Diff(base)
 	if c.received != nil {
 		s.Version, s.Epoch = c.received.Version, c.received.Epoch
@@ -68,7 +67,7 @@ func RestoreTable(s TableSnapshot, validate func(Route) error) *TableCache {
 	for _, fallback := range s.Fallbacks {
 		w.restoreFallback(fallback, received, validate)
 	}
-	return w.cache(received, s.HighWaterMarks, s.Losses)
+	return w.cache(received, s.HighWaterMarks)
 }
 
 // restoreFallback resumes serving an older route that was saved to disk. It does nothing if that

@@ -151,10 +151,6 @@ type GatewayState struct {
 	Rejected map[string]string
 	// Orphaned lists the services in Rejected that it still serves although its table omits them.
 	Orphaned []string
-	// Denials has, for those of them that are rules with protection, encoded rules that refuse the same requests.
-	Denials map[string]string
-	// Losses is the gateway's [TableCache.Losses], with times on the leader's clock.
-	Losses Losses
 	// PersistError is set if the gateway cannot write its table to disk.
 	PersistError string
 	// DiskFull is true while the gateway has less than its reserve of disk space for tables.

@@ -51,11 +51,33 @@ type Set struct {
 	// Lost is set only in the store, if a restore has lost the route or a change to its protection. It has
 	// the result of [DenyProtected] for the lost rules.
 	Lost string `json:"lost,omitempty"`
+	// Kept is set only within Lost. It is the sequence number of the lost rules' entry in the route table.
+	Kept uint64 `json:"kept,omitempty"`
 }
 
 // LostMarker is the name of the first field of the entry that gateways get for a set with [Set.Lost]. It makes the
 // entry invalid.
 const LostMarker = "a restore has lost the route"
+
+// KeptSequence returns the [Set.Kept] of encoded rules, which may be invalid.
+func KeptSequence(text string) uint64 {
+	var sets []Set
+	_ = json.Unmarshal([]byte(text), &sets) // whatever can be read is of use
+	if len(sets) == 0 {
+		return 0
+	}
+	return sets[0].Kept
+}
+
+// MayKeep reports whether a gateway may go on serving rules, whose entry has the given sequence number, in place of
+// rejected ones. If those stand for [Set.Lost], only the lost rules themselves qualify.
+func MayKeep(served string, sequence uint64, rejected string) bool {
+	if !strings.HasPrefix(rejected, `[{"`+LostMarker) {
+		return true
+	}
+	kept := KeptSequence(rejected)
+	return (kept == 0 || kept == sequence) && DenyProtected(served) != ""
+}
 
 // Listener is a kind of gateway listener.
 type Listener string

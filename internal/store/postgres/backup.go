@@ -145,6 +145,15 @@ func (r *Restorer) Names(ctx context.Context, kind string) (names []string, err 
 	return names, err
 }
 
+// Head implements [store.Restorer].
+func (r *Restorer) Head(ctx context.Context) (incarnation string, sequence uint64, _ error) {
+	if !r.initialized {
+		return "", 0, nil
+	}
+	meta, err := r.db.readMetadata(ctx, r.conn)
+	return meta.incarnation, meta.sequence, err
+}
+
 // Replace loads s in one transaction.
 func (r *Restorer) Replace(ctx context.Context, s store.Snapshot) error {
 	if err := r.db.createSchema(ctx, r.conn); err != nil {

@@ -116,6 +116,14 @@ func (r *Restorer) Names(ctx context.Context, kind string) (names []string, err 
 	return names, err
 }
 
+// Head implements [store.Restorer].
+func (r *Restorer) Head(ctx context.Context) (incarnation string, sequence uint64, err error) {
+	if r.old != nil {
+		err = r.old.QueryRowContext(ctx, "SELECT incarnation, sequence FROM head").Scan(&incarnation, &sequence)
+	}
+	return incarnation, sequence, err
+}
+
 // Replace builds a new database and renames it into place.
 func (r *Restorer) Replace(ctx context.Context, s store.Snapshot) (err error) {
 	if r.files == nil {

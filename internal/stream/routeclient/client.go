@@ -281,7 +281,6 @@ func (c *Client) applyDelta(d routing.Delta, opts routing.ApplyOptions) error {
 	c.updateMu.Lock()
 	defer c.updateMu.Unlock()
 	c.mu.Lock()
-	opts.Now = time.Now()
 	next, result, err := c.latest.Apply(d, opts)
 	if err != nil {
 		c.mu.Unlock()

@@ -14,7 +14,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
@@ -53,6 +52,7 @@ type session struct {
 	opts              routing.ApplyOptions
 	applied           bool          // a table was applied on this stream
 	accepted          chan struct{} // closed when the server accepts the stream
+	servedWanted      chan struct{} // signals the sender
 	pendingDeregister chan error    // written by the sender; read after it exits
 	sentHTTPS         *routing.HTTPSReport
 }
@@ -69,6 +69,7 @@ func (c *Client) runStream(ctx context.Context, address string) (applied bool, e
 	ctx, cancel := context.WithCancel(ctx)
 	s := &session{client: c, address: address, accepted: make(chan struct{}), idleTimer: time.AfterFunc(reconnect.IdleTimeout, cancel)}
 	defer s.idleTimer.Stop()
+	s.servedWanted = make(chan struct{}, 1)
 	var sender sync.WaitGroup
 	if s.stream, err = pb.NewRouteServiceClient(conn).WatchRoutes(ctx); err == nil {
 		sender.Go(func() {
@@ -110,6 +111,11 @@ func (s *session) sendLoop(ctx context.Context) {
 		select {
 		case <-welcome:
 			welcome, goodbyes = nil, s.client.deregister
+			continue
+		case <-s.servedWanted:
+			if s.sendServedRoutes() != nil {
+				return
+			}
 			continue
 		case <-s.client.ackNeeded:
 			m = s.client.ackMessage()
@@ -179,6 +185,9 @@ func (s *session) receiveLoop(ctx context.Context) error {
 			if err := s.client.federation.apply(m.Federation); err != nil {
 				s.client.warnings.Add(err.Error()) // routes must keep arriving
 			}
+		case *pb.WatchRoutesResponse_ServedWanted:
+			s.idleTimer.Reset(reconnect.AdmissionTimeout)
+			notify.Signal(s.servedWanted)
 		case *pb.WatchRoutesResponse_Rejection:
 			return reconnect.Rejection{Reason: m.Rejection.GetReason(), Leader: m.Rejection.GetLeader()}
 		}
@@ -235,9 +244,9 @@ func (c *Client) hello() *pb.WatchRoutesRequest {
 	m := &pb.RouteHello{
 		Name: c.cfg.Name, Session: c.cfg.Session,
 		CreditAddress: c.cfg.HostAddress, PublicAddress: c.cfg.PublicAddress, InternalAddress: c.cfg.InternalAddress, Library: c.cfg.Library,
-		LoopbackNames: c.cfg.LoopbackNames,
-		PeerAddress:   c.cfg.PeerAddress,
-		Serving:       cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.latest.Epoch()),
+		LoopbackNames: c.cfg.LoopbackNames, ReportsRoutes: true,
+		PeerAddress: c.cfg.PeerAddress,
+		Serving:     cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), Epoch: wire.EpochProto(c.latest.Epoch()),
 	}
 	if c.rejectedIncarnation != "" { // send the epoch that made the last server outdated
 		m.Epoch = wire.EpochProto(c.latest.EpochOf(c.rejectedIncarnation))
@@ -294,29 +303,14 @@ func cachedVersionProto(c *routing.TableCache) *pb.SnapshotRef {
 	return wire.SnapshotRefProto(t.Version, t.Digest.String())
 }
 
-// maxDenialBytes keeps an acknowledgement within the server's limit on messages.
-const maxDenialBytes = 512 << 10
-
 func (c *Client) ackMessage() *pb.WatchRoutesRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), DiskFull: c.diskFull}
-	nacks, orphaned, denials, size := c.applied.NackReasons(), c.applied.Orphaned(), c.applied.Denials(), 0
+	nacks, orphaned := c.applied.NackReasons(), c.applied.Orphaned()
 	for _, service := range slices.Sorted(maps.Keys(nacks)) {
 		_, isOrphan := slices.BinarySearch(orphaned, service)
-		r := &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan}
-		if size+len(denials[service]) <= maxDenialBytes { // the rest follow when the leader has recorded these
-			r.Denials, size = denials[service], size+len(denials[service])
-		}
-		m.Rejected = append(m.Rejected, r)
-	}
-	m.LostTables = wire.MapSlice(c.applied.Losses().Tables, wire.VersionProto)
-	for _, a := range c.applied.Losses().Addresses {
-		lost := &pb.LostAddress{Service: a.Service, Address: a.Address, Successor: a.Successor, Backends: a.Backends, Listed: wire.VersionProto(a.Listed)}
-		if !a.Removed.IsZero() {
-			lost.Age = durationpb.New(max(time.Since(a.Removed), 0))
-		}
-		m.LostAddresses = append(m.LostAddresses, lost)
+		m.Rejected = append(m.Rejected, &pb.ServiceRejection{Service: service, Reason: nacks[service], Orphaned: isOrphan})
 	}
 	if c.persistErr != nil {
 		m.PersistError = c.persistErr.Error()

@@ -77,16 +77,7 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	s.checkDriftLocked(g, wasDrifted)
 	g.Persisted = wire.Version(a.GetPersisted().GetVersion())
 	g.PersistError, g.DiskFull = a.GetPersistError(), a.GetDiskFull()
-	g.Rejected, g.Orphaned, g.Denials, g.Losses = nil, nil, nil, routing.Losses{Tables: wire.MapSlice(a.GetLostTables(), wire.Version)}
-	for _, m := range a.GetLostAddresses() {
-		lost := routing.LostAddress{
-			Service: m.GetService(), Address: m.GetAddress(), Successor: m.GetSuccessor(), Backends: m.GetBackends(), Listed: wire.Version(m.GetListed()),
-		}
-		if m.GetAge() != nil {
-			lost.Removed = s.cfg.Clock().Add(-max(m.GetAge().AsDuration(), 0))
-		}
-		g.Losses.Addresses = append(g.Losses.Addresses, lost)
-	}
+	g.Rejected, g.Orphaned = nil, nil
 	for _, r := range a.GetRejected() {
 		if g.Rejected == nil {
 			g.Rejected = map[string]string{}
@@ -94,12 +85,6 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 		g.Rejected[r.GetService()] = r.GetReason()
 		if r.GetOrphaned() {
 			g.Orphaned = append(g.Orphaned, r.GetService())
-		}
-		if r.GetDenials() != "" {
-			if g.Denials == nil {
-				g.Denials = map[string]string{}
-			}
-			g.Denials[r.GetService()] = r.GetDenials()
 		}
 	}
 	if g.Persisted.Incarnation == e.Incarnation && g.Persisted.Epoch == e.Number {

@@ -28,6 +28,8 @@ type Config struct {
 	// Admit registers a gateway and returns the leader's epoch. No table is sent before it returns. An
 	// error rejects the gateway, and redirects it if the error has a Leader() string method.
 	Admit func(ctx context.Context, g routing.GatewayState) (view.Epoch, error)
+	// Inspect, if set, precedes Admit, and can reject the gateway in the same way. served asks the gateway for its routes.
+	Inspect func(ctx context.Context, g routing.GatewayState, served func() ([]routing.Route, error)) error
 	// Deregister durably removes a gateway. On error, the gateway is notified and stays registered.
 	Deregister func(ctx context.Context, name string) error
 	// PeerName returns the stream's authenticated name, which the hello message must match.

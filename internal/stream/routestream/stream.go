@@ -30,6 +30,7 @@ type gatewayStream struct {
 	ctx      context.Context // canceled when the stream closes or is replaced
 	cancel   context.CancelFunc
 	incoming chan *pb.WatchRoutesRequest // closed by the reader
+	early    *pb.Heartbeat               // read before the admission
 
 	// Guarded by Server.mu. They are reported only while Server.gateways has this stream.
 	state    routing.GatewayState
@@ -61,12 +62,20 @@ func (s *Server) WatchRoutes(stream pb.RouteService_WatchRoutesServer) error {
 	defer s.markDisconnected(f)
 	g := stateFromHello(hello)
 	g.PeerIP = peerIP(stream.Context())
+	if s.cfg.Inspect != nil {
+		if err := s.cfg.Inspect(f.ctx, g, func() ([]routing.Route, error) { return f.servedRoutes(hello) }); err != nil {
+			return f.denyAdmission(err)
+		}
+	}
 	epoch, err := s.cfg.Admit(f.ctx, g)
 	if err != nil {
 		return f.denyAdmission(err)
 	}
 	if !s.addGateway(f, g, epoch) {
 		return f.finalStatus(nil)
+	}
+	if f.early != nil {
+		s.handleHeartbeat(f, f.early)
 	}
 	return f.serve(epoch, hello.GetServing())
 }

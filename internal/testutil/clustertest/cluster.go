@@ -224,9 +224,9 @@ func (c *Cluster) CLI(ctx context.Context, args ...string) (string, error) {
 	return c.run(ctx, replica, args)
 }
 
-// Restore runs `fairlead cluster restore` with args on the cluster's store. No replica may be running.
+// Restore runs `fairlead cluster restore --confirm` with args on the cluster's store. No replica may be running.
 func (c *Cluster) Restore(ctx context.Context, args ...string) error {
-	_, err := c.run(ctx, c.Controls[0], slices.Concat([]string{"cluster", "restore"}, args, c.storage))
+	_, err := c.run(ctx, c.Controls[0], slices.Concat([]string{"cluster", "restore", "--confirm"}, args, c.storage))
 	return err
 }
 

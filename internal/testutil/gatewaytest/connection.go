@@ -148,7 +148,7 @@ func (c *connection) applyLocked(now time.Time) time.Duration {
 		return wait
 	}
 	c.applyAt = time.Time{}
-	cache, _, err := g.cache.Apply(t.DeltaFrom(g.cache.Received()), routing.ApplyOptions{Authenticated: true, Validate: g.validateLocked, Now: time.Now()})
+	cache, _, err := g.cache.Apply(t.DeltaFrom(g.cache.Received()), routing.ApplyOptions{Authenticated: true, Validate: g.validateLocked})
 	if err != nil {
 		c.rejected = t
 		if errors.Is(err, viewdiff.ErrOlderEpoch) || errors.Is(err, viewdiff.ErrFormerIncarnation) || errors.Is(err, viewdiff.ErrEpochConflict) {

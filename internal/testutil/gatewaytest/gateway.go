@@ -222,7 +222,7 @@ func (g *Gateway) reportedStateLocked() routing.GatewayState {
 		Name: g.name, Session: fmt.Sprintf("%s-%d", g.name, g.starts),
 		HostAddress: g.name + ":7000", PublicAddress: fmt.Sprintf("127.0.0.1:%d", 8000+crc32.ChecksumIEEE([]byte(g.name))%1000),
 		Connected: true, Epoch: g.cache.Epoch(), Rejected: g.cache.NackReasons(), ConnectedHosts: g.hosts,
-		Orphaned: g.cache.Orphaned(), Denials: g.cache.Denials(), Losses: g.cache.Losses(),
+		Orphaned: g.cache.Orphaned(),
 	}
 	if t := g.cache.Received(); t != nil {
 		s.Serving, s.ServingDigest = t.Version, t.Digest.String()

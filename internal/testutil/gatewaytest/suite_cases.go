@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -255,8 +254,7 @@ func testRoutesSurviveStoreLoss(s *suite) {
 	c.Offer(empty)
 	s.awaitSynced(c, "g", empty.Version)
 	s.assertRoute(g, "a", "a-1")
-	lost := []routing.LostAddress{{Service: "a", Address: "a.example", Listed: one.Version}}
-	if st := c.States()[0]; !slices.Equal(st.Orphaned, []string{"a"}) || !reflect.DeepEqual(st.Losses, routing.Losses{Addresses: lost, Tables: []view.Version{one.Version}}) {
+	if st := c.States()[0]; !slices.Equal(st.Orphaned, []string{"a"}) {
 		s.Errorf("service a is not reported as orphaned: %+v", st)
 	}
 	named := l.table(2, "a", "a-1", "b", "b-1")
@@ -264,18 +262,6 @@ func testRoutesSurviveStoreLoss(s *suite) {
 	s.awaitSynced(c, "g", named.Version)
 	if st := c.States()[0]; len(st.Rejected) != 0 {
 		s.Errorf("routes are rejected after the orphaned service was republished: %+v", st)
-	}
-
-	c.Close()
-	l = newFakeLeader("k", 1)
-	c = s.Server(PublisherConfig{Admit: l.admit})
-	routes := l.table(1, "a", "a-1", "b", "b-1").Routes()
-	routes[0].Hosts, routes[1].Hosts = nil, []string{"a.example", "b.example"}
-	moved := routing.NewTable(l.table(1).Version, view.Epoch(l), routes)
-	c.Offer(moved)
-	s.awaitSynced(c, "g", moved.Version)
-	if lost = c.States()[0].Losses.Addresses; len(lost) != 1 || lost[0].Service != "a" || lost[0].Successor != "b" || lost[0].Removed.IsZero() {
-		s.Errorf("the host name of a is not reported as moved to b: %+v", lost)
 	}
 }
 

@@ -5,12 +5,13 @@
 package fairleadv1connect
 
 import (
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
-	v1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+	v1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -39,6 +40,9 @@ const (
 	// BackupAPIServiceConfirmBackupProcedure is the fully-qualified name of the BackupAPIService's
 	// ConfirmBackup RPC.
 	BackupAPIServiceConfirmBackupProcedure = "/fairlead.v1.BackupAPIService/ConfirmBackup"
+	// BackupAPIServiceConfirmRestoreProcedure is the fully-qualified name of the BackupAPIService's
+	// ConfirmRestore RPC.
+	BackupAPIServiceConfirmRestoreProcedure = "/fairlead.v1.BackupAPIService/ConfirmRestore"
 )
 
 // BackupAPIServiceClient is a client for the fairlead.v1.BackupAPIService service.
@@ -48,6 +52,8 @@ type BackupAPIServiceClient interface {
 	// ConfirmBackup records that the caller has saved and verified a backup. It sets the metric
 	// fairlead_backup_last_success_timestamp_seconds.
 	ConfirmBackup(context.Context, *v1.ConfirmBackupRequest) (*v1.ConfirmBackupResponse, error)
+	// ConfirmRestore opens what a restore has kept closed, because nothing that survived vouches for it.
+	ConfirmRestore(context.Context, *v1.ConfirmRestoreRequest) (*v1.ConfirmRestoreResponse, error)
 }
 
 // NewBackupAPIServiceClient constructs a client for the fairlead.v1.BackupAPIService service. By
@@ -73,13 +79,20 @@ func NewBackupAPIServiceClient(httpClient connect.HTTPClient, baseURL string, op
 			connect.WithSchema(backupAPIServiceMethods.ByName("ConfirmBackup")),
 			connect.WithClientOptions(opts...),
 		),
+		confirmRestore: connect.NewClient[v1.ConfirmRestoreRequest, v1.ConfirmRestoreResponse](
+			httpClient,
+			baseURL+BackupAPIServiceConfirmRestoreProcedure,
+			connect.WithSchema(backupAPIServiceMethods.ByName("ConfirmRestore")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // backupAPIServiceClient implements BackupAPIServiceClient.
 type backupAPIServiceClient struct {
-	createBackup  *connect.Client[v1.CreateBackupRequest, v1.CreateBackupResponse]
-	confirmBackup *connect.Client[v1.ConfirmBackupRequest, v1.ConfirmBackupResponse]
+	createBackup   *connect.Client[v1.CreateBackupRequest, v1.CreateBackupResponse]
+	confirmBackup  *connect.Client[v1.ConfirmBackupRequest, v1.ConfirmBackupResponse]
+	confirmRestore *connect.Client[v1.ConfirmRestoreRequest, v1.ConfirmRestoreResponse]
 }
 
 // CreateBackup calls fairlead.v1.BackupAPIService.CreateBackup.
@@ -96,6 +109,15 @@ func (c *backupAPIServiceClient) ConfirmBackup(ctx context.Context, req *v1.Conf
 	return nil, err
 }
 
+// ConfirmRestore calls fairlead.v1.BackupAPIService.ConfirmRestore.
+func (c *backupAPIServiceClient) ConfirmRestore(ctx context.Context, req *v1.ConfirmRestoreRequest) (*v1.ConfirmRestoreResponse, error) {
+	response, err := c.confirmRestore.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // BackupAPIServiceHandler is an implementation of the fairlead.v1.BackupAPIService service.
 type BackupAPIServiceHandler interface {
 	// CreateBackup streams one snapshot of the store, with the CA and the secret key, as an age file.
@@ -103,6 +125,8 @@ type BackupAPIServiceHandler interface {
 	// ConfirmBackup records that the caller has saved and verified a backup. It sets the metric
 	// fairlead_backup_last_success_timestamp_seconds.
 	ConfirmBackup(context.Context, *v1.ConfirmBackupRequest) (*v1.ConfirmBackupResponse, error)
+	// ConfirmRestore opens what a restore has kept closed, because nothing that survived vouches for it.
+	ConfirmRestore(context.Context, *v1.ConfirmRestoreRequest) (*v1.ConfirmRestoreResponse, error)
 }
 
 // NewBackupAPIServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -124,12 +148,20 @@ func NewBackupAPIServiceHandler(svc BackupAPIServiceHandler, opts ...connect.Han
 		connect.WithSchema(backupAPIServiceMethods.ByName("ConfirmBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
+	backupAPIServiceConfirmRestoreHandler := connect.NewUnaryHandlerSimple(
+		BackupAPIServiceConfirmRestoreProcedure,
+		svc.ConfirmRestore,
+		connect.WithSchema(backupAPIServiceMethods.ByName("ConfirmRestore")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/fairlead.v1.BackupAPIService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case BackupAPIServiceCreateBackupProcedure:
 			backupAPIServiceCreateBackupHandler.ServeHTTP(w, r)
 		case BackupAPIServiceConfirmBackupProcedure:
 			backupAPIServiceConfirmBackupHandler.ServeHTTP(w, r)
+		case BackupAPIServiceConfirmRestoreProcedure:
+			backupAPIServiceConfirmRestoreHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -145,4 +177,8 @@ func (UnimplementedBackupAPIServiceHandler) CreateBackup(context.Context, *v1.Cr
 
 func (UnimplementedBackupAPIServiceHandler) ConfirmBackup(context.Context, *v1.ConfirmBackupRequest) (*v1.ConfirmBackupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupAPIService.ConfirmBackup is not implemented"))
+}
+
+func (UnimplementedBackupAPIServiceHandler) ConfirmRestore(context.Context, *v1.ConfirmRestoreRequest) (*v1.ConfirmRestoreResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupAPIService.ConfirmRestore is not implemented"))
 }

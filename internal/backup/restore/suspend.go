@@ -1,4 +1,4 @@
-package backup
+package restore
 
 import (
 	"cmp"
@@ -18,7 +18,6 @@ import (
 // since: schedules, open runs and queued tasks. It skips corrupt records, which the leader reports.
 type suspender struct {
 	jobs     []job.Job // with an active schedule
-	jobNames map[string]bool
 	statuses map[string]job.Status
 	runs     []job.Run // open
 	queues   taskqueue.Suspender
@@ -27,7 +26,6 @@ type suspender struct {
 func (s *suspender) add(d store.Document) {
 	switch d.Kind {
 	case job.KindJob.Name:
-		s.jobNames[d.Name] = true
 		if j, err := job.KindJob.Decode(d.Body); err == nil && !j.Deleted &&
 			j.Spec.Schedule.Cron != "" && (!j.Spec.Schedule.Suspended || j.SuspendedByRestore) {
 			s.jobs = append(s.jobs, j)

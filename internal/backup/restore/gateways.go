@@ -1,0 +1,199 @@
+package restore
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// Gateways are believed for a limited time, because a compromised one could otherwise close any service whenever it likes.
+const (
+	restoreTrust = 30 * 24 * time.Hour // after a restore
+	copyTrust    = 24 * time.Hour      // after an election, about a store that was replaced with an earlier copy
+)
+
+// Phase is the part of a restore that needs a leader. It is a component of the control plane.
+type Phase struct {
+	DB      *table.DB
+	Elector *leader.Elector
+
+	term     leader.Local[term]
+	amending sync.Mutex
+}
+
+type term struct {
+	*leader.Term
+	start time.Time
+}
+
+// Lead implements [leader.Component].
+func (p *Phase) Lead(t *leader.Term) { p.term.Set(t, &term{t, time.Now()}) }
+
+// standing says what a gateway's route table can tell about the store.
+type standing int
+
+const (
+	known   standing = iota // the store has everything that the table has
+	foreign                 // it comes from another store, and tells only who had which address
+	equal                   // it has no change since the backup, and vouches for what it serves
+	ahead                   // it has changes that the store has lost
+)
+
+// witness is a gateway's standing, and the point at which the store's present history began.
+type witness struct {
+	standing standing
+	commit   uint64
+	since    time.Time
+}
+
+// leadership is the state of a term against which gateways are judged.
+type leadership struct {
+	epoch       view.Epoch
+	firstCommit uint64
+	start       time.Time
+}
+
+// judge returns what a connecting gateway knows.
+func judge(g routing.GatewayState, l leadership, s survey, now time.Time) witness {
+	v, epoch := g.Serving, l.epoch
+	order := g.Epoch.Compare(epoch)
+	precedesRestore := v.Epoch >= s.Backup.Epoch && v.Epoch <= s.AskThrough && now.Sub(s.At) < restoreTrust
+	ofOtherLeader := v.Epoch != epoch.Number || order == view.Conflicting
+	beyondStore := order == view.Newer || ofOtherLeader && v.Counter >= l.firstCommit
+	switch {
+	case v.IsZero():
+		return witness{standing: known}
+	case v.Incarnation != epoch.Incarnation:
+		return witness{standing: foreign}
+	case precedesRestore && v.Epoch == s.Backup.Epoch && v.Counter <= s.Backup.Counter:
+		return witness{equal, s.Backup.Counter, s.At}
+	case precedesRestore:
+		return witness{ahead, s.Backup.Counter, s.At}
+	case v.Epoch <= s.Epoch: // the restore has accounted for it
+		return witness{standing: known}
+	case beyondStore && now.Sub(l.start) < copyTrust:
+		return witness{ahead, l.firstCommit, l.start}
+	}
+	return witness{standing: known}
+}
+
+// Inspect amends the store with the routes that a connecting gateway serves, if those may have changes that the store has
+// lost. The gateway must get no route table until it has succeeded. Nothing is taken from a gateway but restrictions,
+// and its word that what the backup allows still applies.
+func (p *Phase) Inspect(ctx context.Context, g routing.GatewayState, served func() ([]routing.Route, error)) error {
+	t, err := p.term.Await(ctx, p.Elector)
+	if err != nil {
+		return err
+	}
+	w := judge(g, leadership{t.Epoch(), t.FirstCommit, t.start}, table.Get(t.Snapshot(), kindSurvey, apikind.Singleton).Value, time.Now())
+	if w.standing == known {
+		return nil
+	}
+	routes, err := served()
+	if err != nil || len(routes) == 0 {
+		return err
+	}
+	p.amending.Lock()
+	defer p.amending.Unlock()
+	for {
+		err := t.amend(ctx, w, routes)
+		if err == nil {
+			return nil
+		}
+		if store.AsConflict(err) == nil {
+			return fmt.Errorf("cannot keep the restrictions that gateway %s has: %w", g.Name, err)
+		}
+	}
+}
+
+// amend commits the changes that a gateway's routes call for, and waits until the route table has them.
+func (t *term) amend(ctx context.Context, w witness, routes []routing.Route) error {
+	stored := documents{}
+	for _, k := range reachKinds {
+		docs, _, err := t.Reader().List(ctx, store.Query{Kind: k.String()})
+		if err != nil {
+			return err
+		}
+		for _, d := range docs {
+			stored.add(d)
+		}
+	}
+	a := &amendment{docs: stored.clone(), now: time.Now()}
+	a.followGateway(w, routes)
+	if writes := a.docs.writesSince(stored); len(writes) > 0 {
+		if err := t.Commit(ctx, writes); err != nil {
+			return err
+		}
+	}
+	_, sequence, err := t.Reader().List(ctx, store.Query{Kind: kindSurvey.Name})
+	if err != nil {
+		return err
+	}
+	return t.WaitIndexed(ctx, sequence)
+}
+
+// followGateway applies the routes that a gateway serves.
+func (a *amendment) followGateway(w witness, routes []routing.Route) {
+	services := map[string]reach{}
+	var sets []*rules.Set
+	for _, r := range routes {
+		decoded, _ := rules.Decode(r.Rules) // an invalid one has no sets
+		switch {
+		case r.Rules == "" && !r.Deleted:
+			services[r.Service] = reachOfRoute(r)
+		case len(decoded) == 1 && decoded[0].Name == r.Service && (holder{name: r.Service}).isRoute():
+			sets = append(sets, decoded[0])
+			if w.standing == ahead {
+				a.keepProtection(w, r, decoded[0])
+			}
+		}
+	}
+	holders := holdersOf(services, sets)
+	if w.standing == foreign {
+		a.reserve(holders)
+		return
+	}
+	unchanged := func(name string) bool { // since the restore
+		d, _ := get(a.docs, service.KindDesired, name)
+		return !d.At.After(w.since) && a.docs.version(policy.KindExposure, name) <= w.commit
+	}
+	if w.standing == ahead {
+		a.narrowServices(reachOfServices(a.docs), services, holders, unchanged)
+		a.reserve(holders)
+	}
+	now := reachOfServices(a.docs)
+	edit(a.docs, policy.KindHold, apikind.Singleton, func(h *policy.Hold) {
+		h.Services = slices.DeleteFunc(h.Services, func(name string) bool { return services[name].public || !now[name].public })
+	})
+	if len(a.kept) > 0 {
+		s, _ := get(a.docs, kindSurvey, apikind.Singleton)
+		s.Kept, s.KeptAt = append(s.Kept, a.kept...), a.now
+		put(a.docs, kindSurvey, apikind.Singleton, s)
+	}
+}
+
+// keepProtection sets [rules.Set.Lost] if the store lacks protection that a gateway applies, unless an operator has
+// written the route since, or another gateway had a later version.
+func (a *amendment) keepProtection(w witness, r routing.Route, served *rules.Set) {
+	stored, _ := get(a.docs, rules.Kind, r.Service)
+	answered := a.docs.version(rules.Kind, r.Service) > w.commit && stored.Written >= w.since.UnixNano()
+	outdated := stored.Lost != "" && r.Sequence <= rules.KeptSequence(stored.Lost)
+	if answered || outdated || keepsProtection(served, &stored) {
+		return
+	}
+	served.Kept = r.Sequence
+	stored.Name, stored.Lost = r.Service, rules.DenyProtected(rules.Encode(served))
+	put(a.docs, rules.Kind, r.Service, stored)
+}
