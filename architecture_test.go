@@ -70,7 +70,7 @@ var pure = []string{
 	"view", "schema/routing", "schema/rules", "schema/slo", "schema/fleet",
 	"deploy/saga", "deploy/rollout", "deploy/service", "deploy/explain",
 	"discovery/assemble", "discovery/eligibility", "discovery/registry",
-	"stream/admission", "stream/outlier", "gateway/dispatch", "schema/policy", "deploy/exposure",
+	"stream/admission", "stream/outlier", "stream/retrypolicy", "gateway/dispatch", "schema/policy", "deploy/exposure",
 }
 
 type goPackage struct {

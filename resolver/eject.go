@@ -52,12 +52,19 @@ type Ejection struct {
 }
 
 func (e *Ejection) setDefaults() {
-	e.ConsecutiveFailures = cmp.Or(e.ConsecutiveFailures, outlier.EjectConsecutiveFailures)
-	e.FailureRate = cmp.Or(e.FailureRate, outlier.EjectFailureRate)
-	e.MinRequests = cmp.Or(e.MinRequests, outlier.EjectMinRequests)
-	e.BaseDuration = cmp.Or(e.BaseDuration, outlier.BaseEjectionTime)
-	e.MaxDuration = max(cmp.Or(e.MaxDuration, outlier.MaxEjectionTime), e.BaseDuration)
-	e.MaxFraction = cmp.Or(e.MaxFraction, outlier.EjectMaxFraction)
+	e.ConsecutiveFailures = cmp.Or(e.ConsecutiveFailures, outlier.DefaultRules.ConsecutiveFailures)
+	e.FailureRate = cmp.Or(e.FailureRate, outlier.DefaultRules.FailureRate)
+	e.MinRequests = cmp.Or(e.MinRequests, outlier.DefaultRules.MinRequests)
+	e.BaseDuration = cmp.Or(e.BaseDuration, outlier.DefaultRules.BaseDuration)
+	e.MaxDuration = max(cmp.Or(e.MaxDuration, outlier.DefaultRules.MaxDuration), e.BaseDuration)
+	e.MaxFraction = cmp.Or(e.MaxFraction, outlier.DefaultRules.MaxFraction)
+}
+
+func (e *Ejection) rules() *outlier.EjectionRules {
+	return &outlier.EjectionRules{
+		ConsecutiveFailures: e.ConsecutiveFailures, FailureRate: e.FailureRate, MinRequests: e.MinRequests,
+		BaseDuration: e.BaseDuration, MaxDuration: e.MaxDuration, MaxFraction: e.MaxFraction,
+	}
 }
 
 func (e *Ejection) validate() error {
@@ -141,54 +148,43 @@ func (sb *serviceBalancer) ejectIfStillHungLocked(stats *endpointStats, uptime t
 	return sb.tryEjectLocked(stats, EjectedUnanswered, uptime, &totals)
 }
 
-// endpointTotals aggregates the statistics of a service's endpoints.
-type endpointTotals struct {
-	active, ejected int            // numbers of endpoints
-	results         outlier.Counts // recent successes and failures of the active endpoints
-}
-
 // summarizeLocked counts active and ejected endpoints, and sums the active ones' recent requests. It
 // covers either the gateways that choose the region, or all other endpoints.
-func (sb *serviceBalancer) summarizeLocked(gateways bool) (s endpointTotals) {
+func (sb *serviceBalancer) summarizeLocked(gateways bool) (s outlier.Census) {
 	for _, m := range sb.endpoints {
 		if m.isGateway() != gateways {
 			continue
 		}
 		if m.ejected.Load() {
-			s.ejected++
+			s.Ejected++
 			continue
 		}
-		s.active++
-		s.results = s.results.Plus(m.recentCounts())
+		s.Active++
+		s.Results = s.Results.Plus(m.recentCounts())
 	}
 	return s
 }
 
 // tryEjectLocked ejects the endpoint that stats belongs to if the [Ejection] rules allow it, and
 // reports whether it did. It updates totals to match.
-func (sb *serviceBalancer) tryEjectLocked(stats *endpointStats, reason EjectionReason, uptime time.Duration, totals *endpointTotals) bool {
+func (sb *serviceBalancer) tryEjectLocked(stats *endpointStats, reason EjectionReason, uptime time.Duration, totals *outlier.Census) bool {
 	if stats.ejected.Load() {
 		return false
 	}
-	own := stats.recentCounts()
-	others := totals.results.Minus(own)
-	limit := max(1, int(sb.ejection.MaxFraction*float64(totals.active+totals.ejected)))
 	mustBeOutlier := reason == EjectedConsecutive || reason == EjectedRate
 	if mustBeOutlier && !stats.isGateway() && (stats.history.Penalized() || splitsTraffic(sb.view)) {
 		return false
 	}
-	atLimit := totals.active <= 1 || totals.ejected >= limit
-	if stats.isGateway() && reason == EjectedRefused {
-		atLimit = totals.active == 0
+	suspect := outlier.Suspect{
+		Results: stats.recentCounts(), Streak: int(stats.failureStreak.Load()), Ejections: &stats.ejections, Proven: !mustBeOutlier,
+		HasFallback: stats.isGateway() && reason == EjectedRefused && totals.Active > 0, // the local instances
 	}
-	if atLimit || mustBeOutlier && !stats.recentCounts().WorseThan(others, int(stats.failureStreak.Load()), stats.ejections.Count) {
+	if !sb.ejection.rules().Eject(suspect, totals, uptime) {
 		return false
 	}
 	stats.ejectReason = reason
-	stats.ejections.Begin(uptime, sb.ejection.BaseDuration, sb.ejection.MaxDuration)
 	stats.ejected.Store(true)
 	sb.emit(Event{Kind: EndpointEjected, Service: sb.service, Instance: stats.id, Reason: string(reason)})
-	totals.active, totals.ejected, totals.results = totals.active-1, totals.ejected+1, others
 	sb.ejections.Add(1)
 	return true
 }
@@ -198,7 +194,7 @@ func (sb *serviceBalancer) tryEjectLocked(stats *endpointStats, reason EjectionR
 func (sb *serviceBalancer) restoreExpiredLocked(uptime time.Duration) (changed bool) {
 	for _, m := range sb.endpoints {
 		if m.ejected.Load() && uptime >= m.ejections.Until {
-			m.failureStreak.Store(int32(sb.ejection.ConsecutiveFailures) - 1) // one more failure ejects it again
+			m.failureStreak.Store(int32(sb.ejection.rules().StreakOnReturn()))
 			m.recent, m.ejections.RestoredAt = outlier.Counts{}, uptime
 			m.ejected.Store(false)
 			sb.emit(Event{Kind: EndpointReturned, Service: sb.service, Instance: m.ID})
@@ -216,9 +212,7 @@ func (sb *serviceBalancer) ejectByRateLocked(uptime time.Duration) (changed bool
 	}
 	s := sb.summarizeLocked(false)
 	for _, m := range sb.endpoints {
-		r := m.recent
-		if !m.isGateway() && r.Total() >= float64(sb.ejection.MinRequests) && r.FailureRate() >= sb.ejection.FailureRate &&
-			sb.tryEjectLocked(m.endpointStats, EjectedRate, uptime, &s) {
+		if !m.isGateway() && sb.ejection.rules().FailsOften(m.recent) && sb.tryEjectLocked(m.endpointStats, EjectedRate, uptime, &s) {
 			changed = true
 		}
 	}

@@ -224,28 +224,3 @@ func TestEjection_Disabled(t *testing.T) {
 		t.Errorf("ejected %q, want none", r.ejectedIDs())
 	}
 }
-
-func TestRetryBudget_RefillsByRatioPlusMinimum(t *testing.T) {
-	b := newRetryBucket(RetryBudget{Ratio: 0.2, MinPerSecond: 10})
-	spend := func() (n int) {
-		for b.tryAcquire() {
-			n++
-		}
-		return n
-	}
-	if n := spend(); n != 100 {
-		t.Errorf("initial budget = %d, want 100 (ten seconds at the minimum rate)", n)
-	}
-	for _, c := range []struct{ requests, want int }{{0, 10}, {100, 30}, {10_000, 2010}, {1, 10}} {
-		b.refill(uint64(c.requests))
-		if n := spend(); n != c.want {
-			t.Errorf("%d after %d requests, want %d", n, c.requests, c.want)
-		}
-	}
-	for range 100 {
-		b.refill(100)
-	}
-	if n := spend(); n != 300 {
-		t.Errorf("accumulated budget = %d, want 300 (ten seconds of refills)", n)
-	}
-}

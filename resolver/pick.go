@@ -406,7 +406,7 @@ func (sb *serviceBalancer) pickWithOptions(t *pickTable, options []Option) (*lbE
 	if m == nil {
 		return nil, sb.errs.noMatch
 	}
-	if retry && !sb.budget.tryAcquire() {
+	if retry && !sb.budget.Take() {
 		return nil, sb.errs.retryBudget
 	}
 	return m, nil

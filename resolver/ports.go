@@ -62,7 +62,7 @@ func (sb *serviceBalancer) addPort(name string) *serviceBalancer {
 	}
 	added := &serviceBalancer{
 		service: sb.service, isFurtherPort: true, zone: sb.zone, requireMTLS: sb.requireMTLS, clock: sb.clock,
-		ejection: sb.ejection, errs: sb.errs, budget: newRetryBucket(sb.budget.cfg), requestRebuild: sb.requestRebuild,
+		ejection: sb.ejection, errs: sb.errs, budget: sb.budget.Another(), requestRebuild: sb.requestRebuild,
 		emit: sb.emit, onRefused: sb.onRefused, requests: sb.requests, removedStats: map[string]removedEndpoint{},
 	}
 	added.setView(v)

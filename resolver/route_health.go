@@ -91,12 +91,11 @@ func (sb *serviceBalancer) ejectRoutesLocked(uptime time.Duration) (changed bool
 				f.ejected, f.recent, f.ejections.RestoredAt = false, outlier.Counts{}, uptime
 			case f.ejected:
 				continue
-			case sb.shouldEjectRouteLocked(m, name, f):
+			case sb.tryEjectRouteLocked(m, name, f, uptime):
 				f.ejected, event.Kind, event.Reason = true, EndpointEjected, string(EjectedRate)
-				f.ejections.Begin(uptime, sb.ejection.BaseDuration, sb.ejection.MaxDuration)
 				sb.ejections.Add(1)
 			default:
-				if f.recent.Failed < forgotten && f.ejections.Forgiven(uptime, sb.ejection.BaseDuration, sb.ejection.MaxDuration) {
+				if f.recent.Failed < forgotten && sb.ejection.rules().Forgives(&f.ejections, uptime) {
 					delete(m.failingRoutes, name)
 				}
 				continue
@@ -110,21 +109,21 @@ func (sb *serviceBalancer) ejectRoutesLocked(uptime time.Duration) (changed bool
 	return changed
 }
 
-func (sb *serviceBalancer) shouldEjectRouteLocked(m *lbEndpoint, name string, f *failingRoute) bool {
+// tryEjectRouteLocked begins an ejection for one route if the rules allow it, and reports whether it did.
+func (sb *serviceBalancer) tryEjectRouteLocked(m *lbEndpoint, name string, f *failingRoute, uptime time.Duration) bool {
 	enough := f.recent.Failed >= float64(sb.ejection.ConsecutiveFailures) || f.ejections.Count > 0 && f.recent.OK == 0
 	if !enough || f.recent.FailureRate() < sb.ejection.FailureRate || sb.ejection.Disabled || splitsTraffic(sb.view) ||
 		m.isActivator() || m.ejected.Load() || m.FailsRoute(name) || m.history.Route(name).Penalized() {
 		return false
 	}
-	var peers outlier.Counts
-	active, avoided := 0, 0
+	census := outlier.Census{Active: 1, Results: f.recent}
 	for _, other := range sb.endpoints {
 		if other.ejected.Load() || other.failsRoute(name) || other.history.Route(name).Penalized() {
-			avoided++
+			census.Ejected++
 		} else if other != m && other.effectiveWeight > 0 {
-			active, peers = active+1, peers.Plus(cmp.Or(other.failingRoutes[name], &failingRoute{}).recent)
+			census.Active++
+			census.Results = census.Results.Plus(cmp.Or(other.failingRoutes[name], &failingRoute{}).recent)
 		}
 	}
-	limit := max(1, int(sb.ejection.MaxFraction*float64(1+active+avoided)))
-	return active > 0 && avoided < limit && f.recent.WorseThan(peers, 0, f.ejections.Count)
+	return sb.ejection.rules().Eject(outlier.Suspect{Results: f.recent, Ejections: &f.ejections}, &census, uptime)
 }

@@ -10,6 +10,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
+	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -22,7 +23,7 @@ type serviceBalancer struct {
 	clock          func() time.Duration // time since Open
 	ejection       Ejection
 	errs           pickErrors
-	budget         *retryBucket
+	budget         *retrypolicy.Budget
 	requestRebuild func() // schedules calls to rebuildIfDirty and Resolver.followRules
 	emit           func(Event)
 	onRefused      func(service, instance string) // may be nil
@@ -66,7 +67,7 @@ func newServiceBalancer(
 ) *serviceBalancer {
 	p := &serviceBalancer{
 		service: service, zone: cfg.Zone, requests: requests, clock: clock, ejection: cfg.Ejection, errs: newPickErrors(service),
-		budget: newRetryBucket(cfg.Retry), requestRebuild: requestRebuild, emit: emit, removedStats: map[string]removedEndpoint{},
+		budget: retrypolicy.NewBudget(cfg.Retry.Ratio, cfg.Retry.MinPerSecond), requestRebuild: requestRebuild, emit: emit, removedStats: map[string]removedEndpoint{},
 		requireMTLS: slices.Contains(cfg.RequireMTLS, service),
 	}
 	if addresses := cfg.Fallback[service]; len(addresses) > 0 {
@@ -235,7 +236,7 @@ func (sb *serviceBalancer) tick(uptime time.Duration) (outcomes []*pb.InstanceOu
 			delete(sb.removedStats, id)
 		}
 	}
-	sb.budget.refill(requests)
+	sb.budget.Refill(requests)
 	restored, penalized := sb.restoreExpiredLocked(uptime), sb.evaluatePenaltiesLocked(uptime)
 	ejected, routesChanged := sb.ejectByRateLocked(uptime), sb.ejectRoutesLocked(uptime)
 	if hung || restored || penalized || ejected || routesChanged {

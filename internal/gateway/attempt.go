@@ -252,7 +252,12 @@ func (a *attempt) prepareRetry() bool {
 	}
 	safe := nothingSent || x.idempotent()
 	responded := x.result.status != 0 || x.interim.hasForwarded()
-	return safe && !responded && x.allowRetry() && time.Until(x.deadline) > 0 && x.body.rewind()
+	if !safe || responded || !x.allowRetry() || time.Until(x.deadline) <= 0 {
+		return false
+	}
+	// One crash drops all of an instance's requests, and credits keep their retries from overloading the others.
+	firstDrop := x.failures.delivered == 1 && a.ctx.Err() == nil
+	return (nothingSent || firstDrop || a.takeRetry()) && x.body.rewind()
 }
 
 // describeFailure returns the part of an error message that follows the instance's name.

@@ -166,14 +166,11 @@ const (
 const (
 	maxHeaderBytes      = 64 << 10
 	max1xxBytes         = 1 << 20 // of all informational responses together
-	defaultRetries      = 2       // excluding attempts that sent nothing
 	maxUnsentAttempts   = 64      // high, because many instances can exit at once
 	maxFailedHandshakes = 16      // lower, because each costs CPU time on both sides
 )
 
 const (
-	exitDelay            = 250 * time.Millisecond // from a dying instance's first dropped request to its exit
-	replacementWait      = 5 * time.Second        // for a second instance, before a retry goes to the last one
 	headerTimeout        = 10 * time.Second
 	clientIdleTimeout    = 2 * time.Minute
 	metricsPruneInterval = 15 * time.Second

@@ -322,6 +322,7 @@ func (g *Gateway) maintain() {
 	g.router.maintainViewBackends()
 	g.router.failOpen(time.Since(g.start))
 	g.router.updatePenalties(time.Now())
+	g.router.refillRetryBudgets()
 	g.tunnels.drain(g.router.currentView, time.Now())
 }
 

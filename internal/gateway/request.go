@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -130,9 +131,5 @@ func (a *attempt) toActivator() bool {
 
 // idempotent reports whether the request is safe to execute twice.
 func (x *exchange) idempotent() bool {
-	switch x.r.Method {
-	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodPut, http.MethodDelete:
-		return true
-	}
-	return x.svc.limits.Idempotent || x.rule().Retry != nil
+	return retrypolicy.IsIdempotent(x.r.Method) || x.svc.limits.Idempotent || x.rule().Retry != nil
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
 )
 
 // failureCounts counts a request's failed attempts.
@@ -35,6 +36,19 @@ func (x *exchange) allowRetry() bool {
 	return f.unsent <= maxUnsentAttempts && f.delivered <= x.maxRetries() && f.handshakes < maxFailedHandshakes
 }
 
+// takeRetry reports whether the budget of the attempt's request group allows a retry, and counts that.
+func (a *attempt) takeRetry() bool {
+	return a.backend == nil || a.backend.queue.retries.Take() // a trip limits those in other regions
+}
+
+// refillRetryBudgets runs once a second.
+func (rt *requestRouter) refillRetryBudgets() {
+	for _, gq := range rt.allQueues() {
+		responses := gq.responses.Load()
+		gq.retries.Refill(responses - gq.refilledAt.Swap(responses))
+	}
+}
+
 // recordDrop counts an attempt that reached its instance and got no response.
 func (f *failureCounts) recordDrop(a *attempt) {
 	f.delivered++
@@ -50,7 +64,7 @@ func (x *exchange) awaitRetry() bool {
 	f := &x.failures
 	if a := f.dropped; a != nil {
 		f.dropped = nil
-		if f.delivered >= defaultRetries {
+		if f.delivered > 1 {
 			x.pauseForExit()
 		}
 		if !x.awaitSpareInstance(a) {
@@ -67,31 +81,24 @@ func (x *exchange) awaitRetry() bool {
 // pauseForExit gives a dying instance time to exit. The instance, or its port forwarder, accepts
 // connections for a moment after it drops its requests. It returns false if the request is canceled.
 func (x *exchange) pauseForExit() bool {
-	return retry.Sleep(x.ctx, min(exitDelay, time.Until(x.deadline)/2))
+	return retry.Sleep(x.ctx, min(retrypolicy.ExitDelay, time.Until(x.deadline)/2))
 }
 
-// awaitSpareInstance keeps a request that crashes instances away from a service's last one, and reports
-// whether to retry it.
-//
-// After one exit, the request is probably not the cause. It waits for the replacement, so that one
-// instance is left whatever happens, but not for longer than replacementWait. After two exits, it is
-// retried only if at least two other instances remain.
+// awaitSpareInstance applies [retrypolicy.AfterDrop], and reports whether to retry the request. That is needed only if
+// the instance has exited.
 func (x *exchange) awaitSpareInstance(dropped *attempt) bool {
-	ctx, cancel := context.WithTimeout(x.ctx, min(replacementWait, time.Until(x.deadline)/2))
+	ctx, cancel := context.WithTimeout(x.ctx, retrypolicy.WaitLimit(time.Until(x.deadline)))
 	defer cancel()
-	first := len(x.failures.droppedBy) == 1
-	for ctx.Err() == nil {
-		if n := x.otherInstances(); n >= 2 || n == 0 && first {
-			return true
-		}
+	next := func() retrypolicy.Step { return retrypolicy.AfterDrop(len(x.failures.droppedBy), x.otherInstances()) }
+	for ctx.Err() == nil && next() != retrypolicy.Retry {
 		if !x.pauseForExit() || dropped.backend.pool.Reachable(ctx, dropped.call.HTTP2) {
 			return true // the request was canceled, or only the connection failed
 		}
-		if !first {
-			return x.otherInstances() >= 2
+		if next() == retrypolicy.GiveUp {
+			return false
 		}
 	}
-	return first || x.ctx.Err() != nil
+	return next() != retrypolicy.GiveUp || x.ctx.Err() != nil
 }
 
 // otherInstances counts the service's usable instances that have not dropped the request.

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
+	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -72,6 +73,9 @@ type groupQueue struct {
 	unsettled map[*backend]struct{}
 	// responses counts the responses started by any instance in the group.
 	responses atomic.Uint64
+	// retries is the group's budget, and refilledAt the value of responses when that was last refilled.
+	retries    *retrypolicy.Budget
+	refilledAt atomic.Uint64
 	// spilled counts the attempts that went to another source for want of a healthy instance.
 	spilled atomic.Uint64
 	// detector penalizes the group's slow and failing instances.
@@ -269,6 +273,7 @@ func (rt *requestRouter) ensureQueueLocked(k dispatch.Key) *groupQueue {
 	}
 	gq := &groupQueue{key: k, q: rt.newQueue(), router: rt, mtls: upstream.MTLS{Service: k.Service, Handshaker: rt.handshaker}}
 	gq.unsettled, gq.gatewayMTLS = map[*backend]struct{}{}, upstream.MTLS{Service: naming.InternalHost(k.Service), Handshaker: rt.handshaker}
+	gq.retries = retrypolicy.NewBudget(retrypolicy.BudgetRatio, retrypolicy.BudgetMinPerSecond)
 	rt.followViewLocked(gq) // nothing else has the queue yet
 	rt.queues[k.Service], rt.queueList = append(rt.queues[k.Service], gq), nil
 	return gq

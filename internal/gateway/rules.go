@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
 )
 
 // This file executes HTTPRoutes and GRPCRoutes. See docs/adr/0102.
@@ -290,7 +291,7 @@ func (x *exchange) maxRetries() int {
 	if r := x.rule().Retry; r != nil {
 		return r.Attempts
 	}
-	return defaultRetries
+	return retrypolicy.Attempts - 1
 }
 
 var errAttemptTimeout = errors.New("the attempt timed out")
@@ -299,7 +300,7 @@ var errAttemptTimeout = errors.New("the attempt timed out")
 func (a *attempt) retriesStatus(status int) bool {
 	x, r := a.exchange, a.exchange.rule().Retry
 	if r == nil || !slices.Contains(r.Codes, status) || x.failures.delivered >= r.Attempts ||
-		x.interim.hasForwarded() || time.Until(x.deadline) <= r.Backoff || !x.body.rewind() {
+		x.interim.hasForwarded() || time.Until(x.deadline) <= r.Backoff || !a.takeRetry() || !x.body.rewind() {
 		return false
 	}
 	x.failures.delivered++

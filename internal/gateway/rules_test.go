@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
 	"github.com/fairlead-platform/fairlead/internal/testutil/rulestest"
 )
 
@@ -171,6 +172,31 @@ func TestRules_TimeoutsAndRetries(t *testing.T) {
 				t.Errorf("got %s (%s), want %d", resp.Status, body, c.want)
 			}
 		})
+	}
+}
+
+func TestRules_RetriesStayWithinTheBudget(t *testing.T) {
+	t.Parallel()
+	const requests = 300
+	r := newFixture(t)
+	var attempts atomic.Int32
+	r.serve("hello", 2, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		attempts.Add(1)
+		http.Error(w, "overloaded", http.StatusServiceUnavailable)
+	}))
+	rule := prefixRule("/", "hello")
+	rule.Retry = &rules.Retry{Attempts: 50, Codes: []int{http.StatusServiceUnavailable}}
+	r.tables.publish(2, route("hello", 1), ruleEntry(&rules.Set{Name: "httproute.a", Rules: []rules.Rule{rule}}))
+	start := time.Now()
+	for range requests {
+		if resp, body := r.get("a.test", "/"); resp.StatusCode != http.StatusServiceUnavailable || body != "overloaded\n" {
+			t.Fatalf("response = %d %q, want the instance's own", resp.StatusCode, body)
+		}
+	}
+	total := float64(attempts.Load())
+	allowed := retrypolicy.BudgetRatio*total + retrypolicy.BudgetMinPerSecond*(retrypolicy.BurstSeconds+time.Since(start).Seconds()+1)
+	if retries := total - requests; retries < 50 || retries > allowed {
+		t.Errorf("%v retries, want 50 to %.0f", retries, allowed)
 	}
 }
 

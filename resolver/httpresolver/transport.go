@@ -21,6 +21,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
 	"github.com/fairlead-platform/fairlead/resolver"
 )
@@ -28,7 +29,7 @@ import (
 const (
 	// DefaultAttempts is the default limit on attempts per request, including the first. Attempts that
 	// fail to connect or reach the wrong instance are not counted.
-	DefaultAttempts = 3
+	DefaultAttempts = retrypolicy.Attempts
 	// maxCandidates limits the instances tried per request, even if connecting to them fails.
 	maxCandidates = 8
 	// idleTimeout is short, because a host waits for an instance's connections to close before it stops it.
@@ -142,11 +143,7 @@ func (t *Transport) CloseIdleConnections() {
 }
 
 func isIdempotent(r *http.Request) bool {
-	switch r.Method {
-	case "", http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete:
-		return true
-	}
-	return r.Header.Get("Idempotency-Key") != ""
+	return retrypolicy.IsIdempotent(cmp.Or(r.Method, http.MethodGet)) || r.Header.Get("Idempotency-Key") != ""
 }
 
 // RoundTrip sends req to an instance of the service named by the URL's host.

@@ -19,9 +19,10 @@ import (
 // also ejects after five consecutive failures, by default. gRPC for Node.js crashes if a field of an
 // enabled rule is omitted.
 func outlierDetection() *clusterv3.OutlierDetection {
+	rules := outlier.DefaultRules
 	return &clusterv3.OutlierDetection{
-		Interval: durationpb.New(5 * time.Second), BaseEjectionTime: durationpb.New(outlier.BaseEjectionTime),
-		MaxEjectionTime: durationpb.New(outlier.MaxEjectionTime), MaxEjectionPercent: wrapperspb.UInt32(100 * outlier.EjectMaxFraction),
+		Interval: durationpb.New(5 * time.Second), BaseEjectionTime: durationpb.New(rules.BaseDuration),
+		MaxEjectionTime: durationpb.New(rules.MaxDuration), MaxEjectionPercent: wrapperspb.UInt32(uint32(100 * rules.MaxFraction)),
 		// These are the documented defaults.
 		EnforcingSuccessRate: wrapperspb.UInt32(100), SuccessRateStdevFactor: wrapperspb.UInt32(1900),
 		SuccessRateMinimumHosts: wrapperspb.UInt32(5), SuccessRateRequestVolume: wrapperspb.UInt32(100),

@@ -29,6 +29,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/agent/xds/bootstrap"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -144,7 +145,10 @@ const noLimit = 1 << 30
 func circuitBreakers() *clusterv3.CircuitBreakers {
 	return &clusterv3.CircuitBreakers{Thresholds: []*clusterv3.CircuitBreakers_Thresholds{{
 		MaxConnections: wrapperspb.UInt32(noLimit), MaxPendingRequests: wrapperspb.UInt32(noLimit), MaxRequests: wrapperspb.UInt32(noLimit),
-		RetryBudget: &clusterv3.CircuitBreakers_Thresholds_RetryBudget{MinRetryConcurrency: wrapperspb.UInt32(100)},
+		RetryBudget: &clusterv3.CircuitBreakers_Thresholds_RetryBudget{
+			MinRetryConcurrency: wrapperspb.UInt32(retrypolicy.BudgetMinPerSecond * retrypolicy.BurstSeconds),
+			BudgetPercent:       &typev3.Percent{Value: 100 * retrypolicy.BudgetRatio},
+		},
 	}}}
 }
 
@@ -303,7 +307,7 @@ func (l proxyListener) http() *listenerv3.Listener {
 }
 
 // maxAttempts limits how often Envoy tries one request.
-const maxAttempts = 3
+const maxAttempts = retrypolicy.Attempts
 
 func defaultHost(routes []*routev3.Route) *routev3.VirtualHost {
 	return &routev3.VirtualHost{Name: "*", Domains: []string{"*"}, Routes: routes}

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
+	"strconv"
 	"time"
 
 	accesslogv3 "github.com/envoyproxy/go-control-plane/envoy/config/accesslog/v3"
@@ -25,6 +26,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
+	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -168,7 +170,7 @@ func (b *branch) routes(p part, e *rules.Entry, looped bool) []*routev3.Route {
 		routes[0] = forwardAndRetry(p, "reset", uint32(rule.Retry.Attempts))
 		followRetry(routes[0].GetRoute().GetRetryPolicy(), rule.Retry)
 	case rule.Retry == nil && b.instances >= maxAttempts:
-		routes = slices.Insert(routes, 0, onlySafe(forwardAndRetry(p, "reset", uint32(min(b.instances-2, maxAttempts-1)))))
+		routes = slices.Insert(routes, 0, onlySafe(forwardAndRetry(p, "reset", uint32(min(b.instances-retrypolicy.EnoughSpare, maxAttempts-1)))))
 	}
 	for _, r := range routes {
 		keepSession(r, b.affinity)
@@ -238,7 +240,7 @@ func loopRoute(cluster, pauseHeader string) *routev3.Route {
 				RetryOn: "retriable-headers,refused-stream,reset-before-request", NumRetries: wrapperspb.UInt32(1),
 				RetriableHeaders: []*routev3.HeaderMatcher{hasHeader(pauseHeader, true)},
 				RateLimitedRetryBackOff: &routev3.RetryPolicy_RateLimitedRetryBackOff{
-					ResetHeaders: []*routev3.RetryPolicy_ResetHeader{{Name: pauseHeader}}, MaxInterval: durationpb.New(5 * time.Second),
+					ResetHeaders: []*routev3.RetryPolicy_ResetHeader{{Name: pauseHeader}}, MaxInterval: durationpb.New(retrypolicy.ReplacementWait),
 				},
 			},
 		}},
@@ -253,9 +255,15 @@ func markDrops() *hcmv3.LocalReplyConfig {
 		Filter: &accesslogv3.AccessLogFilter{FilterSpecifier: &accesslogv3.AccessLogFilter_ResponseFlagFilter{
 			ResponseFlagFilter: &accesslogv3.ResponseFlagFilter{Flags: []string{"UC", "UR", "UPE"}},
 		}},
-		HeadersToAdd: []*corev3.HeaderValueOption{headerValue(exitPauseHeader, "1"), headerValue(replacementPauseHeader, "3")},
+		HeadersToAdd: []*corev3.HeaderValueOption{
+			headerValue(exitPauseHeader, wholeSeconds(retrypolicy.ExitDelay)),
+			headerValue(replacementPauseHeader, wholeSeconds(retrypolicy.ReplacementPause)),
+		},
 	}}}
 }
+
+// wholeSeconds formats a pause for Envoy, which reads no fractions.
+func wholeSeconds(d time.Duration) string { return strconv.Itoa(int(math.Ceil(d.Seconds()))) }
 
 // loopCluster returns the cluster whose only endpoint is the listener.
 func (l proxyListener) loopCluster() *clusterv3.Cluster {

@@ -10,6 +10,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
+var ejectionRules = &outlier.DefaultRules
+
 // Results counts one second of request results for one instance.
 type Results struct {
 	// Failed omits the failures that concern only a named route.
@@ -34,7 +36,7 @@ type requestHistory struct {
 
 // failing reports whether the instance is a candidate for ejection.
 func (r *requestHistory) failing() bool {
-	return r.consecutive >= outlier.EjectConsecutiveFailures || r.Total() >= outlier.EjectMinRequests && r.FailureRate() >= outlier.EjectFailureRate
+	return int(r.consecutive) >= ejectionRules.ConsecutiveFailures || ejectionRules.FailsOften(r.Counts)
 }
 
 // histories holds the request histories of a queue's instances, by ID.
@@ -102,7 +104,7 @@ func (q *Queue) failingRouteResults(results map[string]Results) map[string]map[s
 // clean reports whether h has no recent failure or ejection.
 func (h histories) clean(uptime time.Duration) bool {
 	for _, r := range h {
-		onProbation := r.ejections.Count > 0 && !r.ejections.Forgiven(uptime, outlier.BaseEjectionTime, outlier.MaxEjectionTime)
+		onProbation := r.ejections.Count > 0 && !ejectionRules.Forgives(&r.ejections, uptime)
 		if r.Failed >= 0.25 || r.ejected || onProbation {
 			return false
 		}
@@ -133,10 +135,10 @@ func (h histories) update(results map[string]Results, instances map[string]*Inst
 	for id, r := range h {
 		if r.ejected && uptime >= r.ejections.Until {
 			r.ejections.RestoredAt = uptime
-			*r = requestHistory{consecutive: outlier.EjectConsecutiveFailures - 1, ejections: r.ejections} // one more failure ejects it again
+			*r = requestHistory{consecutive: uint32(ejectionRules.StreakOnReturn()), ejections: r.ejections}
 			restored = true
 		}
-		expired := r.Total() < 0.5 && r.consecutive == 0 && r.ejections.Forgiven(uptime, outlier.BaseEjectionTime, outlier.MaxEjectionTime)
+		expired := r.Total() < 0.5 && r.consecutive == 0 && ejectionRules.Forgives(&r.ejections, uptime)
 		if instances[id] == nil || expired && !r.ejected {
 			delete(h, id)
 		}
@@ -147,18 +149,18 @@ func (h histories) update(results map[string]Results, instances map[string]*Inst
 // ejectOutliers ejects instances that fail more than their peers, worst first. At most half of the
 // queue's instances are ejected, and never the last one. h is for a route, or for whole instances if that is empty.
 func (q *Queue) ejectOutliers(h histories, route string, uptime time.Duration) (ejections []Ejection) {
-	active, ejected, sum := 0, 0, outlier.Counts{}
+	var census outlier.Census
 	var candidates []string
 	for _, x := range q.ordered {
 		r, whole := h[x.ID], q.histories[x.ID]
 		switch {
 		case x.state != Live || q.rules == nil || !q.rules.allows(x):
 		case r != nil && r.ejected, whole != nil && whole.ejected, x.selectable && x.failsRoute(route):
-			ejected++
+			census.Ejected++
 		case x.selectable:
-			active++
+			census.Active++
 			if r != nil {
-				sum = sum.Plus(r.Counts)
+				census.Results = census.Results.Plus(r.Counts)
 				if r.failing() && !x.History.Route(route).Penalized() { // a penalty keeps the trickle that shows recovery
 					candidates = append(candidates, x.ID)
 				}
@@ -168,17 +170,12 @@ func (q *Queue) ejectOutliers(h histories, route string, uptime time.Duration) (
 	slices.SortStableFunc(candidates, func(a, b string) int {
 		return int(1000 * (h[b].FailureRate() - h[a].FailureRate()))
 	})
-	maxEjected := max(1, int(outlier.EjectMaxFraction*float64(active+ejected)))
 	for _, id := range candidates {
 		r := h[id]
-		others := sum.Minus(r.Counts)
-		if active <= 1 || ejected >= maxEjected || !r.WorseThan(others, int(r.consecutive), r.ejections.Count) {
-			continue
+		r.ejected = ejectionRules.Eject(outlier.Suspect{Results: r.Counts, Streak: int(r.consecutive), Ejections: &r.ejections}, &census, uptime)
+		if r.ejected {
+			ejections = append(ejections, Ejection{id, route, r.ejections.Until - uptime})
 		}
-		r.ejected = true
-		r.ejections.Begin(uptime, outlier.BaseEjectionTime, outlier.MaxEjectionTime)
-		active, ejected, sum = active-1, ejected+1, others
-		ejections = append(ejections, Ejection{id, route, r.ejections.Until - uptime})
 	}
 	return ejections
 }

@@ -2,14 +2,11 @@
 // instances without the control plane, which evaluates health separately in package eligibility.
 //
 // A [Detector] penalizes an instance that is slower or fails more than comparable ones, which then
-// receives only a trickle of requests. Ejection, based on [Counts], covers failing instances that
+// receives only a trickle of requests. Ejection, by [EjectionRules], covers failing instances that
 // have no comparable peer. The package reads no clock and starts no goroutines.
 package outlier
 
-import (
-	"math"
-	"time"
-)
+import "math"
 
 // Counts holds an instance's successful and failed requests, with older ones weighted less.
 type Counts struct{ OK, Failed float64 }
@@ -57,44 +54,6 @@ func (c Counts) WorseThan(peers Counts, consecutiveFailures, earlierEjections in
 	relapsed := earlierEjections > 0 && c.OK == 0
 	return c.FailureRate() > 2*peers.FailureRate() &&
 		(relapsed || peers.Failed < 0.25 || failsSignificantlyMore(c, peers) || failsSignificantlyMore(Counts{Failed: float64(consecutiveFailures)}, peers))
-}
-
-// The thresholds and durations for ejecting a failing instance. A resolver can override them.
-const (
-	EjectConsecutiveFailures = 5
-	EjectMinRequests         = 20
-	EjectFailureRate         = 0.5
-	EjectMaxFraction         = 0.5
-	BaseEjectionTime         = 5 * time.Second
-	MaxEjectionTime          = 5 * time.Minute
-)
-
-// Ejections is one instance's history of ejections. Times are the caller's uptime.
-type Ejections struct {
-	Count      int           // consecutive ejections; each doubles the duration
-	Until      time.Duration // when the latest one expires
-	RestoredAt time.Duration // when the instance was last put back into use
-}
-
-// Begin records an ejection that lasts for base, doubled for each earlier one, up to limit.
-func (e *Ejections) Begin(uptime, base, limit time.Duration) {
-	if e.Forgiven(uptime, base, limit) {
-		e.Count = 0
-	}
-	e.Until = uptime + e.nextDuration(base, limit)
-	e.Count++
-}
-
-// Forgiven reports whether the instance has been in use for longer than its next ejection would last.
-func (e *Ejections) Forgiven(uptime, base, limit time.Duration) bool {
-	return uptime-e.RestoredAt > e.nextDuration(base, limit)
-}
-
-func (e *Ejections) nextDuration(base, limit time.Duration) time.Duration {
-	for n := e.Count; n > 0 && base < limit; n-- {
-		base *= 2
-	}
-	return min(base, limit)
 }
 
 // failsSignificantlyMore reports whether c has a higher failure rate than baseline, by a one-sided
