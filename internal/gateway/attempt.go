@@ -91,10 +91,11 @@ func (a *attempt) close() {
 		return
 	}
 	go func() {
-		// Some servers close a connection as soon as the client does, but let its handler run on. So a limit
-		// that the user chose holds only if they cannot tell.
-		a.call.AwaitInstance(deadline, a.backend.queue.attributes().Concurrency == 0)
-		a.release()
+		defer a.release()
+		ctx, cancel := context.WithDeadline(a.exchange.g.aborted, deadline)
+		defer cancel()
+		defer a.backend.openEnded.add(a.start, cancel)() // nobody wants the response, so it must not delay a handover
+		a.call.AwaitInstance(ctx)
 	}()
 }
 
@@ -155,6 +156,9 @@ func (a *attempt) selectProtocol() bool {
 func (a *attempt) roundTrip() error {
 	x, b := a.exchange, a.backend
 	a.readsBefore, a.responsesBefore = b.pool.Reads(), b.queue.responses.Load()
+	// Some servers end a connection or stream as soon as the client does, but let its handler run on. So a limit that
+	// the user chose holds only if they cannot tell. In gRPC, cancellation is part of a method's contract.
+	a.call.HideCancel = b.queue.attributes().Concurrency > 0 && a.isLimited() && !x.info.grpc
 	var req http.Request
 	a.buildRequest(&req)
 	x.watchdog.set(instanceTimeout, x.deadline)

@@ -60,6 +60,7 @@ func (a *attempt) copyBody(resp *http.Response) error {
 		}
 		last := readErr == io.EOF || x.result.bytes+int64(n) == resp.ContentLength
 		if !last {
+			a.ensureHeader(resp) // it reads fields of resp that reading ahead changes
 			body.beginWrite()
 		}
 		err := a.send(resp, buffer.space[:n], !last)
@@ -77,9 +78,7 @@ func (a *attempt) copyBody(resp *http.Response) error {
 // send writes p to the client, preceded by the header if necessary.
 func (a *attempt) send(resp *http.Response, p []byte, flush bool) error {
 	x := a.exchange
-	if x.result.status == 0 {
-		a.writeHeader(resp)
-	}
+	a.ensureHeader(resp)
 	x.result.bytes += int64(len(p))
 	return x.writeToClient(func() (err error) {
 		switch {
@@ -107,8 +106,12 @@ func (x *exchange) writeToClient(write func() error) error {
 	return err
 }
 
-func (a *attempt) writeHeader(resp *http.Response) {
+// ensureHeader writes the response's header, unless that has been done.
+func (a *attempt) ensureHeader(resp *http.Response) {
 	x := a.exchange
+	if x.result.status != 0 {
+		return
+	}
 	x.watchdog.disable(uploadTimeout) // bidirectional streams may pause
 	h := x.finalHeader()
 	copyResponseHeaders(h, resp.Header)

@@ -140,6 +140,24 @@ func TestBuffering_StreamsReachTheInstanceAsTheyArrive(t *testing.T) {
 	}
 }
 
+func TestClientDisconnect_ChosenLimitHoldsOverHTTP2(t *testing.T) {
+	t.Parallel()
+	var log logBuffer
+	r, g := newFixture(t, withAttributes(view.Attributes{Concurrency: 1}), logAccessTo(&log)), newGate()
+	r.serveAt(r.dualBackend(g), "http2", 1)
+	first := r.dial("GET /first HTTP/1.1\r\nHost: hello.localhost\r\n\r\n")
+	<-g.in
+	first.Close()
+	log.entry(t)
+	second := r.doAsync(t.Context(), r.request("GET", "hello.localhost", "/second", nil))
+	r.awaitQueued(1)
+	close(g.open)
+	if got := <-second; got != "200 ok" || len(g.canceled) > 0 {
+		t.Errorf("response = %q, after %d cancellations", got, len(g.canceled))
+	}
+	r.awaitPermits(0)
+}
+
 func TestClientDisconnect_LimitHoldsUntilTheProgramFinishes(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {

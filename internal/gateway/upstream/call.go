@@ -47,6 +47,8 @@ type Call struct {
 	HTTP2 bool
 	// ConnectTimeout limits the wait for a new connection. The default is 5s.
 	ConnectTimeout time.Duration
+	// HideCancel keeps the instance from seeing that the context was canceled before its response, until Close.
+	HideCancel bool
 	// Interim may be nil.
 	Interim InterimReceiver
 	// Spelling chooses how the request's field names are written in HTTP/1.1.
@@ -67,6 +69,11 @@ type http2Call struct {
 	wroteHeader atomic.Bool
 	body        http2Body
 	stopAbort   func() bool // if set, cancels the closing of the response when the context is done
+
+	// These are set only with HideCancel.
+	cancel    context.CancelFunc // resets the stream
+	answered  chan struct{}      // closed when the round trip has returned
+	abandoned bool               // Do has returned before that
 }
 
 // Do sends req and waits for the final response header. Closing req.Body must interrupt its Read.
@@ -107,7 +114,7 @@ func (c *Call) doHTTP2(ctx context.Context, req *http.Request) (*http.Response, 
 			c.markSent()
 		}
 	}
-	resp, err := c.conn.client.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, &h.trace)))
+	resp, err := c.roundTripHTTP2(ctx, req)
 	if err != nil {
 		if ctx.Err() == nil && (!h.wroteHeader.Load() || streamDeclined(err)) {
 			c.delivery = Declined
@@ -127,6 +134,54 @@ func (c *Call) doHTTP2(ctx context.Context, req *http.Request) (*http.Response, 
 		return nil, errHeaderTooLarge
 	}
 	return resp, nil
+}
+
+// roundTripHTTP2 returns when the response begins or ctx is done. With HideCancel, the stream outlasts the latter.
+func (c *Call) roundTripHTTP2(ctx context.Context, req *http.Request) (*http.Response, error) {
+	h, client := c.http2, c.conn.client
+	traced := httptrace.WithClientTrace(ctx, &h.trace)
+	if !c.HideCancel {
+		return client.RoundTrip(req.WithContext(traced))
+	}
+	traced, h.cancel = context.WithCancel(context.WithoutCancel(traced))
+	req = req.WithContext(traced)
+	h.answered = make(chan struct{})
+	var resp *http.Response
+	var err error
+	go func() {
+		defer close(h.answered)
+		resp, err = client.RoundTrip(req)
+	}()
+	select {
+	case <-h.answered:
+		context.AfterFunc(ctx, h.cancel)
+		return resp, err
+	case <-ctx.Done():
+		h.abandoned = true
+		return nil, ctx.Err()
+	}
+}
+
+// Working reports whether the instance may still be at work on a request whose context was canceled. The call must not be in use.
+func (c *Call) Working() bool {
+	if c.conn == nil {
+		return false
+	}
+	abandoned := c.HTTP2 && c.http2.abandoned || !c.HTTP2 && c.workingHTTP1()
+	_, sent := c.SentAt()
+	return abandoned && sent
+}
+
+// AwaitInstance waits until an instance that is [Call.Working] sends more or ends the request, or until ctx is done.
+func (c *Call) AwaitInstance(ctx context.Context) {
+	if !c.HTTP2 {
+		c.awaitHTTP1(ctx)
+		return
+	}
+	select {
+	case <-c.http2.answered:
+	case <-ctx.Done():
+	}
 }
 
 // http2Body counts the reads of a response for [Pool.Reads]. Reads of an HTTP/2 socket do not count,
@@ -194,5 +249,8 @@ func (h *http2Call) end() {
 	aborted := h.stopAbort != nil && !h.stopAbort()
 	if !aborted && h.body.ReadCloser != nil {
 		h.body.Close()
+	}
+	if h.cancel != nil {
+		h.cancel()
 	}
 }

@@ -183,30 +183,24 @@ func (c *Call) endHTTP1() (reusable bool) {
 	return errors.Is(err, os.ErrDeadlineExceeded) && conn.socket.SetReadDeadline(time.Time{}) == nil
 }
 
-// Working reports whether the instance may still be at work on an HTTP/1.1 request that the caller has given up. The
-// call must not be in use.
-func (c *Call) Working() bool {
-	if c.HTTP2 || c.conn == nil {
-		return false
-	}
+func (c *Call) workingHTTP1() bool {
 	h := &c.http1
 	c.endInterrupts()
 	h.upload.stop()
-	_, sent := c.SentAt()
-	return sent && h.interrupted && !(h.responded && h.response.Complete())
+	finished := h.responded && h.response.Complete()
+	return h.interrupted && !finished
 }
 
-// AwaitInstance waits until an instance that is [Call.Working] sends more or closes the connection, or until a deadline.
-// If tell is set, or the response has begun, the instance can see that the request was given up.
-func (c *Call) AwaitInstance(deadline time.Time, tell bool) {
+func (c *Call) awaitHTTP1(ctx context.Context) {
 	conn := c.conn
-	if conn.socket.SetDeadline(deadline) != nil {
+	if conn.socket.SetDeadline(time.Time{}) != nil {
 		return
 	}
-	if (tell || c.http1.responded) && conn.CloseWrite() != nil {
-		return
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	hidden := c.HideCancel && !c.http1.responded
+	if hidden || conn.CloseWrite() == nil {
+		_, _ = conn.Conn.Read(make([]byte, 1)) // any result ends the wait
 	}
-	_, _ = conn.Conn.Read(make([]byte, 1)) // any result ends the wait
 }
 
 // ResponseSpelling returns the field names of the response as they were sent.
