@@ -49,7 +49,7 @@ var allowed = map[string]string{
 	"api":       framework + " stream deploy discovery access region migrate backup",
 	"daemon":    framework + " stream deploy discovery access region migrate backup api console gateway agent relay prober host",
 
-	"cli": "base schema bucket stream agent host prober/netprobe console migrate backup/backupfile daemon/options " +
+	"cli": "base schema bucket stream agent host prober/netprobe console migrate backup/backupfile backup/backupset backup/restic daemon/options " +
 		"deploy/manifest deploy/compose deploy/exposure deploy/image deploy/sourcedir " + workloadTypes,
 }
 

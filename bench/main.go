@@ -80,6 +80,7 @@ var benchmarks = []benchmark{
 	{"audit", "cost of authorization and audit records for a mutation", benchAudit},
 	{"commits", "store commit throughput", benchStoreCommits},
 	{"logs", "searching 1 GiB compared with grep", benchLogSearch},
+	{"backup", "backing up and exporting a database's volume, compared with restic and tar", benchBackup},
 	{"firstrun", "from a fresh clone to the demo", benchFirstRun},
 }
 

@@ -47,7 +47,7 @@ func TestGuide_Server(t *testing.T) {
 	// What the reader does between the commands, by the command that follows it.
 	between := []struct{ guide, before, command string }{
 		{
-			"docs/guides/backup.md", `fairlead cluster restore "$BACKUP/cluster.backup" --passphrase-file "$KEY" --confirm`,
+			"docs/guides/backup.md", `fairlead cluster restore "$BACKUP/nightly" --passphrase-file "$KEY" --confirm`,
 			`systemctl stop fairlead@up; rm -r "${FAIRLEAD_DATA:?}"/*/ "$FAIRLEAD_DATA"/*.*`, // the server is lost
 		},
 		{"docs/guides/upgrade.md", "fairlead cluster doctor", "systemctl restart fairlead@up"},

@@ -19,8 +19,8 @@ consul=(consul traefik consul-prometheus consul-go-client)
 case "${1:-}" in
   integration) need=("${integration[@]}") ;;
   smoke) need=("${integration[@]}" "${kubernetes[@]}" weed) ;;
-  all) need=("${integration[@]}" buildah sqlite3 redis-server npm gunicorn django-admin musl-gcc caddy h2spec coredns "${consul[@]}" "${cloud[@]}") ;;
-  bench) need=(chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik consul nomad dnsperf coredns envoy busybox weed h2spec curl python3 "${kubernetes[@]}" "${containers[@]}") ;;
+  all) need=("${integration[@]}" restic mkfs.xfs buildah sqlite3 redis-server npm gunicorn django-admin musl-gcc caddy h2spec coredns "${consul[@]}" "${cloud[@]}") ;;
+  bench) need=(restic chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik consul nomad dnsperf coredns envoy busybox weed h2spec curl python3 "${kubernetes[@]}" "${containers[@]}") ;;
   region) need=("${integration[@]}" chromium npm) ;;
   scenarios) need=(postgres unshare runc docker-registry busybox "${kubernetes[@]}") ;;
   conformance) need=(python3 unshare ip) ;;
@@ -47,7 +47,7 @@ declare -A debian_package=(
   [node]=nodejs [nginx]=nginx-light [postgres]=postgresql [ip]=iproute2 [busybox]=busybox-static
   [unshare]=util-linux [nsenter]=util-linux [newuidmap]=uidmap [h2load]=nghttp2-client
   [qemu-system-x86_64]=qemu-system-x86 [qemu-img]=qemu-utils [mke2fs]=e2fsprogs [/usr/lib/cni/ptp]=containernetworking-plugins
-  [knotd]=knot [musl-gcc]=musl-tools [nft]=nftables [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
+  [knotd]=knot [mkfs.xfs]=xfsprogs [musl-gcc]=musl-tools [nft]=nftables [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
 )
 declare -A conda_package=(
   [caddy]=caddy==2.11.2 [traefik]=traefik==3.7.1 [grpcurl]=grpcurl==1.9.3 [etcd]=etcd==3.4.16

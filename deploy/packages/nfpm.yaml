@@ -10,7 +10,7 @@ description: |-
   Service discovery and deployment system
   Fairlead deploys services and routes clients to their healthy instances.
 umask: 0o022
-recommends: [ca-certificates]
+recommends: [ca-certificates, restic]
 # Every container needs both.
 suggests: [runc]
 # An older systemd ignores RestartKillSignal, so a restart would stop the instances.

@@ -3,6 +3,7 @@ package api
 import (
 	"bufio"
 	"context"
+	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -38,7 +39,19 @@ func (a backupAPI) CreateBackup(ctx context.Context, req *fairleadv1.CreateBacku
 
 // ConfirmBackup records a successful backup.
 func (a backupAPI) ConfirmBackup(ctx context.Context, req *fairleadv1.ConfirmBackupRequest) (*fairleadv1.ConfirmBackupResponse, error) {
-	return &fairleadv1.ConfirmBackupResponse{}, a.source.Confirm(ctx, req.GetId())
+	if req.GetBackup() != nil && req.GetBackup().GetId() != req.GetId() {
+		return nil, errcode.New(errcode.Invalid, "", "the record is of another backup")
+	}
+	if err := a.source.Confirm(ctx, req.GetId()); err != nil || req.GetBackup() == nil {
+		return &fairleadv1.ConfirmBackupResponse{}, err
+	}
+	return &fairleadv1.ConfirmBackupResponse{}, a.source.AddToHistory(ctx, req.GetBackup(), req.GetPruned())
+}
+
+// CopyVolumes streams the volumes of a backup.
+func (a backupAPI) CopyVolumes(ctx context.Context, req *fairleadv1.CopyVolumesRequest, stream *connect.ServerStream[fairleadv1.CopyVolumesResponse]) error {
+	include := func(name string) bool { return !slices.Contains(req.GetExclude(), name) }
+	return Volumes{volumeAPI{a.deps}}.Copy(ctx, include, stream.Send)
 }
 
 // backupStream sends each write as one message.

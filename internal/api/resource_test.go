@@ -516,8 +516,8 @@ func TestResources_RolesOfEveryKind(t *testing.T) {
 	kinds := map[string]roles{
 		"Queue": ofService, "Service": ofService, "Export": ofService, "HTTPRoute": ofService, "GRPCRoute": ofService,
 		"Source": ofCluster, "IdentityBinding": ofCluster, "Sink": ofCluster, "RegionSignal": ofCluster, "DrillSchedule": ofCluster, "DefaultAccess": ofCluster,
-		"DefaultRuntime": ofCluster,
-		"User":           ofAdmin, "OIDCProvider": ofAdmin, "OIDCGroup": ofAdmin, "AlertReceiver": ofAdmin,
+		"DefaultRuntime": ofCluster, "BackupSchedule": ofCluster,
+		"User": ofAdmin, "OIDCProvider": ofAdmin, "OIDCGroup": ofAdmin, "AlertReceiver": ofAdmin,
 	}
 	w := newResourceFixture(t)
 	for i, role := range rbac.Roles() {

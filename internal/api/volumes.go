@@ -312,20 +312,7 @@ func (a volumeAPI) ImportVolume(ctx context.Context, stream *connect.ClientStrea
 		return nil, cmp.Or[error](stream.Err(), errIncomplete)
 	}
 	next := stream.Msg()
-	name, force := next.GetVolume(), next.GetForce()
-	s, err := a.load(ctx)
-	if err != nil {
-		return nil, err
-	}
-	old, host := s.Volume(name), cmp.Or(next.GetHost(), s.hostForImport(name))
-	if err := s.checkImport(name, host, force); err != nil {
-		return nil, err
-	}
-	if s.VolumeProblem(name) != "" && next.GetHost() == "" && len(s.CopiesOfVolume(name, old.Host)) > 0 {
-		return nil, errcode.New(errcode.Conflict, s.LostDataHint(name),
-			"cannot import volume %s without --host: another host may have newer data", name).WithReason(service.VolumeUnusedCopy)
-	}
-	err = a.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: service.VolumeImport, Force: force}, func() (*pb.SessionInput, error) {
+	host, err := a.importVolume(ctx, next, func() (*pb.SessionInput, error) {
 		if next == nil {
 			if !stream.Receive() {
 				return nil, cmp.Or[error](stream.Err(), errIncomplete)
@@ -338,23 +325,45 @@ func (a volumeAPI) ImportVolume(ctx context.Context, stream *connect.ClientStrea
 			in.End, next = next.GetEnd(), nil
 		}
 		return in, nil
-	}, nil)
-	if errcode.CodeOf(err) == errcode.Exhausted {
-		return nil, fmt.Errorf("host %s: %w", host, err)
-	} else if err != nil {
+	})
+	if err != nil {
 		return nil, err
+	}
+	return &pb.ImportVolumeResponse{Host: host}, nil
+}
+
+// importVolume returns the volume's host. input returns the archive's next message, and the data in req is ignored.
+func (a volumeAPI) importVolume(ctx context.Context, req *pb.ImportVolumeRequest, input func() (*pb.SessionInput, error)) (string, error) {
+	name, force := req.GetVolume(), req.GetForce()
+	s, err := a.load(ctx)
+	if err != nil {
+		return "", err
+	}
+	old, host := s.Volume(name), cmp.Or(req.GetHost(), s.hostForImport(name))
+	if err := s.checkImport(name, host, force); err != nil {
+		return "", err
+	}
+	if s.VolumeProblem(name) != "" && req.GetHost() == "" && len(s.CopiesOfVolume(name, old.Host)) > 0 {
+		return "", errcode.New(errcode.Conflict, s.LostDataHint(name),
+			"cannot import volume %s without --host: another host may have newer data", name).WithReason(service.VolumeUnusedCopy)
+	}
+	err = a.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: service.VolumeImport, Force: force, Restart: req.GetRestart()}, input, nil)
+	if errcode.CodeOf(err) == errcode.Exhausted {
+		return "", fmt.Errorf("host %s: %w", host, err)
+	} else if err != nil {
+		return "", err
 	}
 	ctx = context.WithoutCancel(ctx) // the host has committed
 	if err := a.recordImport(ctx, name, host, old.Host, force); err != nil {
-		return nil, fmt.Errorf("host %s has an unused copy of the archive, but the volume is unchanged: %w", host, err)
+		return "", fmt.Errorf("host %s has an unused copy of the archive, but the volume is unchanged: %w", host, err)
 	}
 	a.awaitImport(ctx, name, host)
 	if old.Managed && old.Host != host && !s.IsRetired(old.Host) {
 		if err := a.deleteData(ctx, old.Host, name); err != nil {
-			return nil, fmt.Errorf("volume %s is now on host %s, but its old data remains on host %s: %w", name, host, old.Host, err)
+			return "", fmt.Errorf("volume %s is now on host %s, but its old data remains on host %s: %w", name, host, old.Host, err)
 		}
 	}
-	return &pb.ImportVolumeResponse{Host: host}, nil
+	return host, nil
 }
 
 // awaitImport waits until the leader knows that host has the volume's data. Until the host's next report, the leader would

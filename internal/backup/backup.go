@@ -70,6 +70,7 @@ type Source struct {
 
 // Create writes a backup to dst, encrypted for the recipient.
 func (s *Source) Create(ctx context.Context, dst io.Writer, recipient age.Recipient, omitBucket bool) error {
+	s.awaitVolumeRecords(ctx)
 	id := ulid.Make()
 	// This commit carries the call's audit record, so no key leaves the replica without one.
 	if err := put(ctx, s.Store, nameStarted, record{ID: id.String()}); err != nil {

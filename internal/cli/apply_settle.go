@@ -31,6 +31,8 @@ func (cmd *applyCmd) settleResults(c *invocation, cl *client, results []*pb.Reso
 			failed = cmp.Or(failed, c.awaitDeletion(cmd.Wait, r.name, c.workloadGone(cl, r.name)))
 		case action == pb.ResourceResult_ACTION_DELETING && r.kind != nil:
 			failed = cmp.Or(failed, c.awaitDeletion(cmd.Wait, r.String(), c.resourceGone(cl, r)))
+		case action < pb.ResourceResult_ACTION_DELETED && result.GetKind() == kindBackupSchedule:
+			failed = cmp.Or(failed, awaitFirstBackup(c, cl, r.name, cmd.Wait.limit))
 		case action < pb.ResourceResult_ACTION_DELETED && connectsElsewhere(result.GetKind()):
 			failed = cmp.Or(failed, awaitReady(c, cl, r, cmp.Or(cmd.Wait.limit, defaultReadyWait)))
 		}

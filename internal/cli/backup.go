@@ -1,114 +1,23 @@
 package cli
 
 import (
-	"cmp"
-	"errors"
+	"context"
 	"fmt"
-	"io"
 	"os"
-	"path/filepath"
 	"strings"
+	"time"
 
-	"connectrpc.com/connect"
-	"filippo.io/age"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
+	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
+	"github.com/fairlead-platform/fairlead/internal/backup/restic"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
-
-const minPassphraseBytes = 12
-
-type backupCmd struct {
-	File           string   `arg:"" help:"File to write. An existing one is replaced only by a verified backup."`
-	Recipient      []string `placeholder:"KEY" help:"Encrypt for this age public key, from age-keygen. Repeatable."`
-	PassphraseFile string   `placeholder:"FILE" help:"Encrypt with the passphrase in this file instead."`
-	NoBucket       bool     `help:"Omit uploaded programs and the sealed audit log, for a bucket that survives on its own."`
-}
-
-func (cmd *backupCmd) Run(c *invocation) error {
-	recipients, err := cmd.recipients()
-	if err != nil {
-		return err
-	}
-	if err := checkBackupPath(cmd.File); err != nil {
-		return err
-	}
-	cl, err := c.dial()
-	if err != nil {
-		return err
-	}
-	defer cl.close()
-	// The server encrypts for a key that exists only in this process, so it never learns a passphrase.
-	//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
-	session, err := age.GenerateX25519Identity()
-	if err != nil {
-		return err
-	}
-	stream, err := cl.backups.CreateBackup(c.ctx, &fairleadv1.CreateBackupRequest{
-		Recipient: session.Recipient().String(), OmitBucket: cmd.NoBucket,
-	})
-	if err != nil {
-		return apiError(err)
-	}
-	defer stream.Close()
-	summary, err := backupfile.Save(c.ctx, cmd.File, &backupReader{stream: stream}, session, recipients...)
-	if stream.Err() != nil {
-		return apiError(stream.Err())
-	} else if err != nil {
-		// The code and hint of a corrupt backup are meant for a restore.
-		return fmt.Errorf("%s was not changed: %v", cmd.File, err)
-	}
-	if _, err := cl.backups.ConfirmBackup(c.ctx, &fairleadv1.ConfirmBackupRequest{Id: summary.ID}); err != nil {
-		fmt.Fprintln(c.env.Stderr, "warning: the backup is complete, but the metric of the last backup was not updated: "+sanitize(apiError(err).Error()))
-	}
-	return printBackup(c, summary, "Wrote and verified "+cmd.File+".", "")
-}
-
-func (cmd *backupCmd) recipients() (all []age.Recipient, err error) {
-	if (len(cmd.Recipient) == 0) == (cmd.PassphraseFile == "") {
-		return nil, errcode.New(errcode.Invalid, "pass either --recipient with a public key from age-keygen, or --passphrase-file",
-			"a backup contains the cluster's private keys, and needs one way to encrypt them")
-	}
-	if cmd.PassphraseFile != "" {
-		passphrase, err := readPassphrase(cmd.PassphraseFile)
-		if err != nil {
-			return nil, err
-		}
-		if len(passphrase) < minPassphraseBytes {
-			return nil, errcode.New(errcode.Invalid, "create one with `openssl rand -base64 24`",
-				"the passphrase must have at least %d characters", minPassphraseBytes)
-		}
-		recipient, err := age.NewScryptRecipient(passphrase)
-		return []age.Recipient{recipient}, err
-	}
-	for i, text := range cmd.Recipient {
-		//lint:ignore SA1019 users have X25519 keys, and age does not mix those with post-quantum ones
-		parsed, err := age.ParseRecipients(strings.NewReader(text))
-		if err != nil { // the value is not quoted, because it may be a private key
-			return nil, errcode.New(errcode.Invalid, "use the public key that age-keygen prints, which starts with age1",
-				"recipient %d is not an age public key", i+1)
-		}
-		all = append(all, parsed...)
-	}
-	_, err = age.Encrypt(io.Discard, all...)
-	return all, errcode.Wrap(errcode.Invalid, "use recipients of one type", err)
-}
-
-// checkBackupPath refuses a path that cannot be replaced by a rename, or that should not be.
-func checkBackupPath(path string) error {
-	const hint = "name a regular file in a directory that exists"
-	if st, err := os.Lstat(path); path == "-" || err == nil && !st.Mode().IsRegular() {
-		return errcode.New(errcode.Invalid, hint, "cannot write the backup to %s: it is not a regular file", path)
-	}
-	if st, err := os.Stat(filepath.Dir(path)); err != nil || !st.IsDir() {
-		return errcode.New(errcode.Invalid, hint, "cannot write the backup to %s: %w", path, cmp.Or(err, errors.New("its parent is not a directory")))
-	}
-	return backupfile.CheckReplaceable(path)
-}
 
 func readPassphrase(path string) (string, error) {
 	content, err := os.ReadFile(path)
@@ -122,59 +31,46 @@ func readPassphrase(path string) (string, error) {
 	return passphrase, nil
 }
 
-// backupReader joins the messages of a backup's stream.
-type backupReader struct {
-	stream *connect.ServerStreamForClient[fairleadv1.CreateBackupResponse]
-	unread []byte
-}
-
-func (r *backupReader) Read(p []byte) (int, error) {
-	for len(r.unread) == 0 {
-		if !r.stream.Receive() {
-			return 0, cmp.Or(r.stream.Err(), io.EOF)
-		}
-		r.unread = r.stream.Msg().GetData()
-	}
-	n := copy(p, r.unread)
-	r.unread = r.unread[n:]
-	return n, nil
-}
-
 type restoreCmd struct {
-	File           string `arg:"" help:"File that 'fairlead cluster backup' wrote."`
-	IdentityFile   string `placeholder:"FILE" help:"Decrypt with the age private key in this file."`
-	PassphraseFile string `placeholder:"FILE" help:"Decrypt with the passphrase in this file instead."`
-	DryRun         bool   `help:"Only verify and describe the file. The control plane may be running."`
-	Replace        bool   `help:"Replace a store that is not empty. Every change since the backup is lost, except those that restrict access."`
-	Confirm        bool   `help:"Also do what 'fairlead cluster confirm' does: open the tokens, public services and exclusive instances that no surviving record vouches for."`
-	Store          string `env:"FAIRLEAD_STORE" placeholder:"URL" help:"PostgreSQL URL: postgres://USER@HOST/DATABASE. Default: SQLite in the data directory."`
-	Bucket         string `placeholder:"DIR|URL" help:"The control plane's bucket: a directory or s3://NAME[/PREFIX]. Default: bucket/ in the data directory."`
-	ReplaceBucket  bool   `name:"new-bucket" help:"Use --bucket although the backup records another S3 bucket, or another cluster has used this one. That cluster's artifacts will be deleted."`
-	HistoryLock    string `enum:"auto,off,governance,compliance" default:"auto" help:"S3 Object Lock mode for the restored audit log: ${enum}."`
-	CADir          string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). Default: ca/ in the data directory."`
-	SecretKeyFile  string `placeholder:"FILE" help:"Key that encrypts secrets in the store. Default: secret.key in the data directory."`
+	From string `arg:"" name:"file|dir|url" help:"Where 'fairlead cluster backup' or a schedule wrote the backup."`
+	backupSourceFlags
+	HostWait  *time.Duration `placeholder:"DURATION" help:"How long 'fairlead up' waits for the backup's other hosts. It then retires them, and restores their volumes itself. 0 means forever. Default: 1m, or 0 with --replace."`
+	NoVolumes bool           `help:"Do not restore volumes, because their hosts have survived."`
+
+	DryRun        bool   `help:"Only verify and describe the backup. The control plane may be running."`
+	Replace       bool   `help:"Replace a store that is not empty. Every change since the backup is lost, except those that restrict access."`
+	Confirm       bool   `help:"Also do what 'fairlead cluster confirm' does: open the tokens, public services and exclusive instances that no surviving record vouches for."`
+	Store         string `env:"FAIRLEAD_STORE" placeholder:"URL" help:"PostgreSQL URL: postgres://USER@HOST/DATABASE. Default: SQLite in the data directory."`
+	Bucket        string `placeholder:"DIR|URL" help:"The control plane's bucket: a directory or s3://NAME[/PREFIX]. Default: bucket/ in the data directory."`
+	ReplaceBucket bool   `name:"new-bucket" help:"Use --bucket although the backup records another S3 bucket, or another cluster has used this one. That cluster's artifacts will be deleted."`
+	HistoryLock   string `enum:"auto,off,governance,compliance" default:"auto" help:"S3 Object Lock mode for the restored audit log: ${enum}."`
+	CADir         string `name:"ca-dir" placeholder:"DIR" help:"Directory of the certificate authority (CA). Default: ca/ in the data directory."`
+	SecretKeyFile string `placeholder:"FILE" help:"Key that encrypts secrets in the store. Default: secret.key in the data directory."`
 
 	Region options.RegionName `placeholder:"NAME" help:"Refuse a backup of any other region."`
 }
 
 func (cmd *restoreCmd) Run(c *invocation) error {
-	identities, err := cmd.identities()
+	hostWait, err := cmd.hostWait()
 	if err != nil {
 		return err
 	}
-	const hint = "name a file that `fairlead cluster backup` wrote"
-	st, err := os.Stat(cmd.File)
-	if err != nil || !st.Mode().IsRegular() {
-		return errcode.New(errcode.Invalid, hint, "cannot read the backup: %w", cmp.Or(err, fmt.Errorf("%s is not a regular file", cmd.File)))
-	}
-	content, err := os.Open(cmd.File)
-	if err != nil {
-		return errcode.New(errcode.Invalid, hint, "cannot read the backup: %w", err)
-	}
-	defer content.Close()
-	file, err := backupfile.Open(content, st.Size(), identities...)
+	ctx, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	progress := newBackupProgress(c)
+	defer progress.clear()
+	source, err := cmd.open(ctx, cmd.From, "")
 	if err != nil {
 		return err
+	}
+	file, err := source.Cluster(ctx, largeTempDir(), progress.show)
+	if err != nil {
+		return err
+	}
+	recorded := &recordedBackup{Backup: source}
+	var volumes backupset.Backup
+	if !cmd.NoVolumes {
+		volumes = recorded
 	}
 	summary, err := c.env.Roles.Restore(c.ctx, options.Restore{
 		Process: processOptions(c, options.Process{LogLevel: "warn", LogFormat: "text"}), File: file, DryRun: cmd.DryRun, Replace: cmd.Replace,
@@ -183,42 +79,60 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 			Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock,
 			CADir: cmd.CADir, SecretKeyFile: cmd.SecretKeyFile, Region: cmd.Region,
 		},
+		Volumes: volumes, Progress: progress.show, HostWait: hostWait,
 	})
+	if err == nil && cmd.DryRun && volumes != nil {
+		_, err = volumes.Volumes(ctx, progress.show, readWhole)
+	}
 	if err != nil {
 		return wrapUnavailable(err)
 	}
-	if cmd.DryRun {
-		return printBackup(c, summary, cmd.File+" is intact. Nothing was changed.", "")
+	progress.clear()
+	report := backupReport{Summary: summary, record: recorded.record, noVolumes: cmd.NoVolumes}
+	name := cmd.From
+	if isRepository(name) {
+		name = "backup " + summary.ID + " in " + restic.Location{Address: name}.String()
 	}
-	return printBackup(c, summary, "Restored "+cmd.File+".", "Start the control plane with the same flags. A running `fairlead up` resumes by itself.")
+	if cmd.DryRun {
+		return printBackup(c, report, name+" is intact. Nothing was changed.", "")
+	}
+	return printBackup(c, report, "Restored "+name+".", afterRestore(recorded.record, hostWait))
 }
 
-func (cmd *restoreCmd) identities() ([]age.Identity, error) {
-	if (cmd.IdentityFile == "") == (cmd.PassphraseFile == "") {
-		return nil, errcode.New(errcode.Invalid, "pass either --identity-file or --passphrase-file", "a backup is encrypted, and needs one key")
+const defaultHostWait = time.Minute
+
+func (cmd *restoreCmd) hostWait() (time.Duration, error) {
+	switch {
+	case cmd.HostWait != nil && *cmd.HostWait < 0:
+		return 0, errcode.New(errcode.Invalid, "use 0 to wait forever", "--host-wait is negative")
+	case cmd.HostWait != nil:
+		return *cmd.HostWait, nil
+	case cmd.Replace: // this server has survived, so the others probably have
+		return 0, nil
 	}
-	if cmd.PassphraseFile != "" {
-		passphrase, err := readPassphrase(cmd.PassphraseFile)
-		if err != nil {
-			return nil, err
-		}
-		identity, err := age.NewScryptIdentity(passphrase)
-		return []age.Identity{identity}, err
+	return defaultHostWait, nil
+}
+
+// afterRestore returns the user's next step, and what then happens to the volumes.
+func afterRestore(record *fairleadv1.BackupRecord, hostWait time.Duration) string {
+	next := "Start the control plane with the same flags. A running `fairlead up` resumes by itself."
+	if len(record.GetVolumes()) == 0 {
+		return next
 	}
-	const hint = "pass the file that age-keygen wrote"
-	content, err := os.ReadFile(cmd.IdentityFile)
-	if err != nil {
-		return nil, errcode.New(errcode.Invalid, hint, "cannot read the private key: %w", err)
+	next += "\nEach volume then returns from the backup, unless its host still has it."
+	if hostWait > 0 {
+		next += " Once the restore is confirmed, `fairlead up` retires the hosts that have not connected within " +
+			shortDuration(hostWait) + ", and takes their volumes."
 	}
-	identities, err := age.ParseIdentities(strings.NewReader(string(content)))
-	if err != nil {
-		return nil, errcode.New(errcode.Invalid, hint, "%s does not hold an age private key", cmd.IdentityFile)
-	}
-	return identities, nil
+	return next
 }
 
 // printBackup describes a backup between a heading and the next step, which may be empty.
-func printBackup(c *invocation, s backupfile.Summary, heading, next string) error {
+func printBackup(c *invocation, r backupReport, heading, next string) error {
+	s, inRepository := r.Summary, r.record.GetClusterSnapshot() != ""
+	if inRepository {
+		s.SizeBytes = r.record.GetSizeBytes()
+	}
 	if n := len(s.MissingArtifacts); n > 0 {
 		fmt.Fprintf(c.env.Stderr, "warning: the backup lacks %d of the artifacts that revisions use, because they were not in the bucket; "+
 			"deploy those programs again, or make a new backup if a revision was just deleted\n", n)
@@ -233,6 +147,7 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 	}
 	return printMessage(c.out, &fairleadv1.BackupSummary{
 		Id: s.ID, Region: s.Region, Time: timestamppb.New(s.Time), Version: s.Version, DataFormat: int32(s.DataFormat), Engine: s.Engine,
+		Volumes: r.record.GetVolumes(), OmittedVolumes: r.record.GetOmitted(), WrittenBytes: r.record.GetWrittenBytes(), Pruned: r.pruned,
 		Ca: s.Roots[0], SecretKey: s.HasSecretKey, Documents: s.Documents, Artifacts: s.Artifacts, AuditSegments: s.AuditSegments,
 		MissingArtifacts: s.MissingArtifacts, BucketOmitted: s.BucketOmitted, SizeBytes: s.SizeBytes, Suspended: suspended, Trusted: trusted,
 		Access: restoredAccessProto(s),
@@ -245,6 +160,10 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 		if m.GetBucketOmitted() {
 			contents = "omitted"
 		}
+		size := formatBytes(m.GetSizeBytes())
+		if inRepository {
+			size += ", of which " + formatBytes(m.GetWrittenBytes()) + " was new"
+		}
 		c.out.line("%s", heading)
 		for _, row := range [][2]string{
 			{"Region", orDash(m.GetRegion())},
@@ -254,13 +173,20 @@ func printBackup(c *invocation, s backupfile.Summary, heading, next string) erro
 			{"Bucket", contents},
 			{"CA", strings.Join(s.Roots, " and ")},
 			{"Secret key", yesNo(m.GetSecretKey())},
-			{"Size", formatBytes(m.GetSizeBytes())},
+			{"Size", size},
 		} {
 			c.out.line("  %-12s%s", row[0]+":", row[1])
 		}
+		printBackupVolumes(c.out, m.GetVolumes(), m.GetOmittedVolumes())
+		if s.Documents[service.KindVolume.Name] > 0 && (r.noVolumes || len(m.GetVolumes())+len(m.GetOmittedVolumes()) == 0) {
+			c.out.line("This does not include the data of any volume.")
+		}
+		printIfSet(c.out, "Deleted %d older backups.", len(m.GetPruned()))
 		printSuspendedWork(c, s.Suspended)
 		printRestoredTrust(c, s.Trusted)
-		printIfSet(c.out, "%s", next)
+		for line := range strings.Lines(next) {
+			c.out.line("%s", strings.TrimSpace(line))
+		}
 		printRestoredAccess(c, s)
 	})
 }

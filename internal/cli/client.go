@@ -48,24 +48,25 @@ type client struct {
 	fairleadv1connect.PeerDiffAPIServiceClient
 	fairleadv1connect.FailoverAPIServiceClient
 	fairleadv1connect.ApplicationAPIServiceClient
-	audit    fairleadv1connect.AuditAPIServiceClient
-	backups  fairleadv1connect.BackupAPIServiceClient
-	peering  fairleadv1connect.PeeringAPIServiceClient
-	secrets  fairleadv1connect.SecretAPIServiceClient
-	volumes  fairleadv1connect.VolumeAPIServiceClient
-	rebuild  fairleadv1connect.RebuildAPIServiceClient
-	jobs     fairleadv1connect.JobAPIServiceClient
-	queues   fairleadv1connect.QueueAPIServiceClient
-	alerts   fairleadv1connect.AlertAPIServiceClient
-	admin    fairleadv1connect.AdminAPIServiceClient
-	registry fairleadv1connect.RegistryServiceClient
-	identity fairleadv1connect.IdentityServiceClient
-	ca       fairleadv1connect.CAAPIServiceClient
-	signals  fairleadv1connect.SignalAPIServiceClient
-	resolve  fairleadv1connect.ResolveServiceClient
-	users    fairleadv1connect.UserAPIServiceClient
-	login    fairleadv1connect.LoginServiceClient
-	close    func()
+	audit     fairleadv1connect.AuditAPIServiceClient
+	backups   fairleadv1connect.BackupAPIServiceClient
+	schedules fairleadv1connect.BackupScheduleAPIServiceClient
+	peering   fairleadv1connect.PeeringAPIServiceClient
+	secrets   fairleadv1connect.SecretAPIServiceClient
+	volumes   fairleadv1connect.VolumeAPIServiceClient
+	rebuild   fairleadv1connect.RebuildAPIServiceClient
+	jobs      fairleadv1connect.JobAPIServiceClient
+	queues    fairleadv1connect.QueueAPIServiceClient
+	alerts    fairleadv1connect.AlertAPIServiceClient
+	admin     fairleadv1connect.AdminAPIServiceClient
+	registry  fairleadv1connect.RegistryServiceClient
+	identity  fairleadv1connect.IdentityServiceClient
+	ca        fairleadv1connect.CAAPIServiceClient
+	signals   fairleadv1connect.SignalAPIServiceClient
+	resolve   fairleadv1connect.ResolveServiceClient
+	users     fairleadv1connect.UserAPIServiceClient
+	login     fairleadv1connect.LoginServiceClient
+	close     func()
 
 	// baseURL and transport send other requests with the same credential.
 	baseURL   string
@@ -205,6 +206,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		resolve:                   fairleadv1connect.NewResolveServiceClient(hc, baseURL),
 		audit:                     fairleadv1connect.NewAuditAPIServiceClient(hc, baseURL),
 		backups:                   fairleadv1connect.NewBackupAPIServiceClient(hc, baseURL),
+		schedules:                 fairleadv1connect.NewBackupScheduleAPIServiceClient(hc, baseURL),
 		peering:                   fairleadv1connect.NewPeeringAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		volumes:                   fairleadv1connect.NewVolumeAPIServiceClient(hc, baseURL),

@@ -63,7 +63,7 @@ type clusterCmd struct {
 	Info     clusterInfoCmd `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
 	Console  consoleCmd     `cmd:"" help:"Open the web console, signed in."`
 	Doctor   doctorCmd      `cmd:"" help:"Check connectivity, clocks, certificates, disk and runtime; exit 1 on failure."`
-	Backup   backupCmd      `cmd:"" help:"Write an encrypted backup of the store, the keys and the uploaded programs."`
+	Backup   backupCmd      `cmd:"" help:"Write an encrypted backup of the store, the keys, the uploaded programs and the volumes."`
 	Restore  restoreCmd     `cmd:"" help:"Restore a backup while the control plane is stopped."`
 	Confirm  confirmCmd     `cmd:"" help:"After a restore, open the tokens, public services and exclusive instances that wait."`
 	Hosts    hostsCmd       `cmd:"" help:"Drain and retire hosts."`

@@ -50,6 +50,8 @@ type programFlags struct {
 	User   *string  `placeholder:"USER" help:"User that the instances run as."`
 	Volume []string `sep:"none" placeholder:"NAME:PATH[:ro|:shared]" help:"Mount a volume, which is created unless hosts declare it; PATH- removes the mount. Without an image, PATH is relative to the working directory. Unless it is read-only or shared, it allows one writer: one instance, with an exclusive handover. May be repeated."`
 
+	BackupCommand []string `sep:"none" placeholder:"VOLUME=COMMAND" help:"Back up a volume with this shell command, which writes a tar archive of its contents, instead of copying it. VOLUME= removes it. May be repeated."`
+
 	IgnoreImageVolume []string `sep:"none" placeholder:"PATH" help:"Accept that the files in the image's VOLUME at or below PATH are lost when an instance exits. May be repeated. Replaces the earlier list; an empty value clears it."`
 
 	port *int // a flag that only services have
@@ -73,7 +75,7 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 		if len(words) > 0 {
 			t.Command, t.Artifact = slices.Clone(words), ""
 		}
-		return editVolumes(t, f.Volume)
+		return cmp.Or(editVolumes(t, f.Volume), editBackupCommands(t, f.BackupCommand))
 	}
 	setIfGiven(&t.Container.Port, f.port)
 	if f.IgnoreImageVolume != nil {
@@ -89,7 +91,21 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 	if len(words) > 0 {
 		t.Container.Args = words
 	}
-	return editVolumes(t, f.Volume)
+	return cmp.Or(editVolumes(t, f.Volume), editBackupCommands(t, f.BackupCommand))
+}
+
+// editBackupCommands applies the --backup-command flags to the mounts that editVolumes has left.
+func editBackupCommands(t *service.Template, flags []string) error {
+	for _, flag := range flags {
+		name, script, ok := strings.Cut(flag, "=")
+		i := slices.IndexFunc(t.Volumes, func(v service.VolumeMount) bool { return v.Name == name })
+		if !ok || i < 0 {
+			return naming.Invalidf("use VOLUME=COMMAND, with the full name of a volume that the main container mounts",
+				"invalid --backup-command: the workload does not mount %q", name)
+		}
+		t.Volumes[i].BackupCommand = script
+	}
+	return nil
 }
 
 // volumeFlagSyntax allows colons in the name, which is SERVER:PATH for an NFS export.
@@ -110,6 +126,9 @@ func editVolumes(t *service.Template, flags []string) error {
 		case mount.Name == "":
 			t.Volumes = slices.DeleteFunc(t.Volumes, samePath)
 		case i >= 0:
+			if t.Volumes[i].Name == mount.Name {
+				mount.BackupCommand = t.Volumes[i].BackupCommand
+			}
 			t.Volumes[i] = mount
 		default:
 			t.Volumes = append(t.Volumes, mount)

@@ -42,6 +42,7 @@ var listers = map[string]func(c *invocation, cl *client, name string) error{
 	"alerts":     func(c *invocation, cl *client, name string) error { return (&alertsListCmd{Service: name}).Run(c, cl) },
 	"jobs":       listOnly(listJobs),
 	"volumes":    listOnly(listVolumes),
+	"backups":    listBackups,
 	"hosts":      listOnly(listHosts),
 	"gateways":   listOnly(listGateways),
 	"probers":    listOnly(listProbers),

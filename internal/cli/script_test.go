@@ -28,6 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/api"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
+	"github.com/fairlead-platform/fairlead/internal/backup/schedule"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
@@ -240,6 +241,7 @@ func newFakeServer(work string) (*fakeServer, error) {
 	resource.Register(a.Kinds, alerting.KindReceiver, inertHandler[*pb.AlertReceiverSpec]{})
 	resource.Register(a.Kinds, evacuation.KindSignal, inertHandler[*pb.SignalSourcesSpec]{})
 	resource.Register(a.Kinds, drill.KindSchedule, inertHandler[*pb.DrillScheduleSpec]{})
+	resource.Register(a.Kinds, schedule.Kind, inertHandler[*pb.BackupScheduleSpec]{})
 	p.setHandler(a.Handler())
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() { _ = p.store.Run(ctx) }()

@@ -21,7 +21,7 @@ type setCmd struct {
 	Name        string   `arg:"" name:"service|kind/name" noun:"service" help:"Name of a service, or KIND/NAME. A resource is created if it does not exist."`
 	Assignments []string `arg:"" optional:"" name:"field=value" sep:"none" help:"Fields as in a manifest, such as policy.owner=payments. Use += and -= for the elements of a list, FIELD- to unset, and =@FILE or =@- to read the value."`
 	changeFlags
-	Wait waitFlag `xor:"wait" help:"Wait for a source or sink to be ready, as by default, or exit 1. A duration after the flag limits the wait. Default: 15s."`
+	Wait waitFlag `xor:"wait" help:"Wait for a source, sink or backup to be ready, as by default, or exit 1. A duration after the flag limits the wait. Default: 15s, or no limit for a backup."`
 
 	NoWait bool `xor:"wait" help:"Return without waiting."`
 }
@@ -55,6 +55,8 @@ func (cmd *setCmd) Run(c *invocation, cl *client) error {
 	switch {
 	case err != nil || !waits:
 		return err
+	case r.kind.GetName() == kindBackupSchedule:
+		return awaitFirstBackup(c, cl, r.name, cmd.Wait.limit)
 	case connectsElsewhere(r.kind.GetName()):
 		return awaitReady(c, cl, r, cmp.Or(cmd.Wait.limit, defaultReadyWait))
 	}
@@ -74,7 +76,7 @@ func (cmd *setCmd) parse(c *invocation) (all []manifest.Assignment, _ error) {
 		}
 	}
 	for i, a := range all {
-		if file, ok := strings.CutPrefix(a.Value, "@"); ok {
+		if file, ok := strings.CutPrefix(a.Value, "@"); ok && a.Path != "schedule" { // as in @daily
 			var err error
 			if all[i].Value, err = c.readValue(a.Path, file, kubeContext); err != nil {
 				return nil, err

@@ -24,10 +24,11 @@ import (
 const volumeChunkBytes = 31 << 10
 
 type volumeCmd struct {
-	List   volumeListCmd   `cmd:"" help:"List volumes, with their hosts and workloads."`
-	Export volumeExportCmd `cmd:"" help:"Copy a managed volume to a tar archive."`
-	Import volumeImportCmd `cmd:"" help:"Fill a managed volume from a tar archive or a directory, and create it if necessary."`
-	Delete volumeDeleteCmd `cmd:"" help:"Delete a managed volume and its data."`
+	List    volumeListCmd    `cmd:"" help:"List volumes, with their hosts and workloads."`
+	Export  volumeExportCmd  `cmd:"" help:"Copy a managed volume to a tar archive."`
+	Import  volumeImportCmd  `cmd:"" help:"Fill a managed volume from a tar archive or a directory, and create it if necessary."`
+	Restore volumeRestoreCmd `cmd:"" help:"Return a managed volume to a backup, and restart the instances that mount it."`
+	Delete  volumeDeleteCmd  `cmd:"" help:"Delete a managed volume and its data."`
 }
 
 type volumeListCmd struct{}
@@ -158,23 +159,31 @@ func (cmd *volumeImportCmd) Run(c *invocation, cl *client) error {
 		defer f.Close()
 		source = f
 	}
+	first := &pb.ImportVolumeRequest{Volume: cmd.Name, Host: cmd.Host, Force: cmd.Force}
+	resp, err := importVolume(c, cl, first, cmd.Source, func(w io.Writer) error { return cmd.writeArchive(c, w, source) })
+	if err != nil {
+		return err
+	}
+	return printMessage(c.out, resp, func(m *pb.ImportVolumeResponse) { c.out.line("volume %s imported on host %s", cmd.Name, m.GetHost()) })
+}
+
+// importVolume sends the tar archive that write produces from source.
+func importVolume(c *invocation, cl *client, first *pb.ImportVolumeRequest, source string, write func(io.Writer) error) (*pb.ImportVolumeResponse, error) {
 	stream, err := cl.volumes.ImportVolume(c.ctx)
 	if err != nil {
-		return apiError(err)
+		return nil, apiError(err)
 	}
-	if err = stream.Send(&pb.ImportVolumeRequest{Volume: cmd.Name, Host: cmd.Host, Force: cmd.Force}); err == nil {
+	if err = stream.Send(first); err == nil {
 		out := bufio.NewWriterSize(importWriter(stream.Send), volumeChunkBytes)
-		if err = cmp.Or(cmd.writeArchive(c, out, source), out.Flush()); err == nil {
+		if err = cmp.Or(write(out), out.Flush()); err == nil {
 			err = stream.Send(&pb.ImportVolumeRequest{End: true})
 		}
 	}
 	resp, responseErr := stream.CloseAndReceive()
 	if err != nil && !errors.Is(err, io.EOF) { // otherwise the response has the cause
-		return fmt.Errorf("cannot import %s; nothing was changed: %w", cmd.Source, err)
-	} else if responseErr != nil {
-		return apiError(responseErr)
+		return nil, fmt.Errorf("cannot import %s; nothing was changed: %w", source, err)
 	}
-	return printMessage(c.out, resp, func(m *pb.ImportVolumeResponse) { c.out.line("volume %s imported on host %s", cmd.Name, m.GetHost()) })
+	return resp, apiError(responseErr)
 }
 
 // writeArchive writes the source as an uncompressed tar archive.

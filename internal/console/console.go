@@ -50,6 +50,7 @@ const (
 var procedures = strings.Fields(`
 	AdminAPIService/GetInfo AdminAPIService/ListGateways AdminAPIService/ListHosts
 	AlertAPIService/ListAlerts AuditAPIService/ListAuditRecords
+	BackupScheduleAPIService/ListBackups
 	DiscoveryAPIService/ExplainInstance DiscoveryAPIService/GetEvidenceHistory
 	DiscoveryAPIService/GetPropagation DiscoveryAPIService/GetTrafficHistory DiscoveryAPIService/ListInstances
 	DiscoveryAPIService/ListProbers DiscoveryAPIService/ListSubscribers DiscoveryAPIService/ListTransitions
@@ -62,7 +63,7 @@ var procedures = strings.Fields(`
 	ServiceAPIService/ListEvents ServiceAPIService/ListServices
 	ServiceAPIService/PromoteService ServiceAPIService/RetryService ServiceAPIService/RollbackService
 	ServiceAPIService/ScaleService ServiceAPIService/StreamLogs
-	UserAPIService/WhoAmI`)
+	UserAPIService/WhoAmI VolumeAPIService/ListVolumes`)
 
 // setContract is the only form in which pages can call ApplyResources, which could otherwise deploy.
 const setContract = "Console/SetContract"

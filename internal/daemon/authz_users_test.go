@@ -37,7 +37,7 @@ var userAccess = []struct {
 		DeleteVolume ExportVolume ImportVolume
 		DeployJob SuspendJob DeleteJob RunJob CancelRun SetSecret DeleteSecret
 		PublishTasks ListQueueTasks RequeueTasks PurgeQueue`},
-	{"viewer", "cluster", `ListRebuildDrills`},
+	{"viewer", "cluster", `ListRebuildDrills ListBackups`},
 	{"operator", "object", `PrepareRecompute Recompute`},
 	{"operator", "cluster", `RunRebuildDrill`},
 	{"viewer", "any", `GetResource ListResources WatchResources`}, // see also kindAccess
@@ -52,7 +52,7 @@ var userAccess = []struct {
 	{"admin", "cluster", `
 		CreateBackup ConfirmBackup ConfirmRestore
 		CreatePeerToken AddPeer RemovePeer ReconcilePeer
-		TestAlertReceiver
+		TestAlertReceiver CopyVolumes RunBackup RestoreVolume
 		CreateToken IssueCaller RevokeIdentity GetCAStatus RotateCA RetireCA
 		CreateUserToken RevokeUserToken`},
 }
@@ -138,6 +138,7 @@ var kindAccess = map[string]struct {
 	"RegionSignal":    {"viewer", "admin", false},
 	"DrillSchedule":   {"viewer", "admin", false},
 	"DefaultAccess":   {"viewer", "admin", false},
+	"BackupSchedule":  {"viewer", "admin", false},
 	"DefaultRuntime":  {"viewer", "admin", false},
 }
 

@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"fmt"
 	"path/filepath"
 
 	"github.com/fairlead-platform/fairlead/internal/backup"
@@ -95,6 +96,9 @@ func (c *controlRole) restore(ctx context.Context, r *backup.Restore, o options.
 		return err
 	}
 	c.closers = append(c.closers, lock.Close)
+	if err := c.stageVolumes(ctx, o); err != nil {
+		return fmt.Errorf("the store was not changed: %w", err)
+	}
 	if err := c.openDirBucket(); err != nil {
 		return err
 	}

@@ -237,8 +237,9 @@ func (c *controlRole) wireComponents() {
 	if c.hasSharedStore() {
 		storeOutage = c.elector.StoreOutage
 	}
+	backups := c.newBackupSource()
 	c.api = api.New(api.Config{
-		Audit: c.audit, AuditLog: c.auditLog, Backups: c.newBackupSource(),
+		Audit: c.audit, AuditLog: c.auditLog, Backups: backups,
 		Drills: c.drills, MinReady: c.opts.MinReady, Secrets: secrets, Queues: c.queues,
 		Store: c.db, Keyring: c.keyring, Bucket: migrate.Bucket(c.bucket), Hosts: c.hosts, Gateways: gatewayLister{c}, Logs: c.hosts, Usage: c.hosts, Jobs: c.jobs,
 		Leader: leaderStatus, StoreOutage: storeOutage, Sessions: c.hosts, BindVolumes: c.deploy.BindOneOffVolumes,
@@ -267,6 +268,7 @@ func (c *controlRole) wireComponents() {
 	resource.Register(c.api.Kinds, alerting.KindReceiver, alerts)
 	resource.Register(c.api.Kinds, evacuation.KindSignal, regionSignal)
 	resource.Register(c.api.Kinds, drill.KindSchedule, drill.Schedule{})
+	backupSchedules, restoredVolumes := c.wireBackups(backups)
 
 	// The leader starts these in order. Evacuations, peers and sinks must precede discovery's first views.
 	c.components = leader.Components{Metrics: c.p.ops.Registry(), Log: c.p.log}
@@ -275,6 +277,7 @@ func (c *controlRole) wireComponents() {
 		c.discovery, leader.Func(c.runDiscovery), moves, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.DefaultAccess.MTLS, c.api.Overrides,
 		artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log), enrollment.NewACMEStore(c.store, c.keyring),
+		restoredVolumes, backupSchedules,
 		standby.ClaimServer{Elector: c.elector}, c.elector,
 	)
 	c.leaderProxy = standby.NewProxy(standby.Config{

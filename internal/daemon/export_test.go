@@ -33,6 +33,8 @@ var everyKindEnv = map[string]string{
 	"FAIRLEAD_ALERT_RECEIVER_PAGER__URL":    "http://127.0.0.1:9/hunter2",
 	"FAIRLEAD_ALERT_RECEIVER_PAGER__SECRET": "whsec_" + strings.Repeat("hunter2A", 4),
 
+	"FAIRLEAD_BACKUP_SCHEDULE_NIGHTLY__PASSPHRASE": "hunter2 hunter2",
+
 	"FAIRLEAD_HTTPROUTE_SHOP__RULES_ADMIN_PROTECTION_BASICAUTH_ADA_PASSWORD_47BF12": "hunter2",
 }
 

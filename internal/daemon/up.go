@@ -73,6 +73,7 @@ func runLocalCluster(ctx context.Context, o options.Up, run func(*localCluster, 
 	if len(o.Zones) == 0 {
 		o.Zones = []string{"default"}
 	}
+	o.ControlPlane.WithHosts = true
 	lc := &localCluster{p: p, opts: o}
 	lc.opts.Isolate = cmp.Or(o.Isolate, new(isolatesByDefault(p.Data)))
 	// Validate the options before creating anything.

@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 )
 
@@ -26,6 +27,8 @@ func (c *controlClient) perform(ctx context.Context, start *pb.SessionStart, str
 		return c.supervisor.runOnce(ctx, assignmentFromProto(start.GetNewInstance()), cmd)
 	case start.GetExec() != nil:
 		return c.supervisor.exec(ctx, start, stream)
+	case start.GetVolume().GetAction() == service.VolumeBackUp:
+		return 0, volumeBackup{c.launcher.volumes, stream}.run(ctx, start.GetVolume().GetVolumes())
 	case start.GetVolume() != nil:
 		return 0, c.launcher.volumes.perform(ctx, start.GetVolume(), stream, stream.notify)
 	default:

@@ -68,7 +68,7 @@ type instance struct {
 	podStatus     kube.Status
 	disruption    string // why it must be replaced through no fault of its own, if it must
 	unreachable   error  // why it was adopted but cannot be reached at the host's new address, or nil
-	overdue       bool   // its pod is about to be stopped, so it cannot wait for a successor
+	overdue       bool   // it cannot wait for a successor, as when its pod is about to be stopped
 	wasLive       bool
 	stopping      bool   // the host is draining or stopping it
 	drainSeq      uint64 // order in which instances began to stop; 0 if not stopping

@@ -134,6 +134,10 @@ func (m *managedVolumes) perform(ctx context.Context, cmd *pb.VolumeCommand, str
 	case m.pods != nil && action != service.VolumeDelete: // only the workload's own image and user can be sure of access to the files
 		return errcode.New(errcode.Invalid, "use a snapshot of its claim, or "+service.VolumeCopyHint,
 			"cannot %s volume %s on a Kubernetes runtime", action, name)
+	case action == service.VolumeImport && cmd.GetRestart() && cmd.GetForce():
+		return m.replaceInUse(ctx, name, stream)
+	case action == service.VolumeRehearseImport:
+		return m.rehearseImport(ctx, stream)
 	case action == service.VolumeImport:
 		return m.replace(ctx, name, cmd.GetForce(), stream)
 	case action == service.VolumeDelete && m.pods != nil: // an instance that still waits for the claim is no obstacle

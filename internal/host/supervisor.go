@@ -62,8 +62,10 @@ type slotTable struct {
 	slots     map[string]*slot
 	instances map[string]*instance
 	claims    []instanceRecord // instances with volumes that are being launched
-	drainSeq  uint64           // number of instances that have begun draining so far
-	pending   pendingReport
+	// held has a channel for each volume that is being restored. See holdLaunches.
+	held     map[string]chan struct{}
+	drainSeq uint64 // number of instances that have begun draining so far
+	pending  pendingReport
 }
 
 // lookup returns a slot and a copy of its record, or zero values if there is no such slot.

@@ -118,6 +118,7 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 	}
 	sv.table.mu.Lock()
 	defer sv.table.mu.Unlock()
+	sv.table.awaitReleaseLocked(r)
 	for _, other := range sv.table.volumeUsersLocked() {
 		for k, mount := range sv.hostMounts(other) {
 			i := slices.IndexFunc(own, func(v service.VolumeMount) bool {

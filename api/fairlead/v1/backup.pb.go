@@ -7,13 +7,13 @@
 package fairleadv1
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
+	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 )
 
 const (
@@ -22,6 +22,119 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
+
+type OmittedVolume_Reason int32
+
+const (
+	OmittedVolume_REASON_UNSPECIFIED      OmittedVolume_Reason = 0
+	OmittedVolume_REASON_EXCLUDED         OmittedVolume_Reason = 1 // By the user.
+	OmittedVolume_REASON_KUBERNETES_CLAIM OmittedVolume_Reason = 2
+	OmittedVolume_REASON_DECLARED         OmittedVolume_Reason = 3 // It is storage that hosts declare.
+)
+
+// Enum value maps for OmittedVolume_Reason.
+var (
+	OmittedVolume_Reason_name = map[int32]string{
+		0: "REASON_UNSPECIFIED",
+		1: "REASON_EXCLUDED",
+		2: "REASON_KUBERNETES_CLAIM",
+		3: "REASON_DECLARED",
+	}
+	OmittedVolume_Reason_value = map[string]int32{
+		"REASON_UNSPECIFIED":      0,
+		"REASON_EXCLUDED":         1,
+		"REASON_KUBERNETES_CLAIM": 2,
+		"REASON_DECLARED":         3,
+	}
+)
+
+func (x OmittedVolume_Reason) Enum() *OmittedVolume_Reason {
+	p := new(OmittedVolume_Reason)
+	*p = x
+	return p
+}
+
+func (x OmittedVolume_Reason) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (OmittedVolume_Reason) Descriptor() protoreflect.EnumDescriptor {
+	return file_fairlead_v1_backup_proto_enumTypes[0].Descriptor()
+}
+
+func (OmittedVolume_Reason) Type() protoreflect.EnumType {
+	return &file_fairlead_v1_backup_proto_enumTypes[0]
+}
+
+func (x OmittedVolume_Reason) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use OmittedVolume_Reason.Descriptor instead.
+func (OmittedVolume_Reason) EnumDescriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{6, 0}
+}
+
+type BackupProgress_Step int32
+
+const (
+	BackupProgress_STEP_UNSPECIFIED       BackupProgress_Step = 0
+	BackupProgress_STEP_OPENING           BackupProgress_Step = 1
+	BackupProgress_STEP_CLUSTER           BackupProgress_Step = 2 // The store, the keys and the artifacts.
+	BackupProgress_STEP_PREPARING_VOLUMES BackupProgress_Step = 3
+	BackupProgress_STEP_VOLUME            BackupProgress_Step = 4
+	BackupProgress_STEP_CHECKING          BackupProgress_Step = 5
+	BackupProgress_STEP_PRUNING           BackupProgress_Step = 6
+)
+
+// Enum value maps for BackupProgress_Step.
+var (
+	BackupProgress_Step_name = map[int32]string{
+		0: "STEP_UNSPECIFIED",
+		1: "STEP_OPENING",
+		2: "STEP_CLUSTER",
+		3: "STEP_PREPARING_VOLUMES",
+		4: "STEP_VOLUME",
+		5: "STEP_CHECKING",
+		6: "STEP_PRUNING",
+	}
+	BackupProgress_Step_value = map[string]int32{
+		"STEP_UNSPECIFIED":       0,
+		"STEP_OPENING":           1,
+		"STEP_CLUSTER":           2,
+		"STEP_PREPARING_VOLUMES": 3,
+		"STEP_VOLUME":            4,
+		"STEP_CHECKING":          5,
+		"STEP_PRUNING":           6,
+	}
+)
+
+func (x BackupProgress_Step) Enum() *BackupProgress_Step {
+	p := new(BackupProgress_Step)
+	*p = x
+	return p
+}
+
+func (x BackupProgress_Step) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (BackupProgress_Step) Descriptor() protoreflect.EnumDescriptor {
+	return file_fairlead_v1_backup_proto_enumTypes[1].Descriptor()
+}
+
+func (BackupProgress_Step) Type() protoreflect.EnumType {
+	return &file_fairlead_v1_backup_proto_enumTypes[1]
+}
+
+func (x BackupProgress_Step) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use BackupProgress_Step.Descriptor instead.
+func (BackupProgress_Step) EnumDescriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{10, 0}
+}
 
 type CreateBackupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -121,7 +234,9 @@ func (x *CreateBackupResponse) GetData() []byte {
 
 type ConfirmBackupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // From the backup's manifest.
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`         // From the backup's manifest.
+	Backup        *BackupRecord          `protobuf:"bytes,2,opt,name=backup,proto3" json:"backup,omitempty"` // For ListBackups.
+	Pruned        []string               `protobuf:"bytes,3,rep,name=pruned,proto3" json:"pruned,omitempty"` // The IDs of the backups that were deleted from its repository.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -163,6 +278,20 @@ func (x *ConfirmBackupRequest) GetId() string {
 	return ""
 }
 
+func (x *ConfirmBackupRequest) GetBackup() *BackupRecord {
+	if x != nil {
+		return x.Backup
+	}
+	return nil
+}
+
+func (x *ConfirmBackupRequest) GetPruned() []string {
+	if x != nil {
+		return x.Pruned
+	}
+	return nil
+}
+
 type ConfirmBackupResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -199,6 +328,912 @@ func (*ConfirmBackupResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{3}
 }
 
+type CopyVolumesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Exclude       []string               `protobuf:"bytes,1,rep,name=exclude,proto3" json:"exclude,omitempty"` // The names of volumes to leave out.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CopyVolumesRequest) Reset() {
+	*x = CopyVolumesRequest{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CopyVolumesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CopyVolumesRequest) ProtoMessage() {}
+
+func (x *CopyVolumesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CopyVolumesRequest.ProtoReflect.Descriptor instead.
+func (*CopyVolumesRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *CopyVolumesRequest) GetExclude() []string {
+	if x != nil {
+		return x.Exclude
+	}
+	return nil
+}
+
+// CopyVolumesResponse has one field set. An archive is complete when the next begins, or the call succeeds.
+type CopyVolumesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NextVolume    *VolumeCopy            `protobuf:"bytes,1,opt,name=next_volume,json=nextVolume,proto3" json:"next_volume,omitempty"`
+	Data          []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	Omitted       *OmittedVolume         `protobuf:"bytes,3,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CopyVolumesResponse) Reset() {
+	*x = CopyVolumesResponse{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CopyVolumesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CopyVolumesResponse) ProtoMessage() {}
+
+func (x *CopyVolumesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CopyVolumesResponse.ProtoReflect.Descriptor instead.
+func (*CopyVolumesResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *CopyVolumesResponse) GetNextVolume() *VolumeCopy {
+	if x != nil {
+		return x.NextVolume
+	}
+	return nil
+}
+
+func (x *CopyVolumesResponse) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *CopyVolumesResponse) GetOmitted() *OmittedVolume {
+	if x != nil {
+		return x.Omitted
+	}
+	return nil
+}
+
+// OmittedVolume is a volume whose data is not in a backup.
+type OmittedVolume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Reason        OmittedVolume_Reason   `protobuf:"varint,2,opt,name=reason,proto3,enum=fairlead.v1.OmittedVolume_Reason" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OmittedVolume) Reset() {
+	*x = OmittedVolume{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OmittedVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OmittedVolume) ProtoMessage() {}
+
+func (x *OmittedVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OmittedVolume.ProtoReflect.Descriptor instead.
+func (*OmittedVolume) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *OmittedVolume) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *OmittedVolume) GetReason() OmittedVolume_Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return OmittedVolume_REASON_UNSPECIFIED
+}
+
+// BackupRecord describes a complete backup. It is also stored in the backup.
+type BackupRecord struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Id           string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // A ULID.
+	Time         *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
+	Schedule     string                 `protobuf:"bytes,3,opt,name=schedule,proto3" json:"schedule,omitempty"`                              // Empty unless a BackupSchedule made it.
+	Location     string                 `protobuf:"bytes,4,opt,name=location,proto3" json:"location,omitempty"`                              // A file, a directory or an S3 URL.
+	SizeBytes    int64                  `protobuf:"varint,5,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`          // Of the contents, before compression and deduplication.
+	WrittenBytes int64                  `protobuf:"varint,6,opt,name=written_bytes,json=writtenBytes,proto3" json:"written_bytes,omitempty"` // What it added to its location.
+	Volumes      []*VolumeCopy          `protobuf:"bytes,7,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	Omitted      []*OmittedVolume       `protobuf:"bytes,8,rep,name=omitted,proto3" json:"omitted,omitempty"`
+	// The restic snapshot that holds the store, the keys and the artifacts, in a repository.
+	ClusterSnapshot string `protobuf:"bytes,9,opt,name=cluster_snapshot,json=clusterSnapshot,proto3" json:"cluster_snapshot,omitempty"`
+	// Set if it holds only the data that a restore of one volume replaced.
+	Undo          bool `protobuf:"varint,10,opt,name=undo,proto3" json:"undo,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupRecord) Reset() {
+	*x = BackupRecord{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupRecord) ProtoMessage() {}
+
+func (x *BackupRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupRecord.ProtoReflect.Descriptor instead.
+func (*BackupRecord) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *BackupRecord) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *BackupRecord) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *BackupRecord) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
+}
+
+func (x *BackupRecord) GetLocation() string {
+	if x != nil {
+		return x.Location
+	}
+	return ""
+}
+
+func (x *BackupRecord) GetSizeBytes() int64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *BackupRecord) GetWrittenBytes() int64 {
+	if x != nil {
+		return x.WrittenBytes
+	}
+	return 0
+}
+
+func (x *BackupRecord) GetVolumes() []*VolumeCopy {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *BackupRecord) GetOmitted() []*OmittedVolume {
+	if x != nil {
+		return x.Omitted
+	}
+	return nil
+}
+
+func (x *BackupRecord) GetClusterSnapshot() string {
+	if x != nil {
+		return x.ClusterSnapshot
+	}
+	return ""
+}
+
+func (x *BackupRecord) GetUndo() bool {
+	if x != nil {
+		return x.Undo
+	}
+	return false
+}
+
+// BackupScheduleSpec makes the leader back up the cluster and its volumes to a restic repository.
+type BackupScheduleSpec struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A cron expression, such as "0 3 * * *". A backup is also made whenever the spec changes.
+	Schedule string `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	// An IANA name. The default is UTC.
+	TimeZone string `protobuf:"bytes,2,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`
+	// s3://NAME[/PREFIX][?region=REGION&endpoint=URL], or the absolute path of a directory on the control plane.
+	To string `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
+	// How long to keep a backup. The default is 14 days. The latest three are always kept.
+	Keep *durationpb.Duration `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"`
+	// Encrypts the repository. Keep a copy away from the cluster: nothing can be restored without it.
+	Passphrase string `protobuf:"bytes,5,opt,name=passphrase,proto3" json:"passphrase,omitempty"`
+	// The names of volumes to leave out.
+	Exclude []string `protobuf:"bytes,6,rep,name=exclude,proto3" json:"exclude,omitempty"`
+	// For S3. The default is the control plane's own AWS credentials.
+	AccessKeyId     string `protobuf:"bytes,7,opt,name=access_key_id,json=accessKeyId,proto3" json:"access_key_id,omitempty"`
+	SecretAccessKey string `protobuf:"bytes,8,opt,name=secret_access_key,json=secretAccessKey,proto3" json:"secret_access_key,omitempty"`
+	// How often the latest backup is restored into scratch space. The default is 7 days.
+	DrillInterval *durationpb.Duration `protobuf:"bytes,9,opt,name=drill_interval,json=drillInterval,proto3" json:"drill_interval,omitempty"`
+	NoDrill       bool                 `protobuf:"varint,10,opt,name=no_drill,json=noDrill,proto3" json:"no_drill,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupScheduleSpec) Reset() {
+	*x = BackupScheduleSpec{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupScheduleSpec) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupScheduleSpec) ProtoMessage() {}
+
+func (x *BackupScheduleSpec) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupScheduleSpec.ProtoReflect.Descriptor instead.
+func (*BackupScheduleSpec) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *BackupScheduleSpec) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
+}
+
+func (x *BackupScheduleSpec) GetTimeZone() string {
+	if x != nil {
+		return x.TimeZone
+	}
+	return ""
+}
+
+func (x *BackupScheduleSpec) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
+func (x *BackupScheduleSpec) GetKeep() *durationpb.Duration {
+	if x != nil {
+		return x.Keep
+	}
+	return nil
+}
+
+func (x *BackupScheduleSpec) GetPassphrase() string {
+	if x != nil {
+		return x.Passphrase
+	}
+	return ""
+}
+
+func (x *BackupScheduleSpec) GetExclude() []string {
+	if x != nil {
+		return x.Exclude
+	}
+	return nil
+}
+
+func (x *BackupScheduleSpec) GetAccessKeyId() string {
+	if x != nil {
+		return x.AccessKeyId
+	}
+	return ""
+}
+
+func (x *BackupScheduleSpec) GetSecretAccessKey() string {
+	if x != nil {
+		return x.SecretAccessKey
+	}
+	return ""
+}
+
+func (x *BackupScheduleSpec) GetDrillInterval() *durationpb.Duration {
+	if x != nil {
+		return x.DrillInterval
+	}
+	return nil
+}
+
+func (x *BackupScheduleSpec) GetNoDrill() bool {
+	if x != nil {
+		return x.NoDrill
+	}
+	return false
+}
+
+type BackupScheduleStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When the last backup and the last drill that succeeded began.
+	LastBackup    *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=last_backup,json=lastBackup,proto3" json:"last_backup,omitempty"`
+	LastDrill     *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=last_drill,json=lastDrill,proto3" json:"last_drill,omitempty"`
+	NextBackup    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=next_backup,json=nextBackup,proto3" json:"next_backup,omitempty"`
+	Progress      *BackupProgress        `protobuf:"bytes,4,opt,name=progress,proto3" json:"progress,omitempty"` // Unset unless a backup or a drill is running.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupScheduleStatus) Reset() {
+	*x = BackupScheduleStatus{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupScheduleStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupScheduleStatus) ProtoMessage() {}
+
+func (x *BackupScheduleStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupScheduleStatus.ProtoReflect.Descriptor instead.
+func (*BackupScheduleStatus) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *BackupScheduleStatus) GetLastBackup() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastBackup
+	}
+	return nil
+}
+
+func (x *BackupScheduleStatus) GetLastDrill() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LastDrill
+	}
+	return nil
+}
+
+func (x *BackupScheduleStatus) GetNextBackup() *timestamppb.Timestamp {
+	if x != nil {
+		return x.NextBackup
+	}
+	return nil
+}
+
+func (x *BackupScheduleStatus) GetProgress() *BackupProgress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
+// BackupProgress says what a backup, a drill or a restore is doing.
+type BackupProgress struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Step          BackupProgress_Step    `protobuf:"varint,1,opt,name=step,proto3,enum=fairlead.v1.BackupProgress_Step" json:"step,omitempty"`
+	Volume        string                 `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	DoneBytes     int64                  `protobuf:"varint,3,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
+	TotalBytes    int64                  `protobuf:"varint,4,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"` // Zero if it is unknown.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupProgress) Reset() {
+	*x = BackupProgress{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupProgress) ProtoMessage() {}
+
+func (x *BackupProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupProgress.ProtoReflect.Descriptor instead.
+func (*BackupProgress) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *BackupProgress) GetStep() BackupProgress_Step {
+	if x != nil {
+		return x.Step
+	}
+	return BackupProgress_STEP_UNSPECIFIED
+}
+
+func (x *BackupProgress) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *BackupProgress) GetDoneBytes() int64 {
+	if x != nil {
+		return x.DoneBytes
+	}
+	return 0
+}
+
+func (x *BackupProgress) GetTotalBytes() int64 {
+	if x != nil {
+		return x.TotalBytes
+	}
+	return 0
+}
+
+type ListBackupsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBackupsRequest) Reset() {
+	*x = ListBackupsRequest{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBackupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBackupsRequest) ProtoMessage() {}
+
+func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
+func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{11}
+}
+
+type ListBackupsResponse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Backups []*BackupRecord        `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"` // Up to 200, newest first.
+	// The managed volumes that have data, but are neither in a backup of the last 26 hours, nor in the latest one of a
+	// schedule that is up to date, nor excluded from that.
+	UnprotectedVolumes []string `protobuf:"bytes,2,rep,name=unprotected_volumes,json=unprotectedVolumes,proto3" json:"unprotected_volumes,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *ListBackupsResponse) Reset() {
+	*x = ListBackupsResponse{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBackupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBackupsResponse) ProtoMessage() {}
+
+func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
+func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ListBackupsResponse) GetBackups() []*BackupRecord {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+func (x *ListBackupsResponse) GetUnprotectedVolumes() []string {
+	if x != nil {
+		return x.UnprotectedVolumes
+	}
+	return nil
+}
+
+type RunBackupRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Schedule string                 `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	Drill    bool                   `protobuf:"varint,2,opt,name=drill,proto3" json:"drill,omitempty"`
+	// Makes no backup if one with the present spec has succeeded.
+	OnlyFirst     bool `protobuf:"varint,3,opt,name=only_first,json=onlyFirst,proto3" json:"only_first,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunBackupRequest) Reset() {
+	*x = RunBackupRequest{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunBackupRequest) ProtoMessage() {}
+
+func (x *RunBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunBackupRequest.ProtoReflect.Descriptor instead.
+func (*RunBackupRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *RunBackupRequest) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
+}
+
+func (x *RunBackupRequest) GetDrill() bool {
+	if x != nil {
+		return x.Drill
+	}
+	return false
+}
+
+func (x *RunBackupRequest) GetOnlyFirst() bool {
+	if x != nil {
+		return x.OnlyFirst
+	}
+	return false
+}
+
+type RunBackupResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Progress      *BackupProgress        `protobuf:"bytes,1,opt,name=progress,proto3" json:"progress,omitempty"`
+	Backup        *BackupRecord          `protobuf:"bytes,2,opt,name=backup,proto3" json:"backup,omitempty"` // What was made or drilled, in the last message.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunBackupResponse) Reset() {
+	*x = RunBackupResponse{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunBackupResponse) ProtoMessage() {}
+
+func (x *RunBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunBackupResponse.ProtoReflect.Descriptor instead.
+func (*RunBackupResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *RunBackupResponse) GetProgress() *BackupProgress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
+func (x *RunBackupResponse) GetBackup() *BackupRecord {
+	if x != nil {
+		return x.Backup
+	}
+	return nil
+}
+
+type RestoreVolumeRequest struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Volume   string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Schedule string                 `protobuf:"bytes,2,opt,name=schedule,proto3" json:"schedule,omitempty"` // Needed if there are several.
+	// Selects the latest backup that began no later than this. The default is now.
+	At     *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=at,proto3" json:"at,omitempty"`
+	Id     string                 `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"` // Selects a backup instead.
+	DryRun bool                   `protobuf:"varint,5,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// Does not first add the volume's present data to the repository.
+	NoUndo        bool `protobuf:"varint,6,opt,name=no_undo,json=noUndo,proto3" json:"no_undo,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreVolumeRequest) Reset() {
+	*x = RestoreVolumeRequest{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreVolumeRequest) ProtoMessage() {}
+
+func (x *RestoreVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreVolumeRequest.ProtoReflect.Descriptor instead.
+func (*RestoreVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *RestoreVolumeRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *RestoreVolumeRequest) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
+}
+
+func (x *RestoreVolumeRequest) GetAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.At
+	}
+	return nil
+}
+
+func (x *RestoreVolumeRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *RestoreVolumeRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *RestoreVolumeRequest) GetNoUndo() bool {
+	if x != nil {
+		return x.NoUndo
+	}
+	return false
+}
+
+type RestoreVolumeResponse struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Progress *BackupProgress        `protobuf:"bytes,1,opt,name=progress,proto3" json:"progress,omitempty"`
+	// These are set in the last message.
+	Backup        *BackupRecord `protobuf:"bytes,2,opt,name=backup,proto3" json:"backup,omitempty"`
+	Host          string        `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
+	UndoId        string        `protobuf:"bytes,4,opt,name=undo_id,json=undoId,proto3" json:"undo_id,omitempty"` // Of the backup that has the replaced data, if there is one.
+	Schedule      string        `protobuf:"bytes,5,opt,name=schedule,proto3" json:"schedule,omitempty"`           // In whose repository that is.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreVolumeResponse) Reset() {
+	*x = RestoreVolumeResponse{}
+	mi := &file_fairlead_v1_backup_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreVolumeResponse) ProtoMessage() {}
+
+func (x *RestoreVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_backup_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreVolumeResponse.ProtoReflect.Descriptor instead.
+func (*RestoreVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *RestoreVolumeResponse) GetProgress() *BackupProgress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
+func (x *RestoreVolumeResponse) GetBackup() *BackupRecord {
+	if x != nil {
+		return x.Backup
+	}
+	return nil
+}
+
+func (x *RestoreVolumeResponse) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *RestoreVolumeResponse) GetUndoId() string {
+	if x != nil {
+		return x.UndoId
+	}
+	return ""
+}
+
+func (x *RestoreVolumeResponse) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
+}
+
 // BackupSummary describes a backup file. The backup and restore commands print it.
 type BackupSummary struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -216,11 +1251,15 @@ type BackupSummary struct {
 	// Artifacts that stored revisions refer to, but that the bucket did not have.
 	MissingArtifacts []string `protobuf:"bytes,12,rep,name=missing_artifacts,json=missingArtifacts,proto3" json:"missing_artifacts,omitempty"`
 	BucketOmitted    bool     `protobuf:"varint,13,opt,name=bucket_omitted,json=bucketOmitted,proto3" json:"bucket_omitted,omitempty"`
-	SizeBytes        int64    `protobuf:"varint,14,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // Of the file.
+	SizeBytes        int64    `protobuf:"varint,14,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // Of the file, or of the contents in a repository.
 	// What a restore suspends, because it may have happened since the backup. Set only by a restore.
 	Suspended []*SuspendedWork `protobuf:"bytes,15,rep,name=suspended,proto3" json:"suspended,omitempty"`
 	// What a restore trusts without knowing whether that has ended since the backup. Set only by a restore.
-	Trusted []*RestoredTrust `protobuf:"bytes,16,rep,name=trusted,proto3" json:"trusted,omitempty"`
+	Trusted        []*RestoredTrust `protobuf:"bytes,16,rep,name=trusted,proto3" json:"trusted,omitempty"`
+	Volumes        []*VolumeCopy    `protobuf:"bytes,30,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	OmittedVolumes []*OmittedVolume `protobuf:"bytes,31,rep,name=omitted_volumes,json=omittedVolumes,proto3" json:"omitted_volumes,omitempty"`
+	WrittenBytes   int64            `protobuf:"varint,32,opt,name=written_bytes,json=writtenBytes,proto3" json:"written_bytes,omitempty"` // What the backup added to its repository.
+	Pruned         []string         `protobuf:"bytes,33,rep,name=pruned,proto3" json:"pruned,omitempty"`                                  // The IDs of the backups that were then deleted.
 	// Where the restored region is stricter than the backup. Set only by a restore.
 	Access        *RestoredAccess `protobuf:"bytes,40,opt,name=access,proto3" json:"access,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -229,7 +1268,7 @@ type BackupSummary struct {
 
 func (x *BackupSummary) Reset() {
 	*x = BackupSummary{}
-	mi := &file_fairlead_v1_backup_proto_msgTypes[4]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -241,7 +1280,7 @@ func (x *BackupSummary) String() string {
 func (*BackupSummary) ProtoMessage() {}
 
 func (x *BackupSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_backup_proto_msgTypes[4]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -254,7 +1293,7 @@ func (x *BackupSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupSummary.ProtoReflect.Descriptor instead.
 func (*BackupSummary) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BackupSummary) GetId() string {
@@ -369,6 +1408,34 @@ func (x *BackupSummary) GetTrusted() []*RestoredTrust {
 	return nil
 }
 
+func (x *BackupSummary) GetVolumes() []*VolumeCopy {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
+}
+
+func (x *BackupSummary) GetOmittedVolumes() []*OmittedVolume {
+	if x != nil {
+		return x.OmittedVolumes
+	}
+	return nil
+}
+
+func (x *BackupSummary) GetWrittenBytes() int64 {
+	if x != nil {
+		return x.WrittenBytes
+	}
+	return 0
+}
+
+func (x *BackupSummary) GetPruned() []string {
+	if x != nil {
+		return x.Pruned
+	}
+	return nil
+}
+
 func (x *BackupSummary) GetAccess() *RestoredAccess {
 	if x != nil {
 		return x.Access
@@ -393,7 +1460,7 @@ type RestoredTrust struct {
 
 func (x *RestoredTrust) Reset() {
 	*x = RestoredTrust{}
-	mi := &file_fairlead_v1_backup_proto_msgTypes[5]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -405,7 +1472,7 @@ func (x *RestoredTrust) String() string {
 func (*RestoredTrust) ProtoMessage() {}
 
 func (x *RestoredTrust) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_backup_proto_msgTypes[5]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -418,7 +1485,7 @@ func (x *RestoredTrust) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoredTrust.ProtoReflect.Descriptor instead.
 func (*RestoredTrust) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RestoredTrust) GetKind() string {
@@ -464,7 +1531,7 @@ type SuspendedWork struct {
 
 func (x *SuspendedWork) Reset() {
 	*x = SuspendedWork{}
-	mi := &file_fairlead_v1_backup_proto_msgTypes[6]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -476,7 +1543,7 @@ func (x *SuspendedWork) String() string {
 func (*SuspendedWork) ProtoMessage() {}
 
 func (x *SuspendedWork) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_backup_proto_msgTypes[6]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -489,7 +1556,7 @@ func (x *SuspendedWork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendedWork.ProtoReflect.Descriptor instead.
 func (*SuspendedWork) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SuspendedWork) GetKind() string {
@@ -524,7 +1591,7 @@ type RestoredAccess struct {
 
 func (x *RestoredAccess) Reset() {
 	*x = RestoredAccess{}
-	mi := &file_fairlead_v1_backup_proto_msgTypes[7]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -536,7 +1603,7 @@ func (x *RestoredAccess) String() string {
 func (*RestoredAccess) ProtoMessage() {}
 
 func (x *RestoredAccess) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_backup_proto_msgTypes[7]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -549,7 +1616,7 @@ func (x *RestoredAccess) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoredAccess.ProtoReflect.Descriptor instead.
 func (*RestoredAccess) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RestoredAccess) GetKept() []*KeptRestriction {
@@ -577,7 +1644,7 @@ type KeptRestriction struct {
 
 func (x *KeptRestriction) Reset() {
 	*x = KeptRestriction{}
-	mi := &file_fairlead_v1_backup_proto_msgTypes[8]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -589,7 +1656,7 @@ func (x *KeptRestriction) String() string {
 func (*KeptRestriction) ProtoMessage() {}
 
 func (x *KeptRestriction) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_backup_proto_msgTypes[8]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -602,7 +1669,7 @@ func (x *KeptRestriction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptRestriction.ProtoReflect.Descriptor instead.
 func (*KeptRestriction) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *KeptRestriction) GetObject() string {
@@ -631,7 +1698,7 @@ type AccessHold struct {
 
 func (x *AccessHold) Reset() {
 	*x = AccessHold{}
-	mi := &file_fairlead_v1_backup_proto_msgTypes[9]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -643,7 +1710,7 @@ func (x *AccessHold) String() string {
 func (*AccessHold) ProtoMessage() {}
 
 func (x *AccessHold) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_backup_proto_msgTypes[9]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -656,7 +1723,7 @@ func (x *AccessHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessHold.ProtoReflect.Descriptor instead.
 func (*AccessHold) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AccessHold) GetTokens() bool {
@@ -688,7 +1755,7 @@ type ConfirmRestoreRequest struct {
 
 func (x *ConfirmRestoreRequest) Reset() {
 	*x = ConfirmRestoreRequest{}
-	mi := &file_fairlead_v1_backup_proto_msgTypes[10]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -700,7 +1767,7 @@ func (x *ConfirmRestoreRequest) String() string {
 func (*ConfirmRestoreRequest) ProtoMessage() {}
 
 func (x *ConfirmRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_backup_proto_msgTypes[10]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -713,7 +1780,7 @@ func (x *ConfirmRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRestoreRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{23}
 }
 
 type ConfirmRestoreResponse struct {
@@ -727,7 +1794,7 @@ type ConfirmRestoreResponse struct {
 
 func (x *ConfirmRestoreResponse) Reset() {
 	*x = ConfirmRestoreResponse{}
-	mi := &file_fairlead_v1_backup_proto_msgTypes[11]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -739,7 +1806,7 @@ func (x *ConfirmRestoreResponse) String() string {
 func (*ConfirmRestoreResponse) ProtoMessage() {}
 
 func (x *ConfirmRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_backup_proto_msgTypes[11]
+	mi := &file_fairlead_v1_backup_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -752,7 +1819,7 @@ func (x *ConfirmRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmRestoreResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ConfirmRestoreResponse) GetOpened() *AccessHold {
@@ -773,16 +1840,108 @@ var File_fairlead_v1_backup_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x18fairlead/v1/backup.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"T\n" +
+	"\x18fairlead/v1/backup.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x18fairlead/v1/volume.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"T\n" +
 	"\x13CreateBackupRequest\x12\x1c\n" +
 	"\trecipient\x18\x01 \x01(\tR\trecipient\x12\x1f\n" +
 	"\vomit_bucket\x18\x02 \x01(\bR\n" +
 	"omitBucket\"/\n" +
 	"\x14CreateBackupResponse\x12\x17\n" +
-	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\"&\n" +
+	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\"q\n" +
 	"\x14ConfirmBackupRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\x17\n" +
-	"\x15ConfirmBackupResponse\"\xcd\x05\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x121\n" +
+	"\x06backup\x18\x02 \x01(\v2\x19.fairlead.v1.BackupRecordR\x06backup\x12\x16\n" +
+	"\x06pruned\x18\x03 \x03(\tR\x06pruned\"\x17\n" +
+	"\x15ConfirmBackupResponse\".\n" +
+	"\x12CopyVolumesRequest\x12\x18\n" +
+	"\aexclude\x18\x01 \x03(\tR\aexclude\"\x9e\x01\n" +
+	"\x13CopyVolumesResponse\x128\n" +
+	"\vnext_volume\x18\x01 \x01(\v2\x17.fairlead.v1.VolumeCopyR\n" +
+	"nextVolume\x12\x17\n" +
+	"\x04data\x18\x02 \x01(\fB\x03\x80\x01\x01R\x04data\x124\n" +
+	"\aomitted\x18\x03 \x01(\v2\x1a.fairlead.v1.OmittedVolumeR\aomitted\"\xcb\x01\n" +
+	"\rOmittedVolume\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x129\n" +
+	"\x06reason\x18\x02 \x01(\x0e2!.fairlead.v1.OmittedVolume.ReasonR\x06reason\"g\n" +
+	"\x06Reason\x12\x16\n" +
+	"\x12REASON_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fREASON_EXCLUDED\x10\x01\x12\x1b\n" +
+	"\x17REASON_KUBERNETES_CLAIM\x10\x02\x12\x13\n" +
+	"\x0fREASON_DECLARED\x10\x03\"\xf2\x02\n" +
+	"\fBackupRecord\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
+	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x1a\n" +
+	"\bschedule\x18\x03 \x01(\tR\bschedule\x12\x1a\n" +
+	"\blocation\x18\x04 \x01(\tR\blocation\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x05 \x01(\x03R\tsizeBytes\x12#\n" +
+	"\rwritten_bytes\x18\x06 \x01(\x03R\fwrittenBytes\x121\n" +
+	"\avolumes\x18\a \x03(\v2\x17.fairlead.v1.VolumeCopyR\avolumes\x124\n" +
+	"\aomitted\x18\b \x03(\v2\x1a.fairlead.v1.OmittedVolumeR\aomitted\x12)\n" +
+	"\x10cluster_snapshot\x18\t \x01(\tR\x0fclusterSnapshot\x12\x12\n" +
+	"\x04undo\x18\n" +
+	" \x01(\bR\x04undo\"\x8a\x03\n" +
+	"\x12BackupScheduleSpec\x12\x1a\n" +
+	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x1b\n" +
+	"\ttime_zone\x18\x02 \x01(\tR\btimeZone\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\tR\x02to\x12-\n" +
+	"\x04keep\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x04keep\x12'\n" +
+	"\n" +
+	"passphrase\x18\x05 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\n" +
+	"passphrase\x12\x18\n" +
+	"\aexclude\x18\x06 \x03(\tR\aexclude\x12'\n" +
+	"\raccess_key_id\x18\a \x01(\tB\x03\x80\x01\x01R\vaccessKeyId\x123\n" +
+	"\x11secret_access_key\x18\b \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\x0fsecretAccessKey\x12@\n" +
+	"\x0edrill_interval\x18\t \x01(\v2\x19.google.protobuf.DurationR\rdrillInterval\x12\x19\n" +
+	"\bno_drill\x18\n" +
+	" \x01(\bR\anoDrill\"\x84\x02\n" +
+	"\x14BackupScheduleStatus\x12;\n" +
+	"\vlast_backup\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"lastBackup\x129\n" +
+	"\n" +
+	"last_drill\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tlastDrill\x12;\n" +
+	"\vnext_backup\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"nextBackup\x127\n" +
+	"\bprogress\x18\x04 \x01(\v2\x1b.fairlead.v1.BackupProgressR\bprogress\"\xb3\x02\n" +
+	"\x0eBackupProgress\x124\n" +
+	"\x04step\x18\x01 \x01(\x0e2 .fairlead.v1.BackupProgress.StepR\x04step\x12\x16\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x1d\n" +
+	"\n" +
+	"done_bytes\x18\x03 \x01(\x03R\tdoneBytes\x12\x1f\n" +
+	"\vtotal_bytes\x18\x04 \x01(\x03R\n" +
+	"totalBytes\"\x92\x01\n" +
+	"\x04Step\x12\x14\n" +
+	"\x10STEP_UNSPECIFIED\x10\x00\x12\x10\n" +
+	"\fSTEP_OPENING\x10\x01\x12\x10\n" +
+	"\fSTEP_CLUSTER\x10\x02\x12\x1a\n" +
+	"\x16STEP_PREPARING_VOLUMES\x10\x03\x12\x0f\n" +
+	"\vSTEP_VOLUME\x10\x04\x12\x11\n" +
+	"\rSTEP_CHECKING\x10\x05\x12\x10\n" +
+	"\fSTEP_PRUNING\x10\x06\"\x14\n" +
+	"\x12ListBackupsRequest\"{\n" +
+	"\x13ListBackupsResponse\x123\n" +
+	"\abackups\x18\x01 \x03(\v2\x19.fairlead.v1.BackupRecordR\abackups\x12/\n" +
+	"\x13unprotected_volumes\x18\x02 \x03(\tR\x12unprotectedVolumes\"c\n" +
+	"\x10RunBackupRequest\x12\x1a\n" +
+	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x14\n" +
+	"\x05drill\x18\x02 \x01(\bR\x05drill\x12\x1d\n" +
+	"\n" +
+	"only_first\x18\x03 \x01(\bR\tonlyFirst\"\x7f\n" +
+	"\x11RunBackupResponse\x127\n" +
+	"\bprogress\x18\x01 \x01(\v2\x1b.fairlead.v1.BackupProgressR\bprogress\x121\n" +
+	"\x06backup\x18\x02 \x01(\v2\x19.fairlead.v1.BackupRecordR\x06backup\"\xb8\x01\n" +
+	"\x14RestoreVolumeRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
+	"\bschedule\x18\x02 \x01(\tR\bschedule\x12*\n" +
+	"\x02at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x02at\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\x12\x17\n" +
+	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x17\n" +
+	"\ano_undo\x18\x06 \x01(\bR\x06noUndo\"\xcc\x01\n" +
+	"\x15RestoreVolumeResponse\x127\n" +
+	"\bprogress\x18\x01 \x01(\v2\x1b.fairlead.v1.BackupProgressR\bprogress\x121\n" +
+	"\x06backup\x18\x02 \x01(\v2\x19.fairlead.v1.BackupRecordR\x06backup\x12\x12\n" +
+	"\x04host\x18\x03 \x01(\tR\x04host\x12\x17\n" +
+	"\aundo_id\x18\x04 \x01(\tR\x06undoId\x12\x1a\n" +
+	"\bschedule\x18\x05 \x01(\tR\bschedule\"\x82\a\n" +
 	"\rBackupSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12.\n" +
@@ -803,7 +1962,11 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x0e \x01(\x03R\tsizeBytes\x128\n" +
 	"\tsuspended\x18\x0f \x03(\v2\x1a.fairlead.v1.SuspendedWorkR\tsuspended\x124\n" +
-	"\atrusted\x18\x10 \x03(\v2\x1a.fairlead.v1.RestoredTrustR\atrusted\x123\n" +
+	"\atrusted\x18\x10 \x03(\v2\x1a.fairlead.v1.RestoredTrustR\atrusted\x121\n" +
+	"\avolumes\x18\x1e \x03(\v2\x17.fairlead.v1.VolumeCopyR\avolumes\x12C\n" +
+	"\x0fomitted_volumes\x18\x1f \x03(\v2\x1a.fairlead.v1.OmittedVolumeR\x0eomittedVolumes\x12#\n" +
+	"\rwritten_bytes\x18  \x01(\x03R\fwrittenBytes\x12\x16\n" +
+	"\x06pruned\x18! \x03(\tR\x06pruned\x123\n" +
 	"\x06access\x18( \x01(\v2\x1b.fairlead.v1.RestoredAccessR\x06access\x1a<\n" +
 	"\x0eDocumentsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -831,14 +1994,23 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\x15ConfirmRestoreRequest\"t\n" +
 	"\x16ConfirmRestoreResponse\x12/\n" +
 	"\x06opened\x18\x01 \x01(\v2\x17.fairlead.v1.AccessHoldR\x06opened\x12)\n" +
-	"\x10pending_gateways\x18\x02 \x03(\tR\x0fpendingGateways2\xe7\x02\n" +
+	"\x10pending_gateways\x18\x02 \x03(\tR\x0fpendingGateways2\xd3\x03\n" +
 	"\x10BackupAPIService\x12o\n" +
 	"\fCreateBackup\x12 .fairlead.v1.CreateBackupRequest\x1a!.fairlead.v1.CreateBackupResponse\"\x18\xea\xe0\x18\x14\n" +
-	"\x0ebackups.create \x020\x010\x01\x12n\n" +
+	"\x0ebackups.create \x020\x010\x01\x12j\n" +
+	"\vCopyVolumes\x12\x1f.fairlead.v1.CopyVolumesRequest\x1a .fairlead.v1.CopyVolumesResponse\"\x16\xea\xe0\x18\x12\n" +
+	"\x0ebackups.create \x020\x01\x12n\n" +
 	"\rConfirmBackup\x12!.fairlead.v1.ConfirmBackupRequest\x1a\".fairlead.v1.ConfirmBackupResponse\"\x16\xea\xe0\x18\x12\n" +
 	"\x0ebackups.create0\x01\x12r\n" +
 	"\x0eConfirmRestore\x12\".fairlead.v1.ConfirmRestoreRequest\x1a#.fairlead.v1.ConfirmRestoreResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\x11cluster.configureBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"\x11cluster.configure2\xd6\x02\n" +
+	"\x18BackupScheduleAPIService\x12f\n" +
+	"\vListBackups\x12\x1f.fairlead.v1.ListBackupsRequest\x1a .fairlead.v1.ListBackupsResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\fcluster.read(\x01\x12b\n" +
+	"\tRunBackup\x12\x1d.fairlead.v1.RunBackupRequest\x1a\x1e.fairlead.v1.RunBackupResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\x0ebackups.create0\x01\x12n\n" +
+	"\rRestoreVolume\x12!.fairlead.v1.RestoreVolumeRequest\x1a\".fairlead.v1.RestoreVolumeResponse\"\x14\xea\xe0\x18\x10\n" +
+	"\x0ebackups.create0\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_backup_proto_rawDescOnce sync.Once
@@ -852,46 +2024,91 @@ func file_fairlead_v1_backup_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_backup_proto_rawDescData
 }
 
-var (
-	file_fairlead_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
-	file_fairlead_v1_backup_proto_goTypes  = []any{
-		(*CreateBackupRequest)(nil),    // 0: fairlead.v1.CreateBackupRequest
-		(*CreateBackupResponse)(nil),   // 1: fairlead.v1.CreateBackupResponse
-		(*ConfirmBackupRequest)(nil),   // 2: fairlead.v1.ConfirmBackupRequest
-		(*ConfirmBackupResponse)(nil),  // 3: fairlead.v1.ConfirmBackupResponse
-		(*BackupSummary)(nil),          // 4: fairlead.v1.BackupSummary
-		(*RestoredTrust)(nil),          // 5: fairlead.v1.RestoredTrust
-		(*SuspendedWork)(nil),          // 6: fairlead.v1.SuspendedWork
-		(*RestoredAccess)(nil),         // 7: fairlead.v1.RestoredAccess
-		(*KeptRestriction)(nil),        // 8: fairlead.v1.KeptRestriction
-		(*AccessHold)(nil),             // 9: fairlead.v1.AccessHold
-		(*ConfirmRestoreRequest)(nil),  // 10: fairlead.v1.ConfirmRestoreRequest
-		(*ConfirmRestoreResponse)(nil), // 11: fairlead.v1.ConfirmRestoreResponse
-		nil,                            // 12: fairlead.v1.BackupSummary.DocumentsEntry
-		(*timestamppb.Timestamp)(nil),  // 13: google.protobuf.Timestamp
-	}
-)
-
+var file_fairlead_v1_backup_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_fairlead_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_fairlead_v1_backup_proto_goTypes = []any{
+	(OmittedVolume_Reason)(0),      // 0: fairlead.v1.OmittedVolume.Reason
+	(BackupProgress_Step)(0),       // 1: fairlead.v1.BackupProgress.Step
+	(*CreateBackupRequest)(nil),    // 2: fairlead.v1.CreateBackupRequest
+	(*CreateBackupResponse)(nil),   // 3: fairlead.v1.CreateBackupResponse
+	(*ConfirmBackupRequest)(nil),   // 4: fairlead.v1.ConfirmBackupRequest
+	(*ConfirmBackupResponse)(nil),  // 5: fairlead.v1.ConfirmBackupResponse
+	(*CopyVolumesRequest)(nil),     // 6: fairlead.v1.CopyVolumesRequest
+	(*CopyVolumesResponse)(nil),    // 7: fairlead.v1.CopyVolumesResponse
+	(*OmittedVolume)(nil),          // 8: fairlead.v1.OmittedVolume
+	(*BackupRecord)(nil),           // 9: fairlead.v1.BackupRecord
+	(*BackupScheduleSpec)(nil),     // 10: fairlead.v1.BackupScheduleSpec
+	(*BackupScheduleStatus)(nil),   // 11: fairlead.v1.BackupScheduleStatus
+	(*BackupProgress)(nil),         // 12: fairlead.v1.BackupProgress
+	(*ListBackupsRequest)(nil),     // 13: fairlead.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),    // 14: fairlead.v1.ListBackupsResponse
+	(*RunBackupRequest)(nil),       // 15: fairlead.v1.RunBackupRequest
+	(*RunBackupResponse)(nil),      // 16: fairlead.v1.RunBackupResponse
+	(*RestoreVolumeRequest)(nil),   // 17: fairlead.v1.RestoreVolumeRequest
+	(*RestoreVolumeResponse)(nil),  // 18: fairlead.v1.RestoreVolumeResponse
+	(*BackupSummary)(nil),          // 19: fairlead.v1.BackupSummary
+	(*RestoredTrust)(nil),          // 20: fairlead.v1.RestoredTrust
+	(*SuspendedWork)(nil),          // 21: fairlead.v1.SuspendedWork
+	(*RestoredAccess)(nil),         // 22: fairlead.v1.RestoredAccess
+	(*KeptRestriction)(nil),        // 23: fairlead.v1.KeptRestriction
+	(*AccessHold)(nil),             // 24: fairlead.v1.AccessHold
+	(*ConfirmRestoreRequest)(nil),  // 25: fairlead.v1.ConfirmRestoreRequest
+	(*ConfirmRestoreResponse)(nil), // 26: fairlead.v1.ConfirmRestoreResponse
+	nil,                            // 27: fairlead.v1.BackupSummary.DocumentsEntry
+	(*VolumeCopy)(nil),             // 28: fairlead.v1.VolumeCopy
+	(*timestamppb.Timestamp)(nil),  // 29: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),    // 30: google.protobuf.Duration
+}
 var file_fairlead_v1_backup_proto_depIdxs = []int32{
-	13, // 0: fairlead.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
-	12, // 1: fairlead.v1.BackupSummary.documents:type_name -> fairlead.v1.BackupSummary.DocumentsEntry
-	6,  // 2: fairlead.v1.BackupSummary.suspended:type_name -> fairlead.v1.SuspendedWork
-	5,  // 3: fairlead.v1.BackupSummary.trusted:type_name -> fairlead.v1.RestoredTrust
-	7,  // 4: fairlead.v1.BackupSummary.access:type_name -> fairlead.v1.RestoredAccess
-	8,  // 5: fairlead.v1.RestoredAccess.kept:type_name -> fairlead.v1.KeptRestriction
-	9,  // 6: fairlead.v1.RestoredAccess.waiting:type_name -> fairlead.v1.AccessHold
-	9,  // 7: fairlead.v1.ConfirmRestoreResponse.opened:type_name -> fairlead.v1.AccessHold
-	0,  // 8: fairlead.v1.BackupAPIService.CreateBackup:input_type -> fairlead.v1.CreateBackupRequest
-	2,  // 9: fairlead.v1.BackupAPIService.ConfirmBackup:input_type -> fairlead.v1.ConfirmBackupRequest
-	10, // 10: fairlead.v1.BackupAPIService.ConfirmRestore:input_type -> fairlead.v1.ConfirmRestoreRequest
-	1,  // 11: fairlead.v1.BackupAPIService.CreateBackup:output_type -> fairlead.v1.CreateBackupResponse
-	3,  // 12: fairlead.v1.BackupAPIService.ConfirmBackup:output_type -> fairlead.v1.ConfirmBackupResponse
-	11, // 13: fairlead.v1.BackupAPIService.ConfirmRestore:output_type -> fairlead.v1.ConfirmRestoreResponse
-	11, // [11:14] is the sub-list for method output_type
-	8,  // [8:11] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	9,  // 0: fairlead.v1.ConfirmBackupRequest.backup:type_name -> fairlead.v1.BackupRecord
+	28, // 1: fairlead.v1.CopyVolumesResponse.next_volume:type_name -> fairlead.v1.VolumeCopy
+	8,  // 2: fairlead.v1.CopyVolumesResponse.omitted:type_name -> fairlead.v1.OmittedVolume
+	0,  // 3: fairlead.v1.OmittedVolume.reason:type_name -> fairlead.v1.OmittedVolume.Reason
+	29, // 4: fairlead.v1.BackupRecord.time:type_name -> google.protobuf.Timestamp
+	28, // 5: fairlead.v1.BackupRecord.volumes:type_name -> fairlead.v1.VolumeCopy
+	8,  // 6: fairlead.v1.BackupRecord.omitted:type_name -> fairlead.v1.OmittedVolume
+	30, // 7: fairlead.v1.BackupScheduleSpec.keep:type_name -> google.protobuf.Duration
+	30, // 8: fairlead.v1.BackupScheduleSpec.drill_interval:type_name -> google.protobuf.Duration
+	29, // 9: fairlead.v1.BackupScheduleStatus.last_backup:type_name -> google.protobuf.Timestamp
+	29, // 10: fairlead.v1.BackupScheduleStatus.last_drill:type_name -> google.protobuf.Timestamp
+	29, // 11: fairlead.v1.BackupScheduleStatus.next_backup:type_name -> google.protobuf.Timestamp
+	12, // 12: fairlead.v1.BackupScheduleStatus.progress:type_name -> fairlead.v1.BackupProgress
+	1,  // 13: fairlead.v1.BackupProgress.step:type_name -> fairlead.v1.BackupProgress.Step
+	9,  // 14: fairlead.v1.ListBackupsResponse.backups:type_name -> fairlead.v1.BackupRecord
+	12, // 15: fairlead.v1.RunBackupResponse.progress:type_name -> fairlead.v1.BackupProgress
+	9,  // 16: fairlead.v1.RunBackupResponse.backup:type_name -> fairlead.v1.BackupRecord
+	29, // 17: fairlead.v1.RestoreVolumeRequest.at:type_name -> google.protobuf.Timestamp
+	12, // 18: fairlead.v1.RestoreVolumeResponse.progress:type_name -> fairlead.v1.BackupProgress
+	9,  // 19: fairlead.v1.RestoreVolumeResponse.backup:type_name -> fairlead.v1.BackupRecord
+	29, // 20: fairlead.v1.BackupSummary.time:type_name -> google.protobuf.Timestamp
+	27, // 21: fairlead.v1.BackupSummary.documents:type_name -> fairlead.v1.BackupSummary.DocumentsEntry
+	21, // 22: fairlead.v1.BackupSummary.suspended:type_name -> fairlead.v1.SuspendedWork
+	20, // 23: fairlead.v1.BackupSummary.trusted:type_name -> fairlead.v1.RestoredTrust
+	28, // 24: fairlead.v1.BackupSummary.volumes:type_name -> fairlead.v1.VolumeCopy
+	8,  // 25: fairlead.v1.BackupSummary.omitted_volumes:type_name -> fairlead.v1.OmittedVolume
+	22, // 26: fairlead.v1.BackupSummary.access:type_name -> fairlead.v1.RestoredAccess
+	23, // 27: fairlead.v1.RestoredAccess.kept:type_name -> fairlead.v1.KeptRestriction
+	24, // 28: fairlead.v1.RestoredAccess.waiting:type_name -> fairlead.v1.AccessHold
+	24, // 29: fairlead.v1.ConfirmRestoreResponse.opened:type_name -> fairlead.v1.AccessHold
+	2,  // 30: fairlead.v1.BackupAPIService.CreateBackup:input_type -> fairlead.v1.CreateBackupRequest
+	6,  // 31: fairlead.v1.BackupAPIService.CopyVolumes:input_type -> fairlead.v1.CopyVolumesRequest
+	4,  // 32: fairlead.v1.BackupAPIService.ConfirmBackup:input_type -> fairlead.v1.ConfirmBackupRequest
+	25, // 33: fairlead.v1.BackupAPIService.ConfirmRestore:input_type -> fairlead.v1.ConfirmRestoreRequest
+	13, // 34: fairlead.v1.BackupScheduleAPIService.ListBackups:input_type -> fairlead.v1.ListBackupsRequest
+	15, // 35: fairlead.v1.BackupScheduleAPIService.RunBackup:input_type -> fairlead.v1.RunBackupRequest
+	17, // 36: fairlead.v1.BackupScheduleAPIService.RestoreVolume:input_type -> fairlead.v1.RestoreVolumeRequest
+	3,  // 37: fairlead.v1.BackupAPIService.CreateBackup:output_type -> fairlead.v1.CreateBackupResponse
+	7,  // 38: fairlead.v1.BackupAPIService.CopyVolumes:output_type -> fairlead.v1.CopyVolumesResponse
+	5,  // 39: fairlead.v1.BackupAPIService.ConfirmBackup:output_type -> fairlead.v1.ConfirmBackupResponse
+	26, // 40: fairlead.v1.BackupAPIService.ConfirmRestore:output_type -> fairlead.v1.ConfirmRestoreResponse
+	14, // 41: fairlead.v1.BackupScheduleAPIService.ListBackups:output_type -> fairlead.v1.ListBackupsResponse
+	16, // 42: fairlead.v1.BackupScheduleAPIService.RunBackup:output_type -> fairlead.v1.RunBackupResponse
+	18, // 43: fairlead.v1.BackupScheduleAPIService.RestoreVolume:output_type -> fairlead.v1.RestoreVolumeResponse
+	37, // [37:44] is the sub-list for method output_type
+	30, // [30:37] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_backup_proto_init() }
@@ -900,18 +2117,20 @@ func file_fairlead_v1_backup_proto_init() {
 		return
 	}
 	file_fairlead_v1_options_proto_init()
+	file_fairlead_v1_volume_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_backup_proto_rawDesc), len(file_fairlead_v1_backup_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   13,
+			NumEnums:      2,
+			NumMessages:   26,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_fairlead_v1_backup_proto_goTypes,
 		DependencyIndexes: file_fairlead_v1_backup_proto_depIdxs,
+		EnumInfos:         file_fairlead_v1_backup_proto_enumTypes,
 		MessageInfos:      file_fairlead_v1_backup_proto_msgTypes,
 	}.Build()
 	File_fairlead_v1_backup_proto = out.File

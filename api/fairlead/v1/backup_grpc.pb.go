@@ -8,7 +8,6 @@ package fairleadv1
 
 import (
 	context "context"
-
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -21,6 +20,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	BackupAPIService_CreateBackup_FullMethodName   = "/fairlead.v1.BackupAPIService/CreateBackup"
+	BackupAPIService_CopyVolumes_FullMethodName    = "/fairlead.v1.BackupAPIService/CopyVolumes"
 	BackupAPIService_ConfirmBackup_FullMethodName  = "/fairlead.v1.BackupAPIService/ConfirmBackup"
 	BackupAPIService_ConfirmRestore_FullMethodName = "/fairlead.v1.BackupAPIService/ConfirmRestore"
 )
@@ -29,10 +29,12 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BackupAPIService makes backups of a region. Any replica serves it, with or without a leader.
+// BackupAPIService gives a client the contents of a backup. Only CopyVolumes needs a leader.
 type BackupAPIServiceClient interface {
 	// CreateBackup streams one snapshot of the store, with the CA and the secret key, as an age file.
 	CreateBackup(ctx context.Context, in *CreateBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[CreateBackupResponse], error)
+	// CopyVolumes streams a consistent tar archive of each managed volume. It fails if one is not available.
+	CopyVolumes(ctx context.Context, in *CopyVolumesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[CopyVolumesResponse], error)
 	// ConfirmBackup records that the caller has saved and verified a backup. It sets the metric
 	// fairlead_backup_last_success_timestamp_seconds.
 	ConfirmBackup(ctx context.Context, in *ConfirmBackupRequest, opts ...grpc.CallOption) (*ConfirmBackupResponse, error)
@@ -67,6 +69,25 @@ func (c *backupAPIServiceClient) CreateBackup(ctx context.Context, in *CreateBac
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type BackupAPIService_CreateBackupClient = grpc.ServerStreamingClient[CreateBackupResponse]
 
+func (c *backupAPIServiceClient) CopyVolumes(ctx context.Context, in *CopyVolumesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[CopyVolumesResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &BackupAPIService_ServiceDesc.Streams[1], BackupAPIService_CopyVolumes_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[CopyVolumesRequest, CopyVolumesResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupAPIService_CopyVolumesClient = grpc.ServerStreamingClient[CopyVolumesResponse]
+
 func (c *backupAPIServiceClient) ConfirmBackup(ctx context.Context, in *ConfirmBackupRequest, opts ...grpc.CallOption) (*ConfirmBackupResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ConfirmBackupResponse)
@@ -91,10 +112,12 @@ func (c *backupAPIServiceClient) ConfirmRestore(ctx context.Context, in *Confirm
 // All implementations must embed UnimplementedBackupAPIServiceServer
 // for forward compatibility.
 //
-// BackupAPIService makes backups of a region. Any replica serves it, with or without a leader.
+// BackupAPIService gives a client the contents of a backup. Only CopyVolumes needs a leader.
 type BackupAPIServiceServer interface {
 	// CreateBackup streams one snapshot of the store, with the CA and the secret key, as an age file.
 	CreateBackup(*CreateBackupRequest, grpc.ServerStreamingServer[CreateBackupResponse]) error
+	// CopyVolumes streams a consistent tar archive of each managed volume. It fails if one is not available.
+	CopyVolumes(*CopyVolumesRequest, grpc.ServerStreamingServer[CopyVolumesResponse]) error
 	// ConfirmBackup records that the caller has saved and verified a backup. It sets the metric
 	// fairlead_backup_last_success_timestamp_seconds.
 	ConfirmBackup(context.Context, *ConfirmBackupRequest) (*ConfirmBackupResponse, error)
@@ -113,11 +136,12 @@ type UnimplementedBackupAPIServiceServer struct{}
 func (UnimplementedBackupAPIServiceServer) CreateBackup(*CreateBackupRequest, grpc.ServerStreamingServer[CreateBackupResponse]) error {
 	return status.Error(codes.Unimplemented, "method CreateBackup not implemented")
 }
-
+func (UnimplementedBackupAPIServiceServer) CopyVolumes(*CopyVolumesRequest, grpc.ServerStreamingServer[CopyVolumesResponse]) error {
+	return status.Error(codes.Unimplemented, "method CopyVolumes not implemented")
+}
 func (UnimplementedBackupAPIServiceServer) ConfirmBackup(context.Context, *ConfirmBackupRequest) (*ConfirmBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfirmBackup not implemented")
 }
-
 func (UnimplementedBackupAPIServiceServer) ConfirmRestore(context.Context, *ConfirmRestoreRequest) (*ConfirmRestoreResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfirmRestore not implemented")
 }
@@ -152,6 +176,17 @@ func _BackupAPIService_CreateBackup_Handler(srv interface{}, stream grpc.ServerS
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type BackupAPIService_CreateBackupServer = grpc.ServerStreamingServer[CreateBackupResponse]
+
+func _BackupAPIService_CopyVolumes_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(CopyVolumesRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(BackupAPIServiceServer).CopyVolumes(m, &grpc.GenericServerStream[CopyVolumesRequest, CopyVolumesResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupAPIService_CopyVolumesServer = grpc.ServerStreamingServer[CopyVolumesResponse]
 
 func _BackupAPIService_ConfirmBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ConfirmBackupRequest)
@@ -209,6 +244,207 @@ var BackupAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "CreateBackup",
 			Handler:       _BackupAPIService_CreateBackup_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "CopyVolumes",
+			Handler:       _BackupAPIService_CopyVolumes_Handler,
+			ServerStreams: true,
+		},
+	},
+	Metadata: "fairlead/v1/backup.proto",
+}
+
+const (
+	BackupScheduleAPIService_ListBackups_FullMethodName   = "/fairlead.v1.BackupScheduleAPIService/ListBackups"
+	BackupScheduleAPIService_RunBackup_FullMethodName     = "/fairlead.v1.BackupScheduleAPIService/RunBackup"
+	BackupScheduleAPIService_RestoreVolume_FullMethodName = "/fairlead.v1.BackupScheduleAPIService/RestoreVolume"
+)
+
+// BackupScheduleAPIServiceClient is the client API for BackupScheduleAPIService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// BackupScheduleAPIService acts on the backups that the leader makes for each BackupSchedule.
+type BackupScheduleAPIServiceClient interface {
+	// ListBackups returns the latest backups, scheduled or not, and the volumes that lack a recent one.
+	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
+	// RunBackup makes a schedule's backup or drill now, and reports its progress. It continues if the caller leaves.
+	RunBackup(ctx context.Context, in *RunBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RunBackupResponse], error)
+	// RestoreVolume replaces a volume's data with that in a schedule's backup, and restarts the instances that mount it.
+	RestoreVolume(ctx context.Context, in *RestoreVolumeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RestoreVolumeResponse], error)
+}
+
+type backupScheduleAPIServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewBackupScheduleAPIServiceClient(cc grpc.ClientConnInterface) BackupScheduleAPIServiceClient {
+	return &backupScheduleAPIServiceClient{cc}
+}
+
+func (c *backupScheduleAPIServiceClient) ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListBackupsResponse)
+	err := c.cc.Invoke(ctx, BackupScheduleAPIService_ListBackups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupScheduleAPIServiceClient) RunBackup(ctx context.Context, in *RunBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RunBackupResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &BackupScheduleAPIService_ServiceDesc.Streams[0], BackupScheduleAPIService_RunBackup_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[RunBackupRequest, RunBackupResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupScheduleAPIService_RunBackupClient = grpc.ServerStreamingClient[RunBackupResponse]
+
+func (c *backupScheduleAPIServiceClient) RestoreVolume(ctx context.Context, in *RestoreVolumeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RestoreVolumeResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &BackupScheduleAPIService_ServiceDesc.Streams[1], BackupScheduleAPIService_RestoreVolume_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[RestoreVolumeRequest, RestoreVolumeResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupScheduleAPIService_RestoreVolumeClient = grpc.ServerStreamingClient[RestoreVolumeResponse]
+
+// BackupScheduleAPIServiceServer is the server API for BackupScheduleAPIService service.
+// All implementations must embed UnimplementedBackupScheduleAPIServiceServer
+// for forward compatibility.
+//
+// BackupScheduleAPIService acts on the backups that the leader makes for each BackupSchedule.
+type BackupScheduleAPIServiceServer interface {
+	// ListBackups returns the latest backups, scheduled or not, and the volumes that lack a recent one.
+	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
+	// RunBackup makes a schedule's backup or drill now, and reports its progress. It continues if the caller leaves.
+	RunBackup(*RunBackupRequest, grpc.ServerStreamingServer[RunBackupResponse]) error
+	// RestoreVolume replaces a volume's data with that in a schedule's backup, and restarts the instances that mount it.
+	RestoreVolume(*RestoreVolumeRequest, grpc.ServerStreamingServer[RestoreVolumeResponse]) error
+	mustEmbedUnimplementedBackupScheduleAPIServiceServer()
+}
+
+// UnimplementedBackupScheduleAPIServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedBackupScheduleAPIServiceServer struct{}
+
+func (UnimplementedBackupScheduleAPIServiceServer) ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListBackups not implemented")
+}
+func (UnimplementedBackupScheduleAPIServiceServer) RunBackup(*RunBackupRequest, grpc.ServerStreamingServer[RunBackupResponse]) error {
+	return status.Error(codes.Unimplemented, "method RunBackup not implemented")
+}
+func (UnimplementedBackupScheduleAPIServiceServer) RestoreVolume(*RestoreVolumeRequest, grpc.ServerStreamingServer[RestoreVolumeResponse]) error {
+	return status.Error(codes.Unimplemented, "method RestoreVolume not implemented")
+}
+func (UnimplementedBackupScheduleAPIServiceServer) mustEmbedUnimplementedBackupScheduleAPIServiceServer() {
+}
+func (UnimplementedBackupScheduleAPIServiceServer) testEmbeddedByValue() {}
+
+// UnsafeBackupScheduleAPIServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to BackupScheduleAPIServiceServer will
+// result in compilation errors.
+type UnsafeBackupScheduleAPIServiceServer interface {
+	mustEmbedUnimplementedBackupScheduleAPIServiceServer()
+}
+
+func RegisterBackupScheduleAPIServiceServer(s grpc.ServiceRegistrar, srv BackupScheduleAPIServiceServer) {
+	// If the following call panics, it indicates UnimplementedBackupScheduleAPIServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&BackupScheduleAPIService_ServiceDesc, srv)
+}
+
+func _BackupScheduleAPIService_ListBackups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListBackupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupScheduleAPIServiceServer).ListBackups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: BackupScheduleAPIService_ListBackups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupScheduleAPIServiceServer).ListBackups(ctx, req.(*ListBackupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _BackupScheduleAPIService_RunBackup_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(RunBackupRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(BackupScheduleAPIServiceServer).RunBackup(m, &grpc.GenericServerStream[RunBackupRequest, RunBackupResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupScheduleAPIService_RunBackupServer = grpc.ServerStreamingServer[RunBackupResponse]
+
+func _BackupScheduleAPIService_RestoreVolume_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(RestoreVolumeRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(BackupScheduleAPIServiceServer).RestoreVolume(m, &grpc.GenericServerStream[RestoreVolumeRequest, RestoreVolumeResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type BackupScheduleAPIService_RestoreVolumeServer = grpc.ServerStreamingServer[RestoreVolumeResponse]
+
+// BackupScheduleAPIService_ServiceDesc is the grpc.ServiceDesc for BackupScheduleAPIService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var BackupScheduleAPIService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "fairlead.v1.BackupScheduleAPIService",
+	HandlerType: (*BackupScheduleAPIServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ListBackups",
+			Handler:    _BackupScheduleAPIService_ListBackups_Handler,
+		},
+	},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "RunBackup",
+			Handler:       _BackupScheduleAPIService_RunBackup_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "RestoreVolume",
+			Handler:       _BackupScheduleAPIService_RestoreVolume_Handler,
 			ServerStreams: true,
 		},
 	},

@@ -353,7 +353,9 @@ type SessionOutput struct {
 	ErrorHint   string `protobuf:"bytes,7,opt,name=error_hint,json=errorHint,proto3" json:"error_hint,omitempty"`
 	ErrorReason string `protobuf:"bytes,8,opt,name=error_reason,json=errorReason,proto3" json:"error_reason,omitempty"`
 	// A remark for the user, for display only.
-	Notice        string `protobuf:"bytes,6,opt,name=notice,proto3" json:"notice,omitempty"`
+	Notice string `protobuf:"bytes,6,opt,name=notice,proto3" json:"notice,omitempty"`
+	// In a backup of volumes, begins the data of the next one.
+	NextVolume    *VolumeCopy `protobuf:"bytes,9,opt,name=next_volume,json=nextVolume,proto3" json:"next_volume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -444,11 +446,18 @@ func (x *SessionOutput) GetNotice() string {
 	return ""
 }
 
+func (x *SessionOutput) GetNextVolume() *VolumeCopy {
+	if x != nil {
+		return x.NextVolume
+	}
+	return nil
+}
+
 var File_fairlead_v1_exec_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_exec_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/exec.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\"\x8c\x01\n" +
+	"\x16fairlead/v1/exec.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x18fairlead/v1/volume.proto\"\x8c\x01\n" +
 	"\vExecRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x122\n" +
 	"\acommand\x18\x02 \x01(\v2\x18.fairlead.v1.ExecCommandR\acommand\x12/\n" +
@@ -472,7 +481,7 @@ const file_fairlead_v1_exec_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\bR\x03end\x121\n" +
 	"\x06resize\x18\x03 \x01(\v2\x19.fairlead.v1.TerminalSizeR\x06resize\x12\x16\n" +
-	"\x06signal\x18\x04 \x01(\x05R\x06signal\"\x8b\x02\n" +
+	"\x06signal\x18\x04 \x01(\x05R\x06signal\"\xc5\x02\n" +
 	"\rSessionOutput\x12\x17\n" +
 	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\x12\"\n" +
 	"\n" +
@@ -484,7 +493,9 @@ const file_fairlead_v1_exec_proto_rawDesc = "" +
 	"\n" +
 	"error_hint\x18\a \x01(\tR\terrorHint\x12!\n" +
 	"\ferror_reason\x18\b \x01(\tR\verrorReason\x12\x16\n" +
-	"\x06notice\x18\x06 \x01(\tR\x06noticeB\f\n" +
+	"\x06notice\x18\x06 \x01(\tR\x06notice\x128\n" +
+	"\vnext_volume\x18\t \x01(\v2\x17.fairlead.v1.VolumeCopyR\n" +
+	"nextVolumeB\f\n" +
 	"\n" +
 	"_exit_code2o\n" +
 	"\x0eExecAPIService\x12]\n" +
@@ -512,6 +523,7 @@ var file_fairlead_v1_exec_proto_goTypes = []any{
 	(*SessionInput)(nil),  // 4: fairlead.v1.SessionInput
 	(*SessionOutput)(nil), // 5: fairlead.v1.SessionOutput
 	nil,                   // 6: fairlead.v1.ExecCommand.EnvEntry
+	(*VolumeCopy)(nil),    // 7: fairlead.v1.VolumeCopy
 }
 var file_fairlead_v1_exec_proto_depIdxs = []int32{
 	2, // 0: fairlead.v1.ExecRequest.command:type_name -> fairlead.v1.ExecCommand
@@ -520,13 +532,14 @@ var file_fairlead_v1_exec_proto_depIdxs = []int32{
 	3, // 3: fairlead.v1.ExecCommand.terminal:type_name -> fairlead.v1.TerminalSize
 	6, // 4: fairlead.v1.ExecCommand.env:type_name -> fairlead.v1.ExecCommand.EnvEntry
 	3, // 5: fairlead.v1.SessionInput.resize:type_name -> fairlead.v1.TerminalSize
-	0, // 6: fairlead.v1.ExecAPIService.Exec:input_type -> fairlead.v1.ExecRequest
-	1, // 7: fairlead.v1.ExecAPIService.Exec:output_type -> fairlead.v1.ExecResponse
-	7, // [7:8] is the sub-list for method output_type
-	6, // [6:7] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	7, // 6: fairlead.v1.SessionOutput.next_volume:type_name -> fairlead.v1.VolumeCopy
+	0, // 7: fairlead.v1.ExecAPIService.Exec:input_type -> fairlead.v1.ExecRequest
+	1, // 8: fairlead.v1.ExecAPIService.Exec:output_type -> fairlead.v1.ExecResponse
+	8, // [8:9] is the sub-list for method output_type
+	7, // [7:8] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_exec_proto_init() }
@@ -535,6 +548,7 @@ func file_fairlead_v1_exec_proto_init() {
 		return
 	}
 	file_fairlead_v1_options_proto_init()
+	file_fairlead_v1_volume_proto_init()
 	file_fairlead_v1_exec_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

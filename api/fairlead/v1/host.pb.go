@@ -3159,10 +3159,14 @@ func (*SessionStart_Volume) isSessionStart_Action() {}
 type VolumeCommand struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	// One of export, import, delete and measure.
+	// One of export, import, delete, measure, back-up and rehearse-import.
 	Action string `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`
 	// Lets an import replace existing data, or an export read a volume that is being written.
-	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
+	Force bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
+	// Lets an import restart the instances that mount the volume.
+	Restart bool `protobuf:"varint,10,opt,name=restart,proto3" json:"restart,omitempty"`
+	// For back-up, in place of volume.
+	Volumes       []string `protobuf:"bytes,11,rep,name=volumes,proto3" json:"volumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3216,6 +3220,20 @@ func (x *VolumeCommand) GetForce() bool {
 		return x.Force
 	}
 	return false
+}
+
+func (x *VolumeCommand) GetRestart() bool {
+	if x != nil {
+		return x.Restart
+	}
+	return false
+}
+
+func (x *VolumeCommand) GetVolumes() []string {
+	if x != nil {
+		return x.Volumes
+	}
+	return nil
 }
 
 type SessionRequest struct {
@@ -3785,11 +3803,14 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x06cancel\x18\x04 \x01(\bR\x06cancel\x12=\n" +
 	"\fnew_instance\x18\x05 \x01(\v2\x1a.fairlead.v1.AssignCommandR\vnewInstance\x12'\n" +
 	"\x0fneeds_isolation\x18\x06 \x01(\bR\x0eneedsIsolationB\b\n" +
-	"\x06action\"U\n" +
+	"\x06action\"\x89\x01\n" +
 	"\rVolumeCommand\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x14\n" +
-	"\x05force\x18\x03 \x01(\bR\x05force\"T\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\x12\x18\n" +
+	"\arestart\x18\n" +
+	" \x01(\bR\arestart\x12\x18\n" +
+	"\avolumes\x18\v \x03(\tR\avolumes\"T\n" +
 	"\x0eSessionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x122\n" +
 	"\x06output\x18\x02 \x01(\v2\x1a.fairlead.v1.SessionOutputR\x06output\"B\n" +

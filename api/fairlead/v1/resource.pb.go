@@ -176,6 +176,7 @@ type Resource struct {
 	//	*Resource_DrillSchedule
 	//	*Resource_DefaultAccess
 	//	*Resource_DefaultRuntime
+	//	*Resource_BackupSchedule
 	Spec isResource_Spec `protobuf_oneof:"spec"`
 	// The observed state, for the kinds that have one. It is ignored in requests.
 	//
@@ -189,6 +190,7 @@ type Resource struct {
 	//	*Resource_SinkStatus
 	//	*Resource_AlertReceiverStatus
 	//	*Resource_DefaultAccessStatus
+	//	*Resource_BackupScheduleStatus
 	Status        isResource_Status `protobuf_oneof:"status"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -431,6 +433,15 @@ func (x *Resource) GetDefaultRuntime() *DefaultRuntimeSpec {
 	return nil
 }
 
+func (x *Resource) GetBackupSchedule() *BackupScheduleSpec {
+	if x != nil {
+		if x, ok := x.Spec.(*Resource_BackupSchedule); ok {
+			return x.BackupSchedule
+		}
+	}
+	return nil
+}
+
 func (x *Resource) GetStatus() isResource_Status {
 	if x != nil {
 		return x.Status
@@ -510,6 +521,15 @@ func (x *Resource) GetDefaultAccessStatus() *DefaultAccessStatus {
 	return nil
 }
 
+func (x *Resource) GetBackupScheduleStatus() *BackupScheduleStatus {
+	if x != nil {
+		if x, ok := x.Status.(*Resource_BackupScheduleStatus); ok {
+			return x.BackupScheduleStatus
+		}
+	}
+	return nil
+}
+
 type isResource_Spec interface {
 	isResource_Spec()
 }
@@ -579,6 +599,10 @@ type Resource_DefaultRuntime struct {
 	DefaultRuntime *DefaultRuntimeSpec `protobuf:"bytes,40,opt,name=default_runtime,json=defaultRuntime,proto3,oneof"`
 }
 
+type Resource_BackupSchedule struct {
+	BackupSchedule *BackupScheduleSpec `protobuf:"bytes,45,opt,name=backup_schedule,json=backupSchedule,proto3,oneof"`
+}
+
 func (*Resource_Source) isResource_Spec() {}
 
 func (*Resource_User) isResource_Spec() {}
@@ -610,6 +634,8 @@ func (*Resource_DrillSchedule) isResource_Spec() {}
 func (*Resource_DefaultAccess) isResource_Spec() {}
 
 func (*Resource_DefaultRuntime) isResource_Spec() {}
+
+func (*Resource_BackupSchedule) isResource_Spec() {}
 
 type isResource_Status interface {
 	isResource_Status()
@@ -647,6 +673,10 @@ type Resource_DefaultAccessStatus struct {
 	DefaultAccessStatus *DefaultAccessStatus `protobuf:"bytes,132,opt,name=default_access_status,json=defaultAccessStatus,proto3,oneof"`
 }
 
+type Resource_BackupScheduleStatus struct {
+	BackupScheduleStatus *BackupScheduleStatus `protobuf:"bytes,145,opt,name=backup_schedule_status,json=backupScheduleStatus,proto3,oneof"`
+}
+
 func (*Resource_SourceStatus) isResource_Status() {}
 
 func (*Resource_UserStatus) isResource_Status() {}
@@ -662,6 +692,8 @@ func (*Resource_SinkStatus) isResource_Status() {}
 func (*Resource_AlertReceiverStatus) isResource_Status() {}
 
 func (*Resource_DefaultAccessStatus) isResource_Status() {}
+
+func (*Resource_BackupScheduleStatus) isResource_Status() {}
 
 // ServiceSettings holds the settings of a service besides its template. They apply to a service of any
 // source, and may be declared before it has instances. Responses omit the values that are defaults.
@@ -2331,7 +2363,7 @@ var File_fairlead_v1_resource_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x17fairlead/v1/route.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa2\x1f\n" +
+	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x18fairlead/v1/backup.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x17fairlead/v1/route.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x81\"\n" +
 	"\bResource\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x02R\aversion\x88\x01\x01\x12\x1d\n" +
@@ -2378,7 +2410,10 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x0edefault_access\x18  \x01(\v2\x1e.fairlead.v1.DefaultAccessSpecB\x81\x01\xf2\xe0\x18}\n" +
 	"\rDefaultAccess\x1a\fcluster.read\"\x11cluster.configure0\x01:\x0eMODE=spec.mode:\x0eMTLS=spec.mtls:)AFFECTED-SERVICES=status.services.serviceH\x00R\rdefaultAccess\x12\x9b\x01\n" +
 	"\x0fdefault_runtime\x18( \x01(\v2\x1f.fairlead.v1.DefaultRuntimeSpecBO\xf2\xe0\x18K\n" +
-	"\x0eDefaultRuntime\x1a\fcluster.read\"\x11cluster.configure0\x01:\x14RUNTIME=spec.runtime@\x01H\x00R\x0edefaultRuntime\x12@\n" +
+	"\x0eDefaultRuntime\x1a\fcluster.read\"\x11cluster.configure0\x01:\x14RUNTIME=spec.runtime@\x01H\x00R\x0edefaultRuntime\x12\x80\x02\n" +
+	"\x0fbackup_schedule\x18- \x01(\v2\x1f.fairlead.v1.BackupScheduleSpecB\xb3\x01\xf2\xe0\x18\xae\x01\n" +
+	"\x0eBackupSchedule\x12\x06backup\x1a\fcluster.read\"\x0ebackups.create:\x16SCHEDULE=spec.schedule:\n" +
+	"TO=spec.to:\x1dLAST-BACKUP=status.lastBackup:\x1bLAST-DRILL=status.lastDrill:\x16NEXT=status.nextBackupH\x00R\x0ebackupSchedule\x12@\n" +
 	"\rsource_status\x18x \x01(\v2\x19.fairlead.v1.SourceStatusH\x01R\fsourceStatus\x12:\n" +
 	"\vuser_status\x18y \x01(\v2\x17.fairlead.v1.UserStatusH\x01R\n" +
 	"userStatus\x12S\n" +
@@ -2388,7 +2423,8 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\vsink_status\x18\x80\x01 \x01(\v2\x17.fairlead.v1.SinkStatusH\x01R\n" +
 	"sinkStatus\x12W\n" +
 	"\x15alert_receiver_status\x18\x81\x01 \x01(\v2 .fairlead.v1.AlertReceiverStatusH\x01R\x13alertReceiverStatus\x12W\n" +
-	"\x15default_access_status\x18\x84\x01 \x01(\v2 .fairlead.v1.DefaultAccessStatusH\x01R\x13defaultAccessStatus\"m\n" +
+	"\x15default_access_status\x18\x84\x01 \x01(\v2 .fairlead.v1.DefaultAccessStatusH\x01R\x13defaultAccessStatus\x12Z\n" +
+	"\x16backup_schedule_status\x18\x91\x01 \x01(\v2!.fairlead.v1.BackupScheduleStatusH\x01R\x14backupScheduleStatus\"m\n" +
 	"\x05State\x12\x15\n" +
 	"\x11STATE_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vSTATE_READY\x10\x01\x12\x15\n" +
@@ -2622,27 +2658,29 @@ var file_fairlead_v1_resource_proto_goTypes = []any{
 	(*DrillScheduleSpec)(nil),      // 42: fairlead.v1.DrillScheduleSpec
 	(*DefaultAccessSpec)(nil),      // 43: fairlead.v1.DefaultAccessSpec
 	(*DefaultRuntimeSpec)(nil),     // 44: fairlead.v1.DefaultRuntimeSpec
-	(*SourceStatus)(nil),           // 45: fairlead.v1.SourceStatus
-	(*UserStatus)(nil),             // 46: fairlead.v1.UserStatus
-	(*OIDCProviderStatus)(nil),     // 47: fairlead.v1.OIDCProviderStatus
-	(*QueueStatus)(nil),            // 48: fairlead.v1.QueueStatus
-	(*SinkStatus)(nil),             // 49: fairlead.v1.SinkStatus
-	(*AlertReceiverStatus)(nil),    // 50: fairlead.v1.AlertReceiverStatus
-	(*DefaultAccessStatus)(nil),    // 51: fairlead.v1.DefaultAccessStatus
-	(*HealthContract)(nil),         // 52: fairlead.v1.HealthContract
-	(*ServicePolicy)(nil),          // 53: fairlead.v1.ServicePolicy
-	(*DisruptionBudget)(nil),       // 54: fairlead.v1.DisruptionBudget
-	(*StaticEndpoint)(nil),         // 55: fairlead.v1.StaticEndpoint
-	(*RolloutStrategy)(nil),        // 56: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),    // 57: google.protobuf.Duration
-	(*Condition)(nil),              // 58: fairlead.v1.Condition
-	(*SourceTraffic)(nil),          // 59: fairlead.v1.SourceTraffic
-	(*FieldChange)(nil),            // 60: fairlead.v1.FieldChange
-	(*SetSecretRequest)(nil),       // 61: fairlead.v1.SetSecretRequest
-	(*DeployJobRequest)(nil),       // 62: fairlead.v1.DeployJobRequest
-	(*DeployRequest)(nil),          // 63: fairlead.v1.DeployRequest
-	(*DeployJobResponse)(nil),      // 64: fairlead.v1.DeployJobResponse
-	(*DeployResponse)(nil),         // 65: fairlead.v1.DeployResponse
+	(*BackupScheduleSpec)(nil),     // 45: fairlead.v1.BackupScheduleSpec
+	(*SourceStatus)(nil),           // 46: fairlead.v1.SourceStatus
+	(*UserStatus)(nil),             // 47: fairlead.v1.UserStatus
+	(*OIDCProviderStatus)(nil),     // 48: fairlead.v1.OIDCProviderStatus
+	(*QueueStatus)(nil),            // 49: fairlead.v1.QueueStatus
+	(*SinkStatus)(nil),             // 50: fairlead.v1.SinkStatus
+	(*AlertReceiverStatus)(nil),    // 51: fairlead.v1.AlertReceiverStatus
+	(*DefaultAccessStatus)(nil),    // 52: fairlead.v1.DefaultAccessStatus
+	(*BackupScheduleStatus)(nil),   // 53: fairlead.v1.BackupScheduleStatus
+	(*HealthContract)(nil),         // 54: fairlead.v1.HealthContract
+	(*ServicePolicy)(nil),          // 55: fairlead.v1.ServicePolicy
+	(*DisruptionBudget)(nil),       // 56: fairlead.v1.DisruptionBudget
+	(*StaticEndpoint)(nil),         // 57: fairlead.v1.StaticEndpoint
+	(*RolloutStrategy)(nil),        // 58: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),    // 59: google.protobuf.Duration
+	(*Condition)(nil),              // 60: fairlead.v1.Condition
+	(*SourceTraffic)(nil),          // 61: fairlead.v1.SourceTraffic
+	(*FieldChange)(nil),            // 62: fairlead.v1.FieldChange
+	(*SetSecretRequest)(nil),       // 63: fairlead.v1.SetSecretRequest
+	(*DeployJobRequest)(nil),       // 64: fairlead.v1.DeployJobRequest
+	(*DeployRequest)(nil),          // 65: fairlead.v1.DeployRequest
+	(*DeployJobResponse)(nil),      // 66: fairlead.v1.DeployJobResponse
+	(*DeployResponse)(nil),         // 67: fairlead.v1.DeployResponse
 }
 var file_fairlead_v1_resource_proto_depIdxs = []int32{
 	28, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
@@ -2664,68 +2702,70 @@ var file_fairlead_v1_resource_proto_depIdxs = []int32{
 	42, // 16: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
 	43, // 17: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
 	44, // 18: fairlead.v1.Resource.default_runtime:type_name -> fairlead.v1.DefaultRuntimeSpec
-	45, // 19: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
-	46, // 20: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
-	47, // 21: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
-	48, // 22: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
-	12, // 23: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
-	49, // 24: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
-	50, // 25: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
-	51, // 26: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
-	52, // 27: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
-	53, // 28: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
-	11, // 29: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
-	54, // 30: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	55, // 31: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	5,  // 32: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
-	4,  // 33: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
-	56, // 34: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
-	6,  // 35: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
-	7,  // 36: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
-	8,  // 37: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
-	9,  // 38: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
-	10, // 39: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
-	25, // 40: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
-	55, // 41: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	26, // 42: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
-	57, // 43: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
-	52, // 44: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
-	53, // 45: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
-	58, // 46: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
-	58, // 47: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
-	59, // 48: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
-	58, // 49: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
-	1,  // 50: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
-	60, // 51: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
-	58, // 52: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
-	2,  // 53: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
-	2,  // 54: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
-	2,  // 55: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
-	2,  // 56: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
-	61, // 57: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
-	62, // 58: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
-	63, // 59: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
-	13, // 60: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
-	64, // 61: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
-	65, // 62: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
-	27, // 63: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
-	13, // 64: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
-	22, // 65: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
-	14, // 66: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
-	16, // 67: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
-	18, // 68: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
-	20, // 69: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
-	23, // 70: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
-	15, // 71: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
-	17, // 72: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
-	19, // 73: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
-	21, // 74: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
-	24, // 75: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
-	71, // [71:76] is the sub-list for method output_type
-	66, // [66:71] is the sub-list for method input_type
-	66, // [66:66] is the sub-list for extension type_name
-	66, // [66:66] is the sub-list for extension extendee
-	0,  // [0:66] is the sub-list for field type_name
+	45, // 19: fairlead.v1.Resource.backup_schedule:type_name -> fairlead.v1.BackupScheduleSpec
+	46, // 20: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
+	47, // 21: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
+	48, // 22: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
+	49, // 23: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
+	12, // 24: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
+	50, // 25: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
+	51, // 26: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
+	52, // 27: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
+	53, // 28: fairlead.v1.Resource.backup_schedule_status:type_name -> fairlead.v1.BackupScheduleStatus
+	54, // 29: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
+	55, // 30: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
+	11, // 31: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
+	56, // 32: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	57, // 33: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	5,  // 34: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
+	4,  // 35: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
+	58, // 36: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
+	6,  // 37: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
+	7,  // 38: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
+	8,  // 39: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
+	9,  // 40: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
+	10, // 41: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
+	25, // 42: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
+	57, // 43: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	26, // 44: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
+	59, // 45: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
+	54, // 46: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
+	55, // 47: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
+	60, // 48: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
+	60, // 49: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
+	61, // 50: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	60, // 51: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
+	1,  // 52: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
+	62, // 53: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
+	60, // 54: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
+	2,  // 55: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
+	2,  // 56: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
+	2,  // 57: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
+	2,  // 58: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
+	63, // 59: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
+	64, // 60: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
+	65, // 61: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
+	13, // 62: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
+	66, // 63: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
+	67, // 64: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
+	27, // 65: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
+	13, // 66: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
+	22, // 67: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
+	14, // 68: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
+	16, // 69: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
+	18, // 70: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
+	20, // 71: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
+	23, // 72: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
+	15, // 73: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
+	17, // 74: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
+	19, // 75: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
+	21, // 76: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
+	24, // 77: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
+	73, // [73:78] is the sub-list for method output_type
+	68, // [68:73] is the sub-list for method input_type
+	68, // [68:68] is the sub-list for extension type_name
+	68, // [68:68] is the sub-list for extension extendee
+	0,  // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resource_proto_init() }
@@ -2735,6 +2775,7 @@ func file_fairlead_v1_resource_proto_init() {
 	}
 	file_fairlead_v1_alert_proto_init()
 	file_fairlead_v1_attest_proto_init()
+	file_fairlead_v1_backup_proto_init()
 	file_fairlead_v1_callers_proto_init()
 	file_fairlead_v1_discovery_proto_init()
 	file_fairlead_v1_job_proto_init()
@@ -2768,6 +2809,7 @@ func file_fairlead_v1_resource_proto_init() {
 		(*Resource_DrillSchedule)(nil),
 		(*Resource_DefaultAccess)(nil),
 		(*Resource_DefaultRuntime)(nil),
+		(*Resource_BackupSchedule)(nil),
 		(*Resource_SourceStatus)(nil),
 		(*Resource_UserStatus)(nil),
 		(*Resource_OidcProviderStatus)(nil),
@@ -2776,6 +2818,7 @@ func file_fairlead_v1_resource_proto_init() {
 		(*Resource_SinkStatus)(nil),
 		(*Resource_AlertReceiverStatus)(nil),
 		(*Resource_DefaultAccessStatus)(nil),
+		(*Resource_BackupScheduleStatus)(nil),
 	}
 	file_fairlead_v1_resource_proto_msgTypes[3].OneofWrappers = []any{
 		(*ServiceSource_Static)(nil),

@@ -1040,8 +1040,10 @@ type VolumeMount struct {
 	SubPath  string                 `protobuf:"bytes,3,opt,name=sub_path,json=subPath,proto3" json:"sub_path,omitempty"` // A relative path in the volume, to mount instead of its root.
 	ReadOnly bool                   `protobuf:"varint,4,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	// Allows several instances and workloads to write at once. Otherwise a writable mount has one writer.
-	Shared        bool `protobuf:"varint,5,opt,name=shared,proto3" json:"shared,omitempty"`
-	NoCopy        bool `protobuf:"varint,6,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"` // A new volume does not get the image's files.
+	Shared bool `protobuf:"varint,5,opt,name=shared,proto3" json:"shared,omitempty"`
+	NoCopy bool `protobuf:"varint,6,opt,name=no_copy,json=noCopy,proto3" json:"no_copy,omitempty"` // A new volume does not get the image's files.
+	// A shell command that writes a tar archive of the volume to standard output, for backups.
+	BackupCommand string `protobuf:"bytes,7,opt,name=backup_command,json=backupCommand,proto3" json:"backup_command,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1116,6 +1118,13 @@ func (x *VolumeMount) GetNoCopy() bool {
 		return x.NoCopy
 	}
 	return false
+}
+
+func (x *VolumeMount) GetBackupCommand() string {
+	if x != nil {
+		return x.BackupCommand
+	}
+	return ""
 }
 
 // Resources limits each instance. Zero means no limit.
@@ -1627,14 +1636,15 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"5\n" +
 	"\x05Tmpfs\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x18\n" +
-	"\aoptions\x18\x02 \x01(\tR\aoptions\"\x9e\x01\n" +
+	"\aoptions\x18\x02 \x01(\tR\aoptions\"\xc5\x01\n" +
 	"\vVolumeMount\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x19\n" +
 	"\bsub_path\x18\x03 \x01(\tR\asubPath\x12\x1b\n" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x16\n" +
 	"\x06shared\x18\x05 \x01(\bR\x06shared\x12\x17\n" +
-	"\ano_copy\x18\x06 \x01(\bR\x06noCopy\"\xce\x01\n" +
+	"\ano_copy\x18\x06 \x01(\bR\x06noCopy\x12%\n" +
+	"\x0ebackup_command\x18\a \x01(\tR\rbackupCommand\"\xce\x01\n" +
 	"\tResources\x12!\n" +
 	"\fmemory_bytes\x18\x01 \x01(\x03R\vmemoryBytes\x120\n" +
 	"\x14memory_request_bytes\x18\x02 \x01(\x03R\x12memoryRequestBytes\x12\x1b\n" +

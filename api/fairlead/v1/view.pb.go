@@ -7,14 +7,13 @@
 package fairleadv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -5417,78 +5416,75 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_view_proto_rawDescData
 }
 
-var (
-	file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-	file_fairlead_v1_view_proto_msgTypes  = make([]protoimpl.MessageInfo, 57)
-	file_fairlead_v1_view_proto_goTypes   = []any{
-		RemovalReason(0),              // 0: fairlead.v1.RemovalReason
-		Verdict(0),                    // 1: fairlead.v1.Verdict
-		(*WatchRoutesRequest)(nil),    // 2: fairlead.v1.WatchRoutesRequest
-		(*ServedRoutesWanted)(nil),    // 3: fairlead.v1.ServedRoutesWanted
-		(*ServedRoutes)(nil),          // 4: fairlead.v1.ServedRoutes
-		(*RouteHello)(nil),            // 5: fairlead.v1.RouteHello
-		(*SnapshotRef)(nil),           // 6: fairlead.v1.SnapshotRef
-		(*RouteAck)(nil),              // 7: fairlead.v1.RouteAck
-		(*LostAddress)(nil),           // 8: fairlead.v1.LostAddress
-		(*ServiceRejection)(nil),      // 9: fairlead.v1.ServiceRejection
-		(*Heartbeat)(nil),             // 10: fairlead.v1.Heartbeat
-		(*TCPPortState)(nil),          // 11: fairlead.v1.TCPPortState
-		(*RegionTraffic)(nil),         // 12: fairlead.v1.RegionTraffic
-		(*HTTPSReport)(nil),           // 13: fairlead.v1.HTTPSReport
-		(*HostCertificate)(nil),       // 14: fairlead.v1.HostCertificate
-		(*Saturation)(nil),            // 15: fairlead.v1.Saturation
-		(*HandshakeFailure)(nil),      // 16: fairlead.v1.HandshakeFailure
-		(*WaitingRequests)(nil),       // 17: fairlead.v1.WaitingRequests
-		(*RouteGoodbye)(nil),          // 18: fairlead.v1.RouteGoodbye
-		(*WatchRoutesResponse)(nil),   // 19: fairlead.v1.WatchRoutesResponse
-		(*RouteWelcome)(nil),          // 20: fairlead.v1.RouteWelcome
-		(*StreamRejection)(nil),       // 21: fairlead.v1.StreamRejection
-		(*RouteDelta)(nil),            // 22: fairlead.v1.RouteDelta
-		(*SubscribeRequest)(nil),      // 23: fairlead.v1.SubscribeRequest
-		(*RelayState)(nil),            // 24: fairlead.v1.RelayState
-		(*SubscribeHello)(nil),        // 25: fairlead.v1.SubscribeHello
-		(*OutageReport)(nil),          // 26: fairlead.v1.OutageReport
-		(*SubscriptionEdit)(nil),      // 27: fairlead.v1.SubscriptionEdit
-		(*Subscription)(nil),          // 28: fairlead.v1.Subscription
-		(*ViewsApplied)(nil),          // 29: fairlead.v1.ViewsApplied
-		(*ServiceUse)(nil),            // 30: fairlead.v1.ServiceUse
-		(*DownstreamClient)(nil),      // 31: fairlead.v1.DownstreamClient
-		(*AppliedView)(nil),           // 32: fairlead.v1.AppliedView
-		(*SubscribeResponse)(nil),     // 33: fairlead.v1.SubscribeResponse
-		(*ViewChanges)(nil),           // 34: fairlead.v1.ViewChanges
-		(*AdmissionParams)(nil),       // 35: fairlead.v1.AdmissionParams
-		(*SubscribeWelcome)(nil),      // 36: fairlead.v1.SubscribeWelcome
-		(*SubscriptionsRejected)(nil), // 37: fairlead.v1.SubscriptionsRejected
-		(*ViewChange)(nil),            // 38: fairlead.v1.ViewChange
-		(*ViewAttributes)(nil),        // 39: fairlead.v1.ViewAttributes
-		(*ViewPort)(nil),              // 40: fairlead.v1.ViewPort
-		(*RevisionProtocol)(nil),      // 41: fairlead.v1.RevisionProtocol
-		(*DirectoryEntry)(nil),        // 42: fairlead.v1.DirectoryEntry
-		(*ViewFailureCodes)(nil),      // 43: fairlead.v1.ViewFailureCodes
-		(*ViewSlowThreshold)(nil),     // 44: fairlead.v1.ViewSlowThreshold
-		(*ViewFailover)(nil),          // 45: fairlead.v1.ViewFailover
-		(*RegionStatus)(nil),          // 46: fairlead.v1.RegionStatus
-		(*EndpointRemoval)(nil),       // 47: fairlead.v1.EndpointRemoval
-		(*RouteTag)(nil),              // 48: fairlead.v1.RouteTag
-		(*RouteShare)(nil),            // 49: fairlead.v1.RouteShare
-		(*RelayTally)(nil),            // 50: fairlead.v1.RelayTally
-		(*SubscriberCounts)(nil),      // 51: fairlead.v1.SubscriberCounts
-		(*VersionTally)(nil),          // 52: fairlead.v1.VersionTally
-		(*RosterRequest)(nil),         // 53: fairlead.v1.RosterRequest
-		(*Roster)(nil),                // 54: fairlead.v1.Roster
-		(*RosterEntry)(nil),           // 55: fairlead.v1.RosterEntry
-		(*Endpoint)(nil),              // 56: fairlead.v1.Endpoint
-		(*ZoneStatus)(nil),            // 57: fairlead.v1.ZoneStatus
-		nil,                           // 58: fairlead.v1.ViewAttributes.LabelsEntry
-		(*Route)(nil),                 // 59: fairlead.v1.Route
-		(*Epoch)(nil),                 // 60: fairlead.v1.Epoch
-		(*Version)(nil),               // 61: fairlead.v1.Version
-		(*durationpb.Duration)(nil),   // 62: google.protobuf.Duration
-		(*TCPPort)(nil),               // 63: fairlead.v1.TCPPort
-		(*timestamppb.Timestamp)(nil), // 64: google.protobuf.Timestamp
-	}
-)
-
+var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_fairlead_v1_view_proto_goTypes = []any{
+	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
+	(Verdict)(0),                  // 1: fairlead.v1.Verdict
+	(*WatchRoutesRequest)(nil),    // 2: fairlead.v1.WatchRoutesRequest
+	(*ServedRoutesWanted)(nil),    // 3: fairlead.v1.ServedRoutesWanted
+	(*ServedRoutes)(nil),          // 4: fairlead.v1.ServedRoutes
+	(*RouteHello)(nil),            // 5: fairlead.v1.RouteHello
+	(*SnapshotRef)(nil),           // 6: fairlead.v1.SnapshotRef
+	(*RouteAck)(nil),              // 7: fairlead.v1.RouteAck
+	(*LostAddress)(nil),           // 8: fairlead.v1.LostAddress
+	(*ServiceRejection)(nil),      // 9: fairlead.v1.ServiceRejection
+	(*Heartbeat)(nil),             // 10: fairlead.v1.Heartbeat
+	(*TCPPortState)(nil),          // 11: fairlead.v1.TCPPortState
+	(*RegionTraffic)(nil),         // 12: fairlead.v1.RegionTraffic
+	(*HTTPSReport)(nil),           // 13: fairlead.v1.HTTPSReport
+	(*HostCertificate)(nil),       // 14: fairlead.v1.HostCertificate
+	(*Saturation)(nil),            // 15: fairlead.v1.Saturation
+	(*HandshakeFailure)(nil),      // 16: fairlead.v1.HandshakeFailure
+	(*WaitingRequests)(nil),       // 17: fairlead.v1.WaitingRequests
+	(*RouteGoodbye)(nil),          // 18: fairlead.v1.RouteGoodbye
+	(*WatchRoutesResponse)(nil),   // 19: fairlead.v1.WatchRoutesResponse
+	(*RouteWelcome)(nil),          // 20: fairlead.v1.RouteWelcome
+	(*StreamRejection)(nil),       // 21: fairlead.v1.StreamRejection
+	(*RouteDelta)(nil),            // 22: fairlead.v1.RouteDelta
+	(*SubscribeRequest)(nil),      // 23: fairlead.v1.SubscribeRequest
+	(*RelayState)(nil),            // 24: fairlead.v1.RelayState
+	(*SubscribeHello)(nil),        // 25: fairlead.v1.SubscribeHello
+	(*OutageReport)(nil),          // 26: fairlead.v1.OutageReport
+	(*SubscriptionEdit)(nil),      // 27: fairlead.v1.SubscriptionEdit
+	(*Subscription)(nil),          // 28: fairlead.v1.Subscription
+	(*ViewsApplied)(nil),          // 29: fairlead.v1.ViewsApplied
+	(*ServiceUse)(nil),            // 30: fairlead.v1.ServiceUse
+	(*DownstreamClient)(nil),      // 31: fairlead.v1.DownstreamClient
+	(*AppliedView)(nil),           // 32: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),     // 33: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),           // 34: fairlead.v1.ViewChanges
+	(*AdmissionParams)(nil),       // 35: fairlead.v1.AdmissionParams
+	(*SubscribeWelcome)(nil),      // 36: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRejected)(nil), // 37: fairlead.v1.SubscriptionsRejected
+	(*ViewChange)(nil),            // 38: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),        // 39: fairlead.v1.ViewAttributes
+	(*ViewPort)(nil),              // 40: fairlead.v1.ViewPort
+	(*RevisionProtocol)(nil),      // 41: fairlead.v1.RevisionProtocol
+	(*DirectoryEntry)(nil),        // 42: fairlead.v1.DirectoryEntry
+	(*ViewFailureCodes)(nil),      // 43: fairlead.v1.ViewFailureCodes
+	(*ViewSlowThreshold)(nil),     // 44: fairlead.v1.ViewSlowThreshold
+	(*ViewFailover)(nil),          // 45: fairlead.v1.ViewFailover
+	(*RegionStatus)(nil),          // 46: fairlead.v1.RegionStatus
+	(*EndpointRemoval)(nil),       // 47: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 48: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 49: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 50: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 51: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 52: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 53: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 54: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 55: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 56: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 57: fairlead.v1.ZoneStatus
+	nil,                           // 58: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Route)(nil),                 // 59: fairlead.v1.Route
+	(*Epoch)(nil),                 // 60: fairlead.v1.Epoch
+	(*Version)(nil),               // 61: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 62: google.protobuf.Duration
+	(*TCPPort)(nil),               // 63: fairlead.v1.TCPPort
+	(*timestamppb.Timestamp)(nil), // 64: google.protobuf.Timestamp
+}
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	5,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
 	7,  // 1: fairlead.v1.WatchRoutesRequest.ack:type_name -> fairlead.v1.RouteAck

@@ -9,6 +9,7 @@ package fairleadv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -21,6 +22,62 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
+
+// Method is how the copy was made consistent.
+type VolumeCopy_Method int32
+
+const (
+	VolumeCopy_METHOD_UNSPECIFIED VolumeCopy_Method = 0
+	VolumeCopy_METHOD_COMMAND     VolumeCopy_Method = 1 // The workload's backup command wrote it.
+	VolumeCopy_METHOD_SNAPSHOT    VolumeCopy_Method = 2 // The file system cloned the files while their writers were paused.
+	VolumeCopy_METHOD_TWO_PASSES  VolumeCopy_Method = 3 // The files were copied, and then what had changed, while their writers were paused.
+	VolumeCopy_METHOD_IDLE        VolumeCopy_Method = 4 // Nothing was writing to the volume.
+)
+
+// Enum value maps for VolumeCopy_Method.
+var (
+	VolumeCopy_Method_name = map[int32]string{
+		0: "METHOD_UNSPECIFIED",
+		1: "METHOD_COMMAND",
+		2: "METHOD_SNAPSHOT",
+		3: "METHOD_TWO_PASSES",
+		4: "METHOD_IDLE",
+	}
+	VolumeCopy_Method_value = map[string]int32{
+		"METHOD_UNSPECIFIED": 0,
+		"METHOD_COMMAND":     1,
+		"METHOD_SNAPSHOT":    2,
+		"METHOD_TWO_PASSES":  3,
+		"METHOD_IDLE":        4,
+	}
+)
+
+func (x VolumeCopy_Method) Enum() *VolumeCopy_Method {
+	p := new(VolumeCopy_Method)
+	*p = x
+	return p
+}
+
+func (x VolumeCopy_Method) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (VolumeCopy_Method) Descriptor() protoreflect.EnumDescriptor {
+	return file_fairlead_v1_volume_proto_enumTypes[0].Descriptor()
+}
+
+func (VolumeCopy_Method) Type() protoreflect.EnumType {
+	return &file_fairlead_v1_volume_proto_enumTypes[0]
+}
+
+func (x VolumeCopy_Method) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use VolumeCopy_Method.Descriptor instead.
+func (VolumeCopy_Method) EnumDescriptor() ([]byte, []int) {
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{9, 0}
+}
 
 type ListVolumesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -404,7 +461,9 @@ type ImportVolumeRequest struct {
 	Force bool   `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
 	Data  []byte `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
 	// Set in the last message.
-	End           bool `protobuf:"varint,5,opt,name=end,proto3" json:"end,omitempty"`
+	End bool `protobuf:"varint,5,opt,name=end,proto3" json:"end,omitempty"`
+	// Restarts the instances that mount the volume, instead of refusing. It needs force.
+	Restart       bool `protobuf:"varint,10,opt,name=restart,proto3" json:"restart,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -474,6 +533,13 @@ func (x *ImportVolumeRequest) GetEnd() bool {
 	return false
 }
 
+func (x *ImportVolumeRequest) GetRestart() bool {
+	if x != nil {
+		return x.Restart
+	}
+	return false
+}
+
 type ImportVolumeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Host          string                 `protobuf:"bytes,1,opt,name=host,proto3" json:"host,omitempty"`
@@ -518,11 +584,99 @@ func (x *ImportVolumeResponse) GetHost() string {
 	return ""
 }
 
+// VolumeCopy describes the tar archive of a volume in a backup.
+type VolumeCopy struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Host   string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	Method VolumeCopy_Method      `protobuf:"varint,3,opt,name=method,proto3,enum=fairlead.v1.VolumeCopy_Method" json:"method,omitempty"`
+	// How long the writers were paused.
+	Pause *durationpb.Duration `protobuf:"bytes,4,opt,name=pause,proto3" json:"pause,omitempty"`
+	// Of the archive. Before the archive is complete, it is an estimate or zero.
+	SizeBytes int64 `protobuf:"varint,5,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// The restic snapshot that holds the archive, in a repository.
+	Snapshot      string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeCopy) Reset() {
+	*x = VolumeCopy{}
+	mi := &file_fairlead_v1_volume_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeCopy) ProtoMessage() {}
+
+func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_volume_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeCopy.ProtoReflect.Descriptor instead.
+func (*VolumeCopy) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *VolumeCopy) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *VolumeCopy) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *VolumeCopy) GetMethod() VolumeCopy_Method {
+	if x != nil {
+		return x.Method
+	}
+	return VolumeCopy_METHOD_UNSPECIFIED
+}
+
+func (x *VolumeCopy) GetPause() *durationpb.Duration {
+	if x != nil {
+		return x.Pause
+	}
+	return nil
+}
+
+func (x *VolumeCopy) GetSizeBytes() int64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *VolumeCopy) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
 var File_fairlead_v1_volume_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x18fairlead/v1/volume.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x14\n" +
+	"\x18fairlead/v1/volume.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x14\n" +
 	"\x12ListVolumesRequest\"J\n" +
 	"\x13ListVolumesResponse\x123\n" +
 	"\avolumes\x18\x01 \x03(\v2\x19.fairlead.v1.VolumeStatusR\avolumes\"\xf6\x01\n" +
@@ -546,15 +700,32 @@ const file_fairlead_v1_volume_proto_rawDesc = "" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"G\n" +
 	"\x14ExportVolumeResponse\x12\x17\n" +
 	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\x12\x16\n" +
-	"\x06notice\x18\x02 \x01(\tR\x06notice\"\x82\x01\n" +
+	"\x06notice\x18\x02 \x01(\tR\x06notice\"\x9c\x01\n" +
 	"\x13ImportVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\x12\x17\n" +
 	"\x04data\x18\x04 \x01(\fB\x03\x80\x01\x01R\x04data\x12\x10\n" +
-	"\x03end\x18\x05 \x01(\bR\x03end\"*\n" +
+	"\x03end\x18\x05 \x01(\bR\x03end\x12\x18\n" +
+	"\arestart\x18\n" +
+	" \x01(\bR\arestart\"*\n" +
 	"\x14ImportVolumeResponse\x12\x12\n" +
-	"\x04host\x18\x01 \x01(\tR\x04host2\xd9\x03\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\"\xcf\x02\n" +
+	"\n" +
+	"VolumeCopy\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x126\n" +
+	"\x06method\x18\x03 \x01(\x0e2\x1e.fairlead.v1.VolumeCopy.MethodR\x06method\x12/\n" +
+	"\x05pause\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05pause\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x05 \x01(\x03R\tsizeBytes\x12\x1a\n" +
+	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\"q\n" +
+	"\x06Method\x12\x16\n" +
+	"\x12METHOD_UNSPECIFIED\x10\x00\x12\x12\n" +
+	"\x0eMETHOD_COMMAND\x10\x01\x12\x13\n" +
+	"\x0fMETHOD_SNAPSHOT\x10\x02\x12\x15\n" +
+	"\x11METHOD_TWO_PASSES\x10\x03\x12\x0f\n" +
+	"\vMETHOD_IDLE\x10\x042\xd9\x03\n" +
 	"\x10VolumeAPIService\x12i\n" +
 	"\vListVolumes\x12\x1f.fairlead.v1.ListVolumesRequest\x1a .fairlead.v1.ListVolumesResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\rservices.read\x18\x02(\x01\x12r\n" +
@@ -577,35 +748,41 @@ func file_fairlead_v1_volume_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_volume_proto_rawDescData
 }
 
-var file_fairlead_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_fairlead_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_fairlead_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_fairlead_v1_volume_proto_goTypes = []any{
-	(*ListVolumesRequest)(nil),    // 0: fairlead.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),   // 1: fairlead.v1.ListVolumesResponse
-	(*VolumeStatus)(nil),          // 2: fairlead.v1.VolumeStatus
-	(*DeleteVolumeRequest)(nil),   // 3: fairlead.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),  // 4: fairlead.v1.DeleteVolumeResponse
-	(*ExportVolumeRequest)(nil),   // 5: fairlead.v1.ExportVolumeRequest
-	(*ExportVolumeResponse)(nil),  // 6: fairlead.v1.ExportVolumeResponse
-	(*ImportVolumeRequest)(nil),   // 7: fairlead.v1.ImportVolumeRequest
-	(*ImportVolumeResponse)(nil),  // 8: fairlead.v1.ImportVolumeResponse
-	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+	(VolumeCopy_Method)(0),        // 0: fairlead.v1.VolumeCopy.Method
+	(*ListVolumesRequest)(nil),    // 1: fairlead.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),   // 2: fairlead.v1.ListVolumesResponse
+	(*VolumeStatus)(nil),          // 3: fairlead.v1.VolumeStatus
+	(*DeleteVolumeRequest)(nil),   // 4: fairlead.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),  // 5: fairlead.v1.DeleteVolumeResponse
+	(*ExportVolumeRequest)(nil),   // 6: fairlead.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),  // 7: fairlead.v1.ExportVolumeResponse
+	(*ImportVolumeRequest)(nil),   // 8: fairlead.v1.ImportVolumeRequest
+	(*ImportVolumeResponse)(nil),  // 9: fairlead.v1.ImportVolumeResponse
+	(*VolumeCopy)(nil),            // 10: fairlead.v1.VolumeCopy
+	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 12: google.protobuf.Duration
 }
 var file_fairlead_v1_volume_proto_depIdxs = []int32{
-	2, // 0: fairlead.v1.ListVolumesResponse.volumes:type_name -> fairlead.v1.VolumeStatus
-	9, // 1: fairlead.v1.VolumeStatus.created_at:type_name -> google.protobuf.Timestamp
-	0, // 2: fairlead.v1.VolumeAPIService.ListVolumes:input_type -> fairlead.v1.ListVolumesRequest
-	3, // 3: fairlead.v1.VolumeAPIService.DeleteVolume:input_type -> fairlead.v1.DeleteVolumeRequest
-	5, // 4: fairlead.v1.VolumeAPIService.ExportVolume:input_type -> fairlead.v1.ExportVolumeRequest
-	7, // 5: fairlead.v1.VolumeAPIService.ImportVolume:input_type -> fairlead.v1.ImportVolumeRequest
-	1, // 6: fairlead.v1.VolumeAPIService.ListVolumes:output_type -> fairlead.v1.ListVolumesResponse
-	4, // 7: fairlead.v1.VolumeAPIService.DeleteVolume:output_type -> fairlead.v1.DeleteVolumeResponse
-	6, // 8: fairlead.v1.VolumeAPIService.ExportVolume:output_type -> fairlead.v1.ExportVolumeResponse
-	8, // 9: fairlead.v1.VolumeAPIService.ImportVolume:output_type -> fairlead.v1.ImportVolumeResponse
-	6, // [6:10] is the sub-list for method output_type
-	2, // [2:6] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	3,  // 0: fairlead.v1.ListVolumesResponse.volumes:type_name -> fairlead.v1.VolumeStatus
+	11, // 1: fairlead.v1.VolumeStatus.created_at:type_name -> google.protobuf.Timestamp
+	0,  // 2: fairlead.v1.VolumeCopy.method:type_name -> fairlead.v1.VolumeCopy.Method
+	12, // 3: fairlead.v1.VolumeCopy.pause:type_name -> google.protobuf.Duration
+	1,  // 4: fairlead.v1.VolumeAPIService.ListVolumes:input_type -> fairlead.v1.ListVolumesRequest
+	4,  // 5: fairlead.v1.VolumeAPIService.DeleteVolume:input_type -> fairlead.v1.DeleteVolumeRequest
+	6,  // 6: fairlead.v1.VolumeAPIService.ExportVolume:input_type -> fairlead.v1.ExportVolumeRequest
+	8,  // 7: fairlead.v1.VolumeAPIService.ImportVolume:input_type -> fairlead.v1.ImportVolumeRequest
+	2,  // 8: fairlead.v1.VolumeAPIService.ListVolumes:output_type -> fairlead.v1.ListVolumesResponse
+	5,  // 9: fairlead.v1.VolumeAPIService.DeleteVolume:output_type -> fairlead.v1.DeleteVolumeResponse
+	7,  // 10: fairlead.v1.VolumeAPIService.ExportVolume:output_type -> fairlead.v1.ExportVolumeResponse
+	9,  // 11: fairlead.v1.VolumeAPIService.ImportVolume:output_type -> fairlead.v1.ImportVolumeResponse
+	8,  // [8:12] is the sub-list for method output_type
+	4,  // [4:8] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_volume_proto_init() }
@@ -620,13 +797,14 @@ func file_fairlead_v1_volume_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_volume_proto_rawDesc), len(file_fairlead_v1_volume_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   9,
+			NumEnums:      1,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_fairlead_v1_volume_proto_goTypes,
 		DependencyIndexes: file_fairlead_v1_volume_proto_depIdxs,
+		EnumInfos:         file_fairlead_v1_volume_proto_enumTypes,
 		MessageInfos:      file_fairlead_v1_volume_proto_msgTypes,
 	}.Build()
 	File_fairlead_v1_volume_proto = out.File

@@ -80,6 +80,7 @@ async function emptyCluster(page) {
   await visit(page, "jobs", "empty-jobs", "There are no jobs yet");
   await visit(page, "infrastructure/sources", "empty-sources", "There are no sources");
   await visit(page, "infrastructure/sinks", "empty-sinks", "There are no sinks");
+  await visit(page, "backups", "empty-backups", "No backup is scheduled", "There are no volumes", "There are no backups yet");
   await visit(page, "regions", "empty-regions", "Nothing is evacuated", "no peers");
   await visit(page, "services/" + encodeURIComponent(markup), "unknown-service");
   assert.equal(await page.locator("main [role=alert][data-reason]").count(), 1);

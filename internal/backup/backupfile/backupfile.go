@@ -7,6 +7,11 @@
 //	bucket/NAME          artifacts and audit segments
 //	trailer.json         the Trailer
 //
+// A second tar archive follows in the same stream. Files of earlier releases lack it.
+//
+//	volumes/NAME/N       the pieces of a volume's own tar archive
+//	backup.json          a BackupRecord
+//
 // Entry names are never used as file paths, and memory use does not depend on the size of a backup.
 package backupfile
 

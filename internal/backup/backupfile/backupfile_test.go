@@ -67,7 +67,7 @@ func TestSave_EncryptsForOperatorAndVerifies(t *testing.T) {
 	want := []Document{{"a", "x", 1, strings.Repeat("\" \n", batchBytes/3)}, {"a", "y", 5, `{ "é":"<>" }`}, {"b", "x", 2, "not JSON"}}
 	stream, dir := newBackup(t, session.Recipient(), want...), t.TempDir()
 	path := filepath.Join(dir, "backup")
-	s, err := Save(t.Context(), path, bytes.NewReader(stream), session, first.Recipient(), second.Recipient())
+	s, err := Save(t.Context(), path, bytes.NewReader(stream), session, nil, first.Recipient(), second.Recipient())
 	if err != nil || s.Documents["a"] != 2 || s.Artifacts != 1 || !s.HasSecretKey {
 		t.Fatalf("Save = %+v, %v", s, err)
 	}
@@ -85,7 +85,7 @@ func TestSave_EncryptsForOperatorAndVerifies(t *testing.T) {
 	}
 
 	for _, bad := range [][]byte{stream[:len(stream)-1], newBackup(t, session.Recipient(), want[1], want[0])} {
-		if _, err := Save(t.Context(), path, bytes.NewReader(bad), session, first.Recipient()); err == nil {
+		if _, err := Save(t.Context(), path, bytes.NewReader(bad), session, nil, first.Recipient()); err == nil {
 			t.Error("a bad stream was saved")
 		}
 		if !bytes.Equal(must(os.ReadFile(path)), saved) || len(must(os.ReadDir(dir))) != 1 {

@@ -55,5 +55,5 @@ func TestSave_RemovesOnlyAbandonedBackups(t *testing.T) {
 				t.Errorf("%s: %v; want it to exist: %v", name, err, want)
 			}
 		}
-	}), key, key.Recipient())
+	}), key, nil, key.Recipient())
 }

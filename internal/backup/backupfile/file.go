@@ -1,6 +1,7 @@
 package backupfile
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -11,6 +12,7 @@ import (
 
 	"filippo.io/age"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/bucket"
 )
@@ -67,9 +69,12 @@ func (f *File) Read(ctx context.Context, v Visitor) (Summary, error) {
 	return s, err
 }
 
-// Save decrypts a backup with sessionKey, and writes it to path encrypted for the recipients, of which
-// there must be at least one. It replaces path only after it has read the new file back and verified it.
-func Save(ctx context.Context, path string, backup io.Reader, sessionKey age.Identity, recipients ...age.Recipient) (s Summary, err error) {
+// AddVolumes writes the volumes of the backup with the given summary, and returns its record.
+type AddVolumes func(Summary, *VolumeWriter) (*pb.BackupRecord, error)
+
+// Save decrypts a backup with sessionKey, adds its volumes unless add is nil, and writes it to path encrypted for the
+// recipients, of which there must be at least one. It replaces path only after it has read the new file back and verified it.
+func Save(ctx context.Context, path string, backup io.Reader, sessionKey age.Identity, add AddVolumes, recipients ...age.Recipient) (s Summary, err error) {
 	removeAbandoned(filepath.Dir(path))
 	var lock *os.File // separate from out, which is closed before it is renamed
 	defer func() { _ = lock.Close() }()
@@ -84,7 +89,7 @@ func Save(ctx context.Context, path string, backup io.Reader, sessionKey age.Ide
 		if err != nil {
 			return err
 		}
-		if _, err := io.Copy(encrypted, decrypted); err != nil {
+		if err := copyWithVolumes(encrypted, decrypted, add); err != nil {
 			return err
 		}
 		if err := encrypted.Close(); err != nil {
@@ -92,11 +97,31 @@ func Save(ctx context.Context, path string, backup io.Reader, sessionKey age.Ide
 		}
 		size, err := out.Seek(0, io.SeekCurrent)
 		if err == nil {
-			s, err = (&File{content: out, size: size, fileKey: first.fileKey}).Read(ctx, Visitor{})
+			s, err = (&File{content: out, size: size, fileKey: first.fileKey}).Read(ctx, Visitor{
+				Volume: func(string, io.Reader) error { return nil },
+			})
 		}
 		return err
 	})
 	return s, err
+}
+
+// copyWithVolumes copies a compressed backup, and appends a second archive.
+func copyWithVolumes(dst io.Writer, backup io.Reader, add AddVolumes) error {
+	out := &errorKeeper{Writer: dst}
+	s, err := read(io.TeeReader(backup, out), Visitor{})
+	if err != nil || add == nil {
+		return cmp.Or(out.err, err)
+	}
+	volumes, err := newVolumeWriter(dst, s.Time)
+	if err != nil {
+		return err
+	}
+	record, err := add(s, volumes)
+	if err != nil {
+		return err
+	}
+	return volumes.finish(record)
 }
 
 // keyRecorder remembers the file key, so that a file can be verified without a recipient's private key.

@@ -12,8 +12,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/klauspost/compress/zstd"
-
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/dataformat"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -36,6 +35,9 @@ type Visitor struct {
 	Document func(Document) error
 	Keys     func(Keys) error
 	Blob     func(name string, content io.Reader) error
+	// Without Volume, a backup that has volumes is read and checked only up to them, and Record is not called.
+	Volume func(name string, archive io.Reader) error
+	Record func(*pb.BackupRecord)
 }
 
 // Corrupt returns the error for a backup whose content is unusable.
@@ -70,13 +72,22 @@ type reader struct {
 
 // read reads a decrypted backup to its end.
 func read(decrypted io.Reader, v Visitor) (Summary, error) {
-	content, err := zstd.NewReader(decrypted, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(4*windowBytes))
+	content, err := newDecompressor(decrypted)
 	if err != nil {
 		return Summary{}, err
 	}
 	defer content.Close()
+	return readPlain(content, v)
+}
+
+// readPlain is like read, for a backup that is not compressed.
+func readPlain(content io.Reader, v Visitor) (Summary, error) {
 	r := &reader{archive: tar.NewReader(content), visitor: v, summary: Summary{Documents: map[string]int64{}}}
-	if err = r.readEntries(); err == nil {
+	skipped, err := false, r.readEntries()
+	if err == nil {
+		skipped, err = readVolumes(content, v)
+	}
+	if err == nil && !skipped {
 		err = expectEnd(content) // age authenticates the last chunk only when it is read
 	}
 	if stopped, ok := errors.AsType[stopError](err); ok {

@@ -29,8 +29,7 @@ func NewWriter(dst io.Writer, m Manifest, recipients ...age.Recipient) (*Writer,
 	if err != nil {
 		return nil, err
 	}
-	compressed, err := zstd.NewWriter(encrypted,
-		zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(windowBytes))
+	compressed, err := newCompressor(encrypted)
 	if err != nil {
 		return nil, err
 	}

@@ -19,8 +19,9 @@ import (
 
 // API holds the clients that the checks use.
 type API struct {
-	Admin  fairleadv1connect.AdminAPIServiceClient
-	Alerts fairleadv1connect.AlertAPIServiceClient
+	Admin   fairleadv1connect.AdminAPIServiceClient
+	Alerts  fairleadv1connect.AlertAPIServiceClient
+	Backups fairleadv1connect.BackupScheduleAPIServiceClient
 }
 
 func call[Req, Resp any](ctx context.Context, rpc func(context.Context, *Req) (*Resp, error)) (*Resp, error) {
@@ -59,6 +60,7 @@ func checkCluster(ctx context.Context, r *report, dial func(context.Context) (AP
 	} else {
 		checkProberAlerts(r, alerts.GetAlerts())
 		checkCertificateAlerts(r, alerts.GetAlerts())
+		checkBackups(ctx, r, api, alerts.GetAlerts())
 	}
 }
 

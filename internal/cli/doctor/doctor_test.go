@@ -47,6 +47,8 @@ func wantProblems(t *testing.T, r report, want string) {
 }
 
 type fakeAPI struct {
+	fairleadv1connect.BackupScheduleAPIServiceClient
+	unprotected []string
 	fairleadv1connect.AdminAPIServiceClient
 	fairleadv1connect.AlertAPIServiceClient
 	hung, standby bool
@@ -86,6 +88,10 @@ func (f *fakeAPI) ListAlerts(context.Context, *pb.ListAlertsRequest) (*pb.ListAl
 	return &pb.ListAlertsResponse{Alerts: f.alerts}, nil
 }
 
+func (f *fakeAPI) ListBackups(context.Context, *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
+	return &pb.ListBackupsResponse{Backups: []*pb.BackupRecord{{}}, UnprotectedVolumes: f.unprotected}, nil
+}
+
 func TestCheckCluster(t *testing.T) {
 	unavailable, denied := connect.NewError(connect.CodeUnavailable, errors.New("no")), connect.NewError(connect.CodePermissionDenied, errors.New("no"))
 	expired := &pb.Alert{Reason: "CertificateExpired", Severity: "critical", Message: "text"}
@@ -107,14 +113,16 @@ func TestCheckCluster(t *testing.T) {
 			fakeAPI{hostNotes: []*pb.Condition{{Reason: "UnevenPlacement"}, {Reason: "NamespaceDenied", Message: "text"}}},
 			"warning NamespaceDenied",
 		},
-		"probers":      {fakeAPI{alerts: []*pb.Alert{{Reason: "AllProbersUnreachable", Message: "text"}}}, "warning AllProbersUnreachable"},
-		"stopped host": {fakeAPI{hosts: []*pb.HostStatus{{State: "left"}}}, ""},
-		"certificates": {fakeAPI{alerts: []*pb.Alert{expired, expired, {Reason: "CanaryInconclusive"}, {Reason: "CAExpiring", Message: "text"}}}, "failed CertificateExpired, warning CAExpiring"},
+		"probers":       {fakeAPI{alerts: []*pb.Alert{{Reason: "AllProbersUnreachable", Message: "text"}}}, "warning AllProbersUnreachable"},
+		"no backup":     {fakeAPI{unprotected: []string{"data"}}, "failed NoRecentBackup"},
+		"failed backup": {fakeAPI{alerts: []*pb.Alert{{Reason: "BackupFailed", Message: "text"}}}, "failed BackupFailed"},
+		"stopped host":  {fakeAPI{hosts: []*pb.HostStatus{{State: "left"}}}, ""},
+		"certificates":  {fakeAPI{alerts: []*pb.Alert{expired, expired, {Reason: "CanaryInconclusive"}, {Reason: "CAExpiring", Message: "text"}}}, "failed CertificateExpired, warning CAExpiring"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var r report
-				checkCluster(t.Context(), &r, func(context.Context) (API, error) { return API{&tc.api, &tc.api}, nil })
+				checkCluster(t.Context(), &r, func(context.Context) (API, error) { return API{&tc.api, &tc.api, &tc.api}, nil })
 				wantProblems(t, r, tc.want)
 			})
 		})

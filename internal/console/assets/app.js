@@ -11,10 +11,11 @@ import { Service } from "./pages/service.js";
 import { Instance } from "./pages/instance.js";
 import { Job, Jobs, Run } from "./pages/jobs.js";
 import { Infrastructure } from "./pages/infrastructure.js";
+import { Backups } from "./pages/backups.js";
 import { Regions } from "./pages/regions.js";
 import { Audit } from "./pages/audit.js";
 
-const sections = [["Services", href()], ["Jobs", href("jobs")], ["Infrastructure", href("infrastructure")], ["Regions", href("regions")], ["Audit log", href("audit")]];
+const sections = [["Services", href()], ["Jobs", href("jobs")], ["Infrastructure", href("infrastructure")], ["Backups", href("backups")], ["Regions", href("regions")], ["Audit log", href("audit")]];
 
 function CurrentPage({ parts: [section = "services", name, tab, child] }) {
   const [error] = useErrorBoundary((e) => console.error(e));
@@ -28,6 +29,8 @@ function CurrentPage({ parts: [section = "services", name, tab, child] }) {
       return name ? html`<${Job} job=${name} />` : html`<${Jobs} />`;
     case "infrastructure":
       return html`<${Infrastructure} tab=${name} />`;
+    case "backups":
+      return html`<${Backups} />`;
     case "regions":
       return html`<${Regions} />`;
     case "audit":

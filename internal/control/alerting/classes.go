@@ -37,6 +37,7 @@ var needPerson = []alert.Reason{
 	"ReleaseRolledBack", "NeedsOperator", "CrashLoop", "ScheduledJobFailed", "HostUnreachable", "GatewayUnreachable",
 	"InstanceQuarantined", "SourceFailing", "CertificateExpiring", "CAExpiring", "VolumeDataLost", ReasonReceiverFailing,
 	"TokenExpiring", "NoStandby", "StandbyClockSkew", "DuplicateHost", "NoInstances",
+	"BackupFailed", "BackupMissed", "BackupDrillFailed", "VolumeNotRestored",
 }
 
 // allReasons is the element of a receiver's reasons that selects every warning.
@@ -133,6 +134,11 @@ var classes = map[alert.Reason]class{
 	"EvacuationUnfinished": {Warning, 0, "target", "evacuation-unfinished"},
 	"ShiftBackPaused":      {Warning, 30 * time.Second, "target", "evacuation-unfinished"},
 	"ShiftBackUnconfirmed": {Warning, 5 * time.Minute, "target", "evacuation-unfinished"},
+
+	"BackupFailed":      {Warning, 0, "backup", "backup-problem"},
+	"BackupMissed":      {Warning, time.Minute, "backup", "backup-problem"},
+	"BackupDrillFailed": {Warning, 0, "backup", "backup-problem"},
+	"VolumeNotRestored": {Warning, 5 * time.Minute, "volume", "backup-problem"},
 
 	"RebuildDrillFailed":  {Warning, 0, "", "rebuild-drill"},
 	"RebuildDrillSlow":    {Warning, 0, "", "rebuild-drill"},

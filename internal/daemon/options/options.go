@@ -82,6 +82,8 @@ type ControlPlane struct {
 	// Only `fairlead control` has flags for these.
 	CADir, Advertise, GatewayURL string `kong:"-"`
 	ReplaceCA                    bool   `kong:"-"`
+	// WithHosts is set by `fairlead up`.
+	WithHosts bool `kong:"-"`
 }
 
 // Validate rejects durations that are not positive.

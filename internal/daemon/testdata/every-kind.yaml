@@ -195,6 +195,15 @@ metadata: {name: default}
 spec: {interval: 48h}
 ---
 apiVersion: fairlead.dev/v1
+kind: BackupSchedule
+metadata: {name: nightly}
+spec:
+  schedule: 0 3 * * *
+  to: /dev/null/backups
+  keep: 30d
+  passphrase: ${env:FAIRLEAD_BACKUP_SCHEDULE_NIGHTLY__PASSPHRASE}
+---
+apiVersion: fairlead.dev/v1
 kind: DefaultRuntime
 metadata: {name: default}
 spec: {runtime: hosts}

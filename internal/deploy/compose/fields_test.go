@@ -30,7 +30,8 @@ func webTemplate(t *testing.T, manifests []byte) (service.Template, *pb.DeployRe
 
 func TestTranslate_AppliesOptions(t *testing.T) {
 	app, problems := translateWeb(t, `hostname: node1, stop_signal: SIGINT, tmpfs: ["/scratch:size=1m,noexec", /run],
-    volumes: [{type: tmpfs, target: /long, tmpfs: {size: 2m, mode: 0700}}, "data:/data:nocopy"], env_file: [{path: raw.env, format: raw}],
+    volumes: [{type: tmpfs, target: /long, tmpfs: {size: 2m, mode: 0700}}, "data:/data:nocopy",
+      {type: volume, source: data, target: /again, x-fairlead: {backupCommand: dump}}], env_file: [{path: raw.env, format: raw}],
     secrets: [{source: key, uid: "103", gid: "104", mode: 0440}], healthcheck: {test: check, start_interval: 7s}`)
 	if app == nil {
 		t.Fatal(problems)
@@ -41,6 +42,9 @@ func TestTranslate_AppliesOptions(t *testing.T) {
 	const want = "node1 SIGINT map[/long:rw,size=2097152,mode=0700 /run:rw /scratch:size=1m,noexec] true {103:104 -r--r-----} 7s \"$B\"\n"
 	if got != want {
 		t.Errorf("got  %swant %s", got, want)
+	}
+	if _, command := web.BackupCommand(web.Volumes[0].Name); command != "dump" {
+		t.Errorf("the backup command is %q", command)
 	}
 	var exported bytes.Buffer
 	req.Template.Metadata = nil

@@ -29,6 +29,7 @@ type mount struct {
 
 	volume, subPath string
 	noCopy          bool
+	backupCommand   string
 	dataDir         string // the directory of the project that the volume stands for
 
 	secret string             // one that has a single value
@@ -51,6 +52,7 @@ func (t *translator) findMounts(w *workload) {
 		if v.Volume != nil {
 			m.subPath, m.noCopy = v.Volume.Subpath, v.Volume.NoCopy
 		}
+		m.backupCommand = t.backupCommand(w.at(m.field), v)
 		t.checkMountOptions(w.at(m.field), v)
 		switch {
 		case v.Type == types.VolumeTypeBind:
@@ -103,6 +105,27 @@ func tmpfsOptions(v types.ServiceVolumeConfig) string {
 		options += fmt.Sprintf(",mode=%04o", in.Mode)
 	}
 	return options
+}
+
+// backupCommand returns the command that any of w's mounts declares for a volume.
+func (w *workload) backupCommand(volume string) string {
+	for _, m := range w.mounts {
+		if m.volume == volume && m.backupCommand != "" {
+			return m.backupCommand
+		}
+	}
+	return ""
+}
+
+// backupCommand returns the only field that a mount's x-fairlead may have.
+func (t *translator) backupCommand(at string, v types.ServiceVolumeConfig) string {
+	extension, given := v.Extensions["x-fairlead"]
+	fields, _ := extension.(map[string]any)
+	command, ok := fields["backupCommand"].(string)
+	if given && (!ok || len(fields) != 1 || v.Type != types.VolumeTypeVolume) {
+		t.add(manifest.Invalid, at+".x-fairlead", "takes only backupCommand, a string, and only for a volume")
+	}
+	return command
 }
 
 func (t *translator) checkMountOptions(at string, v types.ServiceVolumeConfig) {
@@ -332,7 +355,7 @@ func (t *translator) addMounts(w *workload, pod, container, settings object) {
 		volume, use := object{"name": name}, object{"name": name, "mountPath": m.target}
 		switch {
 		case m.volume != "":
-			volume["persistentVolumeClaim"] = object{"claimName": name}.set("noCopy", m.noCopy)
+			volume["persistentVolumeClaim"] = object{"claimName": name}.set("noCopy", m.noCopy).set("backupCommand", w.backupCommand(name))
 			use.set("subPath", m.subPath).set("readOnly", m.readOnly)
 			if all, lasting := t.writers(name); all > 1 && !m.readOnly {
 				shared = append(shared, name)

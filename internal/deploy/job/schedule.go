@@ -68,6 +68,15 @@ func (s Schedule) validate() error {
 	return err
 }
 
+// Next returns the first scheduled time after t, or an error if the schedule is invalid.
+func (s Schedule) Next(t time.Time) (time.Time, error) {
+	c, err := s.withDefaults().parse()
+	if err != nil {
+		return time.Time{}, err
+	}
+	return c.next(t), nil
+}
+
 // calendar computes the times of a schedule.
 type calendar struct {
 	times cron.Schedule

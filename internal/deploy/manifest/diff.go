@@ -255,6 +255,9 @@ func secretFields(refs []service.SecretRef) [][2]string {
 func volumeFields(volumes []service.VolumeMount) (fields [][2]string) {
 	for _, v := range volumes {
 		fields = append(fields, [2]string{"volume " + v.Path, v.Source()})
+		if v.BackupCommand != "" {
+			fields = append(fields, [2]string{"backup command of " + v.Path, v.BackupCommand})
+		}
 	}
 	return fields
 }

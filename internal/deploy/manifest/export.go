@@ -135,7 +135,7 @@ func (pod *revisionSpec) exportContainer(t service.Template) container {
 		pod.mount(&c, volume{EmptyDir: source}, m)
 	}
 	for _, v := range t.Volumes {
-		pod.mount(&c, volume{Claim: &claimVolume{Name: v.Name, NoCopy: v.NoCopy}},
+		pod.mount(&c, volume{Claim: &claimVolume{Name: v.Name, NoCopy: v.NoCopy, BackupCommand: v.BackupCommand}},
 			volumeMount{MountPath: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly})
 	}
 	return c

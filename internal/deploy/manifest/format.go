@@ -229,6 +229,8 @@ type claimVolume struct {
 	Name     string `yaml:"claimName" required:"true"`
 	ReadOnly bool   `yaml:"readOnly"`
 	NoCopy   bool   `yaml:"noCopy" doc:"A new volume does not get the image's files."`
+
+	BackupCommand string `yaml:"backupCommand" doc:"A shell command that writes a consistent tar archive of the volume to standard output, for backups."`
 }
 
 type secretVolume struct {

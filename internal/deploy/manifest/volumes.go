@@ -154,6 +154,7 @@ func (c converter) mountHostVolume(at string, m volumeMount, v volume) {
 		out.Name, out.ReadOnly = v.NFS.Server+":"+path.Clean(v.NFS.Path), v.NFS.ReadOnly
 	default:
 		out.Name, out.ReadOnly, out.NoCopy = v.Claim.Name, v.Claim.ReadOnly, v.Claim.NoCopy
+		out.BackupCommand = v.Claim.BackupCommand
 	}
 	if out.SubPath != "" && m.SubPath != "" { // a link at subPath could lead out of only-dir
 		c.add(Unsupported, at+".subPath", "cannot be combined with only-dir; put the whole path in one of them")

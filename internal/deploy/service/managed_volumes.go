@@ -35,6 +35,10 @@ const (
 	VolumeImport  = "import"
 	VolumeDelete  = "delete"
 	VolumeMeasure = "measure" // its output is the size in bytes, in decimal
+	// VolumeBackUp sends a consistent archive of each of several volumes, while their writers run.
+	VolumeBackUp = "back-up"
+	// VolumeRehearseImport unpacks an archive, and deletes the result.
+	VolumeRehearseImport = "rehearse-import"
 )
 
 // HostOfVolume returns the host that must run everything that mounts the named volume. It returns "" if the
@@ -74,7 +78,8 @@ func (v Volume) LostDataHint(name string) string {
 	if !v.Managed {
 		return RetiredVolumeHint
 	}
-	return fmt.Sprintf("restore it with `fairlead volume import %s FILE --force`, or start afresh with `fairlead volume delete %[1]s --force`", name)
+	return fmt.Sprintf("restore it with `fairlead volume restore %s` or `fairlead volume import %[1]s FILE --force`, "+
+		"or start afresh with `fairlead volume delete %[1]s --force`", name)
 }
 
 // CopiesOfVolume returns the sorted names of the connected hosts, other than home, that have data for the named volume.

@@ -297,7 +297,8 @@ func (s SecretRef) encode() canonical.Message {
 }
 
 func (v VolumeMount) encode() canonical.Message {
-	return canonical.Message{}.Text(1, v.Name).Text(2, v.Path).Text(3, v.SubPath).Bool(4, v.ReadOnly).Bool(5, v.Shared).Bool(6, v.NoCopy)
+	return canonical.Message{}.Text(1, v.Name).Text(2, v.Path).Text(3, v.SubPath).Bool(4, v.ReadOnly).Bool(5, v.Shared).Bool(6, v.NoCopy).
+		Text(7, v.BackupCommand)
 }
 
 func encodeProbe(p fleet.Probe) canonical.Message {

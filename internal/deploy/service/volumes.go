@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path"
@@ -31,6 +32,9 @@ type VolumeMount struct {
 	Shared bool `json:"shared,omitempty"`
 	// NoCopy keeps a new volume from getting the image's files.
 	NoCopy bool `json:"noCopy,omitempty"`
+	// BackupCommand is a shell command that writes a consistent tar archive of the volume to standard output. If it is
+	// set, a backup runs it in the instance, instead of copying the files.
+	BackupCommand string `json:"backupCommand,omitempty"`
 }
 
 // Volume is the record of a volume that a workload has asked for. It outlives its workloads.
@@ -159,6 +163,9 @@ func (v VolumeMount) Source() string {
 	if v.NoCopy {
 		text += ", without the image's files"
 	}
+	if v.BackupCommand != "" {
+		text += ", with a backup command"
+	}
 	return text
 }
 
@@ -184,7 +191,7 @@ func (v VolumeMount) checkSource() error {
 	if v.ReadOnly && v.Shared {
 		return naming.Invalidf("choose one; any number of instances may read a volume", "volume %s is both read-only and shared", v.Name)
 	}
-	return CheckVolumeName(v.Name)
+	return cmp.Or(CheckVolumeName(v.Name), v.checkBackupCommand())
 }
 
 func isValidPath(p string) bool { return len(p) <= maxPathBytes && !strings.ContainsRune(p, 0) }

@@ -24,6 +24,7 @@ const MaxTreePathBytes = 4096
 // change their size are cut or padded.
 func WriteTree(ctx context.Context, archive *tar.Writer, root *os.Root, edit func(*tar.Header)) error {
 	linked := map[fileID]string{}
+	buffer := make([]byte, 256<<10)
 	return WalkTree(ctx, root, func(dir *os.Root, path string, info fs.FileInfo) (err error) {
 		var target string
 		var file *os.File
@@ -64,7 +65,7 @@ func WriteTree(ctx context.Context, archive *tar.Writer, root *os.Root, edit fun
 		if err := archive.WriteHeader(h); err != nil || h.Size == 0 {
 			return err
 		}
-		_, err = io.CopyN(archive, io.MultiReader(file, zeros{}), h.Size)
+		_, err = io.CopyBuffer(archive, io.LimitReader(io.MultiReader(file, zeros{}), h.Size), buffer)
 		return err
 	})
 }

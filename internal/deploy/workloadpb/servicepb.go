@@ -77,7 +77,7 @@ func secretProto(s service.SecretRef) *pb.SecretRef {
 
 // VolumeMountProto converts a mount to its protobuf form.
 func VolumeMountProto(v service.VolumeMount) *pb.VolumeMount {
-	return &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly, Shared: v.Shared, NoCopy: v.NoCopy}
+	return &pb.VolumeMount{Name: v.Name, Path: v.Path, SubPath: v.SubPath, ReadOnly: v.ReadOnly, Shared: v.Shared, NoCopy: v.NoCopy, BackupCommand: v.BackupCommand}
 }
 
 func tmpfsProto(options map[string]string) (list []*pb.Tmpfs) {
@@ -172,6 +172,7 @@ func secretFromProto(s *pb.SecretRef) service.SecretRef {
 func volumeMountFromProto(v *pb.VolumeMount) service.VolumeMount {
 	return service.VolumeMount{
 		Name: v.GetName(), Path: v.GetPath(), SubPath: v.GetSubPath(), ReadOnly: v.GetReadOnly(), Shared: v.GetShared(), NoCopy: v.GetNoCopy(),
+		BackupCommand: v.GetBackupCommand(),
 	}
 }
 

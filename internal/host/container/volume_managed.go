@@ -200,14 +200,23 @@ var treeTaskInNamespace = userns.Define("fairlead-volume", func(t treeTask, in i
 	return t.run(context.Background(), in, os.Stdout)
 })
 
-// start runs t. Only files of subordinate IDs need a namespace, which a host for processes may be unable to create.
-func (t treeTask) start(ctx context.Context, in io.Reader, out io.Writer) (treeSize, error) {
+// volumeIDs returns the IDs of the files in volumes. Only subordinate IDs need a namespace, which a host for processes
+// may be unable to create.
+func volumeIDs(ctx context.Context) (_ userns.Mapping, inNamespace bool) {
 	ids := userns.Detect()
 	if ids.Rootless && !ids.SingleID() && ids.Check(ctx) == nil {
-		t.Tree.IDs = ids
+		return ids, true
+	}
+	return userns.Mapping{Rootless: ids.Rootless}, false
+}
+
+// start runs t.
+func (t treeTask) start(ctx context.Context, in io.Reader, out io.Writer) (treeSize, error) {
+	ids, inNamespace := volumeIDs(ctx)
+	t.Tree.IDs = ids
+	if inNamespace {
 		return treeTaskInNamespace.Call(ctx, ids, t, userns.Stdio{In: in, Out: out})
 	}
-	t.Tree.IDs = userns.Mapping{Rootless: ids.Rootless}
 	return t.run(ctx, in, out)
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/host/pause"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 )
 
@@ -113,6 +114,11 @@ func ReadRecord(stateDir string) ([]byte, error) {
 
 // PID implements [driver.Instance].
 func (inst *Instance) PID() int { return inst.status.PID }
+
+// Tree returns the workload's processes, including those of its sidecars.
+func (inst *Instance) Tree() pause.Tree {
+	return pause.Tree{Root: inst.status.ShimPID, Except: inst.status.Helpers}
+}
 
 // MainInput returns the input of the main step, which the shim keeps in memory.
 func (inst *Instance) MainInput() []byte { return inst.status.Main.Input }

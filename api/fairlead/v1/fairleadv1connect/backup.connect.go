@@ -5,13 +5,12 @@
 package fairleadv1connect
 
 import (
+	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
+	v1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	http "net/http"
 	strings "strings"
-
-	connect "connectrpc.com/connect"
-	v1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -24,6 +23,8 @@ const _ = connect.IsAtLeastVersion1_13_0
 const (
 	// BackupAPIServiceName is the fully-qualified name of the BackupAPIService service.
 	BackupAPIServiceName = "fairlead.v1.BackupAPIService"
+	// BackupScheduleAPIServiceName is the fully-qualified name of the BackupScheduleAPIService service.
+	BackupScheduleAPIServiceName = "fairlead.v1.BackupScheduleAPIService"
 )
 
 // These constants are the fully-qualified names of the RPCs defined in this package. They're
@@ -37,18 +38,32 @@ const (
 	// BackupAPIServiceCreateBackupProcedure is the fully-qualified name of the BackupAPIService's
 	// CreateBackup RPC.
 	BackupAPIServiceCreateBackupProcedure = "/fairlead.v1.BackupAPIService/CreateBackup"
+	// BackupAPIServiceCopyVolumesProcedure is the fully-qualified name of the BackupAPIService's
+	// CopyVolumes RPC.
+	BackupAPIServiceCopyVolumesProcedure = "/fairlead.v1.BackupAPIService/CopyVolumes"
 	// BackupAPIServiceConfirmBackupProcedure is the fully-qualified name of the BackupAPIService's
 	// ConfirmBackup RPC.
 	BackupAPIServiceConfirmBackupProcedure = "/fairlead.v1.BackupAPIService/ConfirmBackup"
 	// BackupAPIServiceConfirmRestoreProcedure is the fully-qualified name of the BackupAPIService's
 	// ConfirmRestore RPC.
 	BackupAPIServiceConfirmRestoreProcedure = "/fairlead.v1.BackupAPIService/ConfirmRestore"
+	// BackupScheduleAPIServiceListBackupsProcedure is the fully-qualified name of the
+	// BackupScheduleAPIService's ListBackups RPC.
+	BackupScheduleAPIServiceListBackupsProcedure = "/fairlead.v1.BackupScheduleAPIService/ListBackups"
+	// BackupScheduleAPIServiceRunBackupProcedure is the fully-qualified name of the
+	// BackupScheduleAPIService's RunBackup RPC.
+	BackupScheduleAPIServiceRunBackupProcedure = "/fairlead.v1.BackupScheduleAPIService/RunBackup"
+	// BackupScheduleAPIServiceRestoreVolumeProcedure is the fully-qualified name of the
+	// BackupScheduleAPIService's RestoreVolume RPC.
+	BackupScheduleAPIServiceRestoreVolumeProcedure = "/fairlead.v1.BackupScheduleAPIService/RestoreVolume"
 )
 
 // BackupAPIServiceClient is a client for the fairlead.v1.BackupAPIService service.
 type BackupAPIServiceClient interface {
 	// CreateBackup streams one snapshot of the store, with the CA and the secret key, as an age file.
 	CreateBackup(context.Context, *v1.CreateBackupRequest) (*connect.ServerStreamForClient[v1.CreateBackupResponse], error)
+	// CopyVolumes streams a consistent tar archive of each managed volume. It fails if one is not available.
+	CopyVolumes(context.Context, *v1.CopyVolumesRequest) (*connect.ServerStreamForClient[v1.CopyVolumesResponse], error)
 	// ConfirmBackup records that the caller has saved and verified a backup. It sets the metric
 	// fairlead_backup_last_success_timestamp_seconds.
 	ConfirmBackup(context.Context, *v1.ConfirmBackupRequest) (*v1.ConfirmBackupResponse, error)
@@ -73,6 +88,12 @@ func NewBackupAPIServiceClient(httpClient connect.HTTPClient, baseURL string, op
 			connect.WithSchema(backupAPIServiceMethods.ByName("CreateBackup")),
 			connect.WithClientOptions(opts...),
 		),
+		copyVolumes: connect.NewClient[v1.CopyVolumesRequest, v1.CopyVolumesResponse](
+			httpClient,
+			baseURL+BackupAPIServiceCopyVolumesProcedure,
+			connect.WithSchema(backupAPIServiceMethods.ByName("CopyVolumes")),
+			connect.WithClientOptions(opts...),
+		),
 		confirmBackup: connect.NewClient[v1.ConfirmBackupRequest, v1.ConfirmBackupResponse](
 			httpClient,
 			baseURL+BackupAPIServiceConfirmBackupProcedure,
@@ -91,6 +112,7 @@ func NewBackupAPIServiceClient(httpClient connect.HTTPClient, baseURL string, op
 // backupAPIServiceClient implements BackupAPIServiceClient.
 type backupAPIServiceClient struct {
 	createBackup   *connect.Client[v1.CreateBackupRequest, v1.CreateBackupResponse]
+	copyVolumes    *connect.Client[v1.CopyVolumesRequest, v1.CopyVolumesResponse]
 	confirmBackup  *connect.Client[v1.ConfirmBackupRequest, v1.ConfirmBackupResponse]
 	confirmRestore *connect.Client[v1.ConfirmRestoreRequest, v1.ConfirmRestoreResponse]
 }
@@ -98,6 +120,11 @@ type backupAPIServiceClient struct {
 // CreateBackup calls fairlead.v1.BackupAPIService.CreateBackup.
 func (c *backupAPIServiceClient) CreateBackup(ctx context.Context, req *v1.CreateBackupRequest) (*connect.ServerStreamForClient[v1.CreateBackupResponse], error) {
 	return c.createBackup.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// CopyVolumes calls fairlead.v1.BackupAPIService.CopyVolumes.
+func (c *backupAPIServiceClient) CopyVolumes(ctx context.Context, req *v1.CopyVolumesRequest) (*connect.ServerStreamForClient[v1.CopyVolumesResponse], error) {
+	return c.copyVolumes.CallServerStream(ctx, connect.NewRequest(req))
 }
 
 // ConfirmBackup calls fairlead.v1.BackupAPIService.ConfirmBackup.
@@ -122,6 +149,8 @@ func (c *backupAPIServiceClient) ConfirmRestore(ctx context.Context, req *v1.Con
 type BackupAPIServiceHandler interface {
 	// CreateBackup streams one snapshot of the store, with the CA and the secret key, as an age file.
 	CreateBackup(context.Context, *v1.CreateBackupRequest, *connect.ServerStream[v1.CreateBackupResponse]) error
+	// CopyVolumes streams a consistent tar archive of each managed volume. It fails if one is not available.
+	CopyVolumes(context.Context, *v1.CopyVolumesRequest, *connect.ServerStream[v1.CopyVolumesResponse]) error
 	// ConfirmBackup records that the caller has saved and verified a backup. It sets the metric
 	// fairlead_backup_last_success_timestamp_seconds.
 	ConfirmBackup(context.Context, *v1.ConfirmBackupRequest) (*v1.ConfirmBackupResponse, error)
@@ -142,6 +171,12 @@ func NewBackupAPIServiceHandler(svc BackupAPIServiceHandler, opts ...connect.Han
 		connect.WithSchema(backupAPIServiceMethods.ByName("CreateBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
+	backupAPIServiceCopyVolumesHandler := connect.NewServerStreamHandlerSimple(
+		BackupAPIServiceCopyVolumesProcedure,
+		svc.CopyVolumes,
+		connect.WithSchema(backupAPIServiceMethods.ByName("CopyVolumes")),
+		connect.WithHandlerOptions(opts...),
+	)
 	backupAPIServiceConfirmBackupHandler := connect.NewUnaryHandlerSimple(
 		BackupAPIServiceConfirmBackupProcedure,
 		svc.ConfirmBackup,
@@ -158,6 +193,8 @@ func NewBackupAPIServiceHandler(svc BackupAPIServiceHandler, opts ...connect.Han
 		switch r.URL.Path {
 		case BackupAPIServiceCreateBackupProcedure:
 			backupAPIServiceCreateBackupHandler.ServeHTTP(w, r)
+		case BackupAPIServiceCopyVolumesProcedure:
+			backupAPIServiceCopyVolumesHandler.ServeHTTP(w, r)
 		case BackupAPIServiceConfirmBackupProcedure:
 			backupAPIServiceConfirmBackupHandler.ServeHTTP(w, r)
 		case BackupAPIServiceConfirmRestoreProcedure:
@@ -175,10 +212,147 @@ func (UnimplementedBackupAPIServiceHandler) CreateBackup(context.Context, *v1.Cr
 	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupAPIService.CreateBackup is not implemented"))
 }
 
+func (UnimplementedBackupAPIServiceHandler) CopyVolumes(context.Context, *v1.CopyVolumesRequest, *connect.ServerStream[v1.CopyVolumesResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupAPIService.CopyVolumes is not implemented"))
+}
+
 func (UnimplementedBackupAPIServiceHandler) ConfirmBackup(context.Context, *v1.ConfirmBackupRequest) (*v1.ConfirmBackupResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupAPIService.ConfirmBackup is not implemented"))
 }
 
 func (UnimplementedBackupAPIServiceHandler) ConfirmRestore(context.Context, *v1.ConfirmRestoreRequest) (*v1.ConfirmRestoreResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupAPIService.ConfirmRestore is not implemented"))
+}
+
+// BackupScheduleAPIServiceClient is a client for the fairlead.v1.BackupScheduleAPIService service.
+type BackupScheduleAPIServiceClient interface {
+	// ListBackups returns the latest backups, scheduled or not, and the volumes that lack a recent one.
+	ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error)
+	// RunBackup makes a schedule's backup or drill now, and reports its progress. It continues if the caller leaves.
+	RunBackup(context.Context, *v1.RunBackupRequest) (*connect.ServerStreamForClient[v1.RunBackupResponse], error)
+	// RestoreVolume replaces a volume's data with that in a schedule's backup, and restarts the instances that mount it.
+	RestoreVolume(context.Context, *v1.RestoreVolumeRequest) (*connect.ServerStreamForClient[v1.RestoreVolumeResponse], error)
+}
+
+// NewBackupScheduleAPIServiceClient constructs a client for the
+// fairlead.v1.BackupScheduleAPIService service. By default, it uses the Connect protocol with the
+// binary Protobuf Codec, asks for gzipped responses, and sends uncompressed requests. To use the
+// gRPC or gRPC-Web protocols, supply the connect.WithGRPC() or connect.WithGRPCWeb() options.
+//
+// The URL supplied here should be the base URL for the Connect or gRPC server (for example,
+// http://api.acme.com or https://acme.com/grpc).
+func NewBackupScheduleAPIServiceClient(httpClient connect.HTTPClient, baseURL string, opts ...connect.ClientOption) BackupScheduleAPIServiceClient {
+	baseURL = strings.TrimRight(baseURL, "/")
+	backupScheduleAPIServiceMethods := v1.File_fairlead_v1_backup_proto.Services().ByName("BackupScheduleAPIService").Methods()
+	return &backupScheduleAPIServiceClient{
+		listBackups: connect.NewClient[v1.ListBackupsRequest, v1.ListBackupsResponse](
+			httpClient,
+			baseURL+BackupScheduleAPIServiceListBackupsProcedure,
+			connect.WithSchema(backupScheduleAPIServiceMethods.ByName("ListBackups")),
+			connect.WithClientOptions(opts...),
+		),
+		runBackup: connect.NewClient[v1.RunBackupRequest, v1.RunBackupResponse](
+			httpClient,
+			baseURL+BackupScheduleAPIServiceRunBackupProcedure,
+			connect.WithSchema(backupScheduleAPIServiceMethods.ByName("RunBackup")),
+			connect.WithClientOptions(opts...),
+		),
+		restoreVolume: connect.NewClient[v1.RestoreVolumeRequest, v1.RestoreVolumeResponse](
+			httpClient,
+			baseURL+BackupScheduleAPIServiceRestoreVolumeProcedure,
+			connect.WithSchema(backupScheduleAPIServiceMethods.ByName("RestoreVolume")),
+			connect.WithClientOptions(opts...),
+		),
+	}
+}
+
+// backupScheduleAPIServiceClient implements BackupScheduleAPIServiceClient.
+type backupScheduleAPIServiceClient struct {
+	listBackups   *connect.Client[v1.ListBackupsRequest, v1.ListBackupsResponse]
+	runBackup     *connect.Client[v1.RunBackupRequest, v1.RunBackupResponse]
+	restoreVolume *connect.Client[v1.RestoreVolumeRequest, v1.RestoreVolumeResponse]
+}
+
+// ListBackups calls fairlead.v1.BackupScheduleAPIService.ListBackups.
+func (c *backupScheduleAPIServiceClient) ListBackups(ctx context.Context, req *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error) {
+	response, err := c.listBackups.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// RunBackup calls fairlead.v1.BackupScheduleAPIService.RunBackup.
+func (c *backupScheduleAPIServiceClient) RunBackup(ctx context.Context, req *v1.RunBackupRequest) (*connect.ServerStreamForClient[v1.RunBackupResponse], error) {
+	return c.runBackup.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// RestoreVolume calls fairlead.v1.BackupScheduleAPIService.RestoreVolume.
+func (c *backupScheduleAPIServiceClient) RestoreVolume(ctx context.Context, req *v1.RestoreVolumeRequest) (*connect.ServerStreamForClient[v1.RestoreVolumeResponse], error) {
+	return c.restoreVolume.CallServerStream(ctx, connect.NewRequest(req))
+}
+
+// BackupScheduleAPIServiceHandler is an implementation of the fairlead.v1.BackupScheduleAPIService
+// service.
+type BackupScheduleAPIServiceHandler interface {
+	// ListBackups returns the latest backups, scheduled or not, and the volumes that lack a recent one.
+	ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error)
+	// RunBackup makes a schedule's backup or drill now, and reports its progress. It continues if the caller leaves.
+	RunBackup(context.Context, *v1.RunBackupRequest, *connect.ServerStream[v1.RunBackupResponse]) error
+	// RestoreVolume replaces a volume's data with that in a schedule's backup, and restarts the instances that mount it.
+	RestoreVolume(context.Context, *v1.RestoreVolumeRequest, *connect.ServerStream[v1.RestoreVolumeResponse]) error
+}
+
+// NewBackupScheduleAPIServiceHandler builds an HTTP handler from the service implementation. It
+// returns the path on which to mount the handler and the handler itself.
+//
+// By default, handlers support the Connect, gRPC, and gRPC-Web protocols with the binary Protobuf
+// and JSON codecs. They also support gzip compression.
+func NewBackupScheduleAPIServiceHandler(svc BackupScheduleAPIServiceHandler, opts ...connect.HandlerOption) (string, http.Handler) {
+	backupScheduleAPIServiceMethods := v1.File_fairlead_v1_backup_proto.Services().ByName("BackupScheduleAPIService").Methods()
+	backupScheduleAPIServiceListBackupsHandler := connect.NewUnaryHandlerSimple(
+		BackupScheduleAPIServiceListBackupsProcedure,
+		svc.ListBackups,
+		connect.WithSchema(backupScheduleAPIServiceMethods.ByName("ListBackups")),
+		connect.WithHandlerOptions(opts...),
+	)
+	backupScheduleAPIServiceRunBackupHandler := connect.NewServerStreamHandlerSimple(
+		BackupScheduleAPIServiceRunBackupProcedure,
+		svc.RunBackup,
+		connect.WithSchema(backupScheduleAPIServiceMethods.ByName("RunBackup")),
+		connect.WithHandlerOptions(opts...),
+	)
+	backupScheduleAPIServiceRestoreVolumeHandler := connect.NewServerStreamHandlerSimple(
+		BackupScheduleAPIServiceRestoreVolumeProcedure,
+		svc.RestoreVolume,
+		connect.WithSchema(backupScheduleAPIServiceMethods.ByName("RestoreVolume")),
+		connect.WithHandlerOptions(opts...),
+	)
+	return "/fairlead.v1.BackupScheduleAPIService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case BackupScheduleAPIServiceListBackupsProcedure:
+			backupScheduleAPIServiceListBackupsHandler.ServeHTTP(w, r)
+		case BackupScheduleAPIServiceRunBackupProcedure:
+			backupScheduleAPIServiceRunBackupHandler.ServeHTTP(w, r)
+		case BackupScheduleAPIServiceRestoreVolumeProcedure:
+			backupScheduleAPIServiceRestoreVolumeHandler.ServeHTTP(w, r)
+		default:
+			http.NotFound(w, r)
+		}
+	})
+}
+
+// UnimplementedBackupScheduleAPIServiceHandler returns CodeUnimplemented from all methods.
+type UnimplementedBackupScheduleAPIServiceHandler struct{}
+
+func (UnimplementedBackupScheduleAPIServiceHandler) ListBackups(context.Context, *v1.ListBackupsRequest) (*v1.ListBackupsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupScheduleAPIService.ListBackups is not implemented"))
+}
+
+func (UnimplementedBackupScheduleAPIServiceHandler) RunBackup(context.Context, *v1.RunBackupRequest, *connect.ServerStream[v1.RunBackupResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupScheduleAPIService.RunBackup is not implemented"))
+}
+
+func (UnimplementedBackupScheduleAPIServiceHandler) RestoreVolume(context.Context, *v1.RestoreVolumeRequest, *connect.ServerStream[v1.RestoreVolumeResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.BackupScheduleAPIService.RestoreVolume is not implemented"))
 }

@@ -1,0 +1,168 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/store"
+)
+
+// importMessageBytes limits the data in a message to a host, so that the message fits a 32 KiB buffer.
+const importMessageBytes = 31 << 10
+
+// Volumes lets backups read and replace the data of volumes. It works only on the leader.
+type Volumes struct{ api volumeAPI }
+
+// Volumes returns the access to volumes that backups need.
+func (a *API) Volumes() Volumes { return Volumes{volumeAPI{a.deps}} }
+
+// ClusterState returns nil unless this replica leads.
+func (v Volumes) ClusterState() *service.ClusterState { return v.api.Leader.ClusterState() }
+
+// backupPlan says what a backup does with each volume.
+type backupPlan struct {
+	byHost  map[string][]string
+	omitted []*pb.OmittedVolume
+	// unavailable lists the volumes that have data which cannot be read, and problems the reasons.
+	unavailable, problems []string
+}
+
+func (v Volumes) plan(ctx context.Context, include func(name string) bool) (backupPlan, error) {
+	s, err := v.api.load(ctx)
+	if err != nil {
+		return backupPlan{}, err
+	}
+	stored, _, err := v.api.Store.List(ctx, store.Query{Kind: service.KindVolume.Name})
+	if err != nil {
+		return backupPlan{}, err
+	}
+	names := slices.Collect(maps.Keys(s.declared))
+	for _, d := range stored {
+		names = append(names, d.Name)
+	}
+	slices.Sort(names)
+	p := backupPlan{byHost: map[string][]string{}}
+	omit := func(name string, reason pb.OmittedVolume_Reason) {
+		p.omitted = append(p.omitted, &pb.OmittedVolume{Volume: name, Reason: reason})
+	}
+	for _, name := range slices.Compact(names) {
+		switch volume := s.Volume(name); {
+		case s.Hosts[volume.Host].Kubernetes:
+			omit(name, pb.OmittedVolume_REASON_KUBERNETES_CLAIM)
+		case !volume.Managed && (volume.Declared || s.declared[name]):
+			omit(name, pb.OmittedVolume_REASON_DECLARED)
+		case !s.hasData(name):
+		case !include(name):
+			omit(name, pb.OmittedVolume_REASON_EXCLUDED)
+		case s.VolumeProblem(name) != "":
+			p.unavailable = append(p.unavailable, name)
+			p.problems = append(p.problems, s.checkAvailable(name).Error())
+		default:
+			p.byHost[volume.Host] = append(p.byHost[volume.Host], name)
+		}
+	}
+	return p, nil
+}
+
+// WithData returns the sorted names of the volumes that a backup must include.
+func (v Volumes) WithData(ctx context.Context) ([]string, error) {
+	p, err := v.plan(ctx, func(string) bool { return true })
+	names := slices.Concat(append(slices.Collect(maps.Values(p.byHost)), p.unavailable)...)
+	slices.Sort(names)
+	return names, err
+}
+
+// Copy passes a consistent archive of each included volume to send, and names the others. If one of the former is not
+// available, it fails before it sends anything.
+func (v Volumes) Copy(ctx context.Context, include func(name string) bool, send func(*pb.CopyVolumesResponse) error) error {
+	p, err := v.plan(ctx, include)
+	if err != nil {
+		return err
+	}
+	if len(p.unavailable) > 0 {
+		hint := "see `fairlead volume list`; to back up everything else, exclude " + strings.Join(p.unavailable, " and ")
+		return errcode.New(errcode.Conflict, hint, "the backup would be incomplete: %s", strings.Join(p.problems, "; ")).WithReason("VolumeUnavailable")
+	}
+	for _, omitted := range p.omitted {
+		if err := send(&pb.CopyVolumesResponse{Omitted: omitted}); err != nil {
+			return err
+		}
+	}
+	for _, host := range slices.Sorted(maps.Keys(p.byHost)) {
+		if err := v.copyFromHost(ctx, host, p.byHost[host], send); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copyFromHost requires the host to send exactly the named volumes, so that it cannot supply another host's.
+func (v Volumes) copyFromHost(ctx context.Context, host string, names []string, send func(*pb.CopyVolumesResponse) error) error {
+	due := slices.Clone(names)
+	var sendErr error
+	err := v.api.perform(ctx, host, &pb.VolumeCommand{Action: service.VolumeBackUp, Volumes: names}, nil, func(out *pb.SessionOutput) error {
+		next := out.GetNextVolume()
+		switch i := slices.Index(due, next.GetVolume()); {
+		case i >= 0:
+			due = slices.Delete(due, i, i+1)
+			next.Host, next.Snapshot = host, ""
+			sendErr = send(&pb.CopyVolumesResponse{NextVolume: next})
+		case next != nil || len(due) == len(names):
+			return errors.New("it sent data that was not requested")
+		default:
+			sendErr = send(&pb.CopyVolumesResponse{Data: out.GetData()})
+		}
+		return sendErr
+	})
+	if err == nil && len(due) > 0 {
+		err = fmt.Errorf("it did not send volume %s", due[0])
+	}
+	if err == nil || sendErr != nil {
+		return sendErr
+	}
+	return fmt.Errorf("host %s, which has %s: %w", host, strings.Join(names, " and "), err)
+}
+
+// Restore makes an archive the data of a volume, and returns its host. With replace, the volume may have data, and
+// the instances that mount it are restarted.
+func (v Volumes) Restore(ctx context.Context, name string, archive io.Reader, replace bool) (host string, _ error) {
+	s, err := v.api.load(ctx)
+	if err != nil {
+		return "", err
+	}
+	lostWithHost := s.VolumeProblem(name) == service.VolumeHostRetired
+	return v.api.importVolume(ctx, &pb.ImportVolumeRequest{Volume: name, Force: replace || lostWithHost, Restart: replace}, inputOf(archive))
+}
+
+// Rehearse makes a host unpack an archive as if to import it, and then delete it.
+func (v Volumes) Rehearse(ctx context.Context, host, name string, archive io.Reader) error {
+	return v.api.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: service.VolumeRehearseImport}, inputOf(archive), nil)
+}
+
+// RetireHost retires a host, and revokes its identity.
+func (v Volumes) RetireHost(ctx context.Context, name string) error {
+	_, err := (&adminAPI{v.api.deps}).RetireHost(ctx, &pb.RetireHostRequest{Name: name})
+	return err
+}
+
+// inputOf returns the messages that carry r to a host. Only the real end of r ends the input.
+func inputOf(r io.Reader) func() (*pb.SessionInput, error) {
+	return func() (*pb.SessionInput, error) {
+		in := &pb.SessionInput{Data: make([]byte, importMessageBytes)}
+		n, err := r.Read(in.Data)
+		in.Data = in.Data[:n]
+		if err == io.EOF {
+			in.End = true
+			return in, nil
+		}
+		return in, err
+	}
+}

@@ -1,0 +1,166 @@
+package schedule
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+	"golang.org/x/time/rate"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
+	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+)
+
+const (
+	progressInterval = 250 * time.Millisecond
+	// recentBackup is for how long a backup protects a volume, whoever made it.
+	recentBackup = 26 * time.Hour
+)
+
+// Routes implements [leader.RPCServer].
+func (m *Manager) Routes(opts ...connect.HandlerOption) (string, http.Handler) {
+	return fairleadv1connect.NewBackupScheduleAPIServiceHandler(m, opts...)
+}
+
+// ListBackups implements BackupScheduleAPIService.
+func (m *Manager) ListBackups(ctx context.Context, _ *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
+	history, err := m.Source.History(ctx)
+	if err != nil {
+		return nil, err
+	}
+	volumes, err := m.Volumes.WithData(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &pb.ListBackupsResponse{
+		Backups: history, UnprotectedVolumes: unprotected(volumes, history, schedulesIn(m.Store.Snapshot()), time.Now()),
+	}, nil
+}
+
+func unprotected(volumes []string, history []*pb.BackupRecord, schedules []schedule, now time.Time) []string {
+	for _, r := range history {
+		current := slices.ContainsFunc(schedules, func(s schedule) bool { return s.Latest == r.GetId() && !s.missed(now) })
+		if r.GetUndo() || !current && now.Sub(r.GetTime().AsTime()) > recentBackup {
+			continue
+		}
+		volumes = slices.DeleteFunc(volumes, func(name string) bool {
+			excluded := slices.ContainsFunc(r.GetOmitted(), func(o *pb.OmittedVolume) bool { return o.GetVolume() == name })
+			return backupset.Volume(r, name) != nil || current && excluded
+		})
+	}
+	return volumes
+}
+
+// RunBackup implements BackupScheduleAPIService.
+func (m *Manager) RunBackup(ctx context.Context, req *pb.RunBackupRequest, stream *connect.ServerStream[pb.RunBackupResponse]) error {
+	r := &request{RunBackupRequest: req, made: time.Now(), done: make(chan struct{})}
+	w, err := m.worker.Get()
+	if err != nil {
+		return err
+	}
+	if _, err := m.find(ctx, req.GetSchedule()); err != nil {
+		return err
+	}
+	for queue, tick := w.requests, time.Tick(progressInterval); ; {
+		select {
+		case queue <- r:
+			queue = nil
+		case <-tick:
+			if err := stream.Send(&pb.RunBackupResponse{Progress: m.progressOf(req.GetSchedule())}); err != nil {
+				return err
+			}
+		case <-r.done:
+			if r.err != nil {
+				return r.err
+			}
+			return stream.Send(&pb.RunBackupResponse{Backup: r.record})
+		case <-w.term.Done():
+			return leader.ErrNotLeading
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// RestoreVolume implements BackupScheduleAPIService.
+func (m *Manager) RestoreVolume(ctx context.Context, req *pb.RestoreVolumeRequest, stream *connect.ServerStream[pb.RestoreVolumeResponse]) error {
+	name := req.GetVolume()
+	if err := service.CheckVolumeName(name); err != nil {
+		return err
+	}
+	selection := backupset.Selection{ID: req.GetId(), Volume: name}
+	if req.GetAt() != nil {
+		selection.At = req.GetAt().AsTime()
+	}
+	s, err := m.find(ctx, req.GetSchedule())
+	if err != nil {
+		return err
+	}
+	pace := rate.Sometimes{Interval: progressInterval}
+	progress := backupset.Progress(func(p *pb.BackupProgress) {
+		pace.Do(func() { _ = stream.Send(&pb.RestoreVolumeResponse{Progress: p}) }) // ctx ends if the caller has left
+	})
+	progress.Step(pb.BackupProgress_STEP_OPENING)
+	repository, err := m.open(ctx, s, false)
+	if err != nil {
+		return err
+	}
+	b, err := repository.Find(ctx, selection)
+	if err != nil {
+		return err
+	}
+	result := &pb.RestoreVolumeResponse{Backup: b.Record, Schedule: s.name}
+	if req.GetDryRun() {
+		return stream.Send(result)
+	}
+	if !req.GetNoUndo() {
+		if result.UndoId, err = m.saveUndo(ctx, repository, s, name, progress); err != nil {
+			return errcode.New(errcode.CodeOf(err), "to give up that data, add --no-undo",
+				"cannot save the present data of volume %s, so nothing was changed: %w", name, err)
+		}
+	}
+	_, err = b.Volumes(ctx, progress, func(volume string, archive io.Reader) (err error) {
+		if volume == name {
+			result.Host, err = m.Volumes.Restore(ctx, name, archive, true)
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("cannot restore volume %s: %w", name, err)
+	}
+	return stream.Send(result)
+}
+
+// saveUndo adds a volume's data to the repository, and returns the ID of that backup, or "" if there is no data.
+func (m *Manager) saveUndo(ctx context.Context, repository *backupset.Repository, s schedule, name string, p backupset.Progress) (string, error) {
+	cs := m.Volumes.ClusterState()
+	if cs == nil {
+		return "", leader.ErrNotLeading
+	}
+	if host := cs.Hosts[cs.HostOfVolume(name)]; !host.Connected || host.Kubernetes || !slices.Contains(host.ManagedVolumes, name) {
+		return "", nil
+	}
+	record, err := repository.SaveUndo(ctx, backupset.Job{
+		Volumes: func(ctx context.Context, receive func(*pb.CopyVolumesResponse) error) error {
+			return m.Volumes.Copy(ctx, func(volume string) bool { return volume == name }, func(r *pb.CopyVolumesResponse) error {
+				if r.GetOmitted() != nil {
+					return nil
+				}
+				return receive(r)
+			})
+		},
+		Schedule: s.name, Progress: p,
+	})
+	if err != nil {
+		return "", err
+	}
+	return record.GetId(), m.Source.AddToHistory(ctx, record, nil)
+}

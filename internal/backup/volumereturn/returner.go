@@ -1,0 +1,249 @@
+package volumereturn
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+)
+
+// ReasonWaiting is the alert for a volume that has yet to return.
+const ReasonWaiting = "VolumeNotRestored"
+
+const (
+	checkInterval = 500 * time.Millisecond
+	// A failed import is repeated after a delay that doubles.
+	firstRetryDelay, maxRetryDelay = 2 * time.Second, 5 * time.Minute
+)
+
+// Cluster is what a [Returner] acts on.
+type Cluster interface {
+	// ClusterState returns nil until the leader has loaded it.
+	ClusterState() *service.ClusterState
+	// Restore imports an archive, and returns the volume's host. Without replace, it keeps any data.
+	Restore(ctx context.Context, volume string, archive io.Reader, replace bool) (host string, _ error)
+	RetireHost(ctx context.Context, name string) error
+}
+
+// Returner is the leader's component that imports the volumes in Dir.
+type Returner struct {
+	Dir     Dir
+	Cluster Cluster
+	Store   store.Reader
+	// MayRetire lets it apply [Plan.HostWait]. In a fleet, hosts that do not connect are more likely cut off than lost.
+	MayRetire bool
+	Log       *slog.Logger
+
+	mu      sync.Mutex
+	waiting map[string]string // why, by volume
+}
+
+// step is what to do next about a volume.
+type step int
+
+const (
+	discard     step = iota // its data has survived, or the user has given it up
+	importIt                // its data is gone
+	awaitHost               // its host may have newer data
+	awaitChoice             // another host has data that may be newer
+)
+
+func nextStep(cs *service.ClusterState, name string) step {
+	v := cs.Volume(name)
+	host := cs.Hosts[v.Host]
+	switch problem := cs.VolumeProblem(name); {
+	case !v.Managed:
+		return discard
+	case problem != service.VolumeHostRetired && !(host.Connected && host.Reported):
+		return awaitHost
+	case problem != service.VolumeHostRetired && slices.Contains(host.ManagedVolumes, name):
+		return discard
+	case len(cs.CopiesOfVolume(name, v.Host)) > 0:
+		return awaitChoice
+	}
+	return importIt
+}
+
+// absentHosts returns the stored hosts that have not connected, if another one could take their volumes.
+func absentHosts(cs *service.ClusterState, stored []fleet.Host) (absent []string) {
+	replaceable := false
+	for _, record := range stored {
+		switch h := cs.Hosts[record.Name]; {
+		case h.Kubernetes || record.Retired || cs.IsRetired(record.Name):
+		case h.Connected:
+			replaceable = true
+		case !h.Reported:
+			absent = append(absent, record.Name)
+		}
+	}
+	if !replaceable {
+		return nil
+	}
+	return absent
+}
+
+// Lead implements [leader.Component].
+func (r *Returner) Lead(t *leader.Term) {
+	waiting := map[string]string{}
+	for _, name := range r.Dir.Volumes() {
+		waiting[name] = "the control plane has just started"
+	}
+	r.mu.Lock()
+	r.waiting = waiting
+	r.mu.Unlock()
+	if len(waiting) > 0 {
+		t.Go(r.run)
+	}
+}
+
+func (r *Returner) run(ctx context.Context) {
+	defer func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.waiting = nil
+	}()
+	var plan Plan
+	if err := fsutil.ReadJSON(filepath.Join(string(r.Dir), filePlan), &plan); err != nil {
+		r.Log.Warn("cannot read the plan of the restore; no host will be retired", "error", err)
+	}
+	var backoff time.Duration
+	for r.Busy() {
+		if !retry.Sleep(ctx, max(checkInterval, backoff)) {
+			return
+		}
+		if err := r.advance(ctx, plan); err != nil && ctx.Err() == nil {
+			r.Log.Warn("cannot restore a volume; will retry", "error", err)
+			backoff = retry.Double(backoff, firstRetryDelay, maxRetryDelay)
+		} else {
+			backoff = 0
+		}
+	}
+	if err := r.Dir.Remove(); err != nil {
+		r.Log.Warn("cannot delete the restored volumes' directory", "error", err)
+	}
+}
+
+func (r *Returner) advance(ctx context.Context, plan Plan) (failure error) {
+	cs := r.Cluster.ClusterState()
+	if cs == nil || cs.HostsArriving {
+		return nil
+	}
+	var absent []string
+	if r.MayRetire && plan.HostWait > 0 {
+		stored, err := records.List(ctx, r.Store, service.KindHost, "")
+		if err != nil {
+			return err
+		}
+		absent = absentHosts(cs, stored)
+	}
+	// The writer of a lost volume waits for every host, since any may have newer data. So does its import.
+	for _, name := range r.Dir.Volumes() {
+		if len(absent) == 0 || nextStep(cs, name) == discard {
+			failure = cmp.Or(failure, r.advanceVolume(ctx, name))
+		}
+	}
+	if len(absent) > 0 && r.Busy() {
+		return r.giveUp(ctx, absent, plan.HostWait-cs.TermAge)
+	}
+	return failure
+}
+
+// giveUp retires the hosts once no time is left, and the operator has confirmed the restore.
+func (r *Returner) giveUp(ctx context.Context, hosts []string, left time.Duration) error {
+	hold, _, _, err := records.Get(ctx, r.Store, policy.KindHold, apikind.Singleton)
+	if err != nil {
+		return err
+	}
+	if hold.AwaitsConfirmation() || left > 0 {
+		when := "in " + left.Round(time.Second).String()
+		if hold.AwaitsConfirmation() {
+			when = "after `fairlead cluster confirm`"
+		}
+		for _, name := range r.Dir.Volumes() {
+			r.explain(name, "host "+hosts[0]+" has not connected, and will be retired "+when)
+		}
+		return nil
+	}
+	for _, host := range hosts {
+		if err := r.Cluster.RetireHost(ctx, host); err != nil {
+			return err
+		}
+		r.Log.Warn("retired a host that has not connected since the restore; its volumes return from the backup", "host", host)
+	}
+	return nil
+}
+
+func (r *Returner) advanceVolume(ctx context.Context, name string) error {
+	cs := r.Cluster.ClusterState()
+	if cs == nil {
+		return nil
+	}
+	switch host := cs.HostOfVolume(name); nextStep(cs, name) {
+	case awaitHost:
+		r.explain(name, "its host may have newer data. Connect "+host+", or run `fairlead cluster hosts retire "+host+"`")
+		return nil
+	case awaitChoice:
+		r.explain(name, cs.LostDataHint(name))
+		return nil
+	case importIt:
+		r.explain(name, "it is being imported")
+		err := r.Dir.read(name, func(archive io.Reader) (err error) {
+			host, err = r.Cluster.Restore(ctx, name, archive, false)
+			return err
+		})
+		if err != nil {
+			r.explain(name, err.Error())
+			return err
+		}
+		r.Log.Info("restored a volume from the backup", "volume", name, "host", host)
+	case discard:
+		r.Log.Info("a volume does not need its data from the backup", "volume", name)
+	}
+	if err := os.Remove(r.Dir.archive(name)); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.waiting, name)
+	return nil
+}
+
+func (r *Returner) explain(volume, why string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.waiting[volume] = why
+}
+
+// Busy reports whether a volume has yet to return.
+func (r *Returner) Busy() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.waiting) > 0
+}
+
+// Alerts implements [leader.Alerter].
+func (r *Returner) Alerts() (out alert.List) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(r.waiting)) {
+		out.Add(ReasonWaiting, "Volume {volume} has yet to return from the restored backup: {cause}.", name, r.waiting[name])
+	}
+	return out
+}
