@@ -61,6 +61,7 @@ func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		resp, err := next(a.scopeArtifacts(ctx), req)
 		if err == nil && !user.deploysAnything() {
 			user.hideCredentials(ctx, resp.Any().(proto.Message), "")
+			user.hideClients(ctx, resp.Any().(proto.Message))
 		}
 		if err != nil || rule.Scope != rpcauth.FilteredScope {
 			return resp, err

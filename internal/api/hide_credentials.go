@@ -92,8 +92,13 @@ func eachTemplate(m proto.Message, workload string, visit func(t *pb.Template, w
 	})
 }
 
-// withoutCredentials returns a request whose templates are as a viewer would see them. It does not change m.
+// withoutCredentials returns a request whose templates and commands are as a viewer would see them. It does not change m.
 func withoutCredentials(m proto.Message) proto.Message {
+	if exec, ok := m.(*pb.ExecRequest); ok && exec.GetCommand() != nil {
+		exec = proto.CloneOf(exec)
+		exec.Command.Arguments = service.HideCredentials(exec.GetCommand().GetArguments())
+		return exec
+	}
 	hasTemplate := false
 	eachTemplate(m, "", func(*pb.Template, string) { hasTemplate = true })
 	if hasTemplate {

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -297,7 +298,24 @@ func (cmd *deleteCmd) deleteApplication(c *invocation, cl *client) error {
 		}
 	}
 	fmt.Fprintf(c.env.Stderr, "The volumes, secrets and queues of application %s are kept.\n", cmd.App)
-	return nil
+	return c.requireWholeApplication(cl, cmd.App)
+}
+
+// requireWholeApplication ends a command with [ExitInconclusive] if the application may have workloads that the user cannot see.
+func (inv *invocation) requireWholeApplication(cl *client, application string) error {
+	user, err := cl.users.WhoAmI(inv.ctx, &pb.WhoAmIRequest{})
+	if err != nil {
+		return apiError(err)
+	}
+	var grants rbac.Grants
+	for _, g := range user.GetGrants() {
+		grants = append(grants, rbac.Grant{Role: rbac.Role(g.GetRole()), Services: g.GetServices(), Owners: g.GetOwners()})
+	}
+	if grants.Allow(rbac.ReadServices, rbac.Object{Name: application + "-*"}) {
+		return nil
+	}
+	fmt.Fprintf(inv.env.Stderr, "Your scope does not cover %s-*, so any of its workloads that you cannot see are still running.\n", application)
+	return exitError{ExitInconclusive}
 }
 
 // checkUnrouted refuses the deletion of an application before it begins, if the control plane would refuse a part of it.

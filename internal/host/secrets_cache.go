@@ -1,6 +1,7 @@
 package host
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // This file delivers secrets to a host's instances, and keeps them out of the host's reports.
@@ -64,11 +66,16 @@ func (c *secretCache) Redactor(t service.Template) (r redactor) {
 		for _, value := range service.CredentialsIn(slices.Concat(container.Command, container.Container.Args, container.ReleaseCommand)) {
 			r.add(value)
 		}
+		for _, probe := range []fleet.Probe{container.Probes.Startup, container.Probes.Readiness, container.Probes.Liveness} {
+			r.addProbeCredentials(probe)
+		}
 	}
 	for _, ref := range t.ResolvedSecrets() {
 		for key, value := range c.cached(ref.Selector()) {
 			r.addAssignedCredentials(string(value))
-			if !t.IsConfiguration(ref) || ref.Path == "" && service.IsCredential(cmp.Or(ref.Env, key), string(value)) {
+			// A configuration file is a credential as a whole only if it is one word, and named like one.
+			isValue := ref.Path == "" || len(bytes.Fields(value)) == 1
+			if !t.IsConfiguration(ref) || isValue && service.IsCredential(cmp.Or(ref.Env, ref.Path+key), string(value)) {
 				r.add(string(value))
 			}
 		}

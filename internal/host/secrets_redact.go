@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -70,6 +71,25 @@ func (r *redactor) addAssignedCredentials(file string) {
 		if service.IsCredential(m[1], m[2]) {
 			r.add(m[2])
 		}
+	}
+}
+
+// addProbeCredentials registers those of a probe, which a program may log with each request.
+func (r *redactor) addProbeCredentials(p fleet.Probe) {
+	_, query, _ := strings.Cut(p.Path, "?")
+	parameters, _ := url.ParseQuery(query) // it returns the valid ones
+	for name, value := range p.Headers {
+		parameters.Add(name, value)
+	}
+	for name, values := range parameters {
+		for _, value := range values {
+			if service.IsCredential(name, value) {
+				r.add(value)
+			}
+		}
+	}
+	for _, value := range service.CredentialsIn(p.Command) {
+		r.add(value)
 	}
 }
 

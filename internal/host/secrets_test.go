@@ -40,7 +40,7 @@ func TestRedactor_HidesCredentialsButNotConfiguration(t *testing.T) {
 	stored := map[string]service.SecretValues{
 		"db":             {"value": []byte(`pl"um tree`)},
 		"shop-web.env":   {"TOKEN": []byte("quince"), "LOG_LEVEL": []byte("info")},
-		"shop-web.files": {"1-conf": []byte("listen 8080;\nrequirepass damson\n")},
+		"shop-web.files": {"1-conf": []byte("listen 8080;\nrequirepass damson\n"), "2-api_token": []byte("rowan\n"), "3-color": []byte("mauve")},
 	}
 	c := secretCache{Dir: t.TempDir(), Fetch: func(_ context.Context, sel service.SecretSelector) (service.SecretValues, error) {
 		return stored[sel.Name], nil
@@ -50,9 +50,10 @@ func TestRedactor_HidesCredentialsButNotConfiguration(t *testing.T) {
 		{Name: "shop-web.env", ResolvedVersion: 1, AllKeys: true},
 		{Name: "shop-web.files", ResolvedVersion: 1, Path: "/conf"},
 	}}
+	template.Probes.Readiness.Path = "/?token=sloe&color=mauve"
 	must(t, c.Prepare(t.Context(), template))
-	got := c.Redactor(template).forLogs()(`info "pl\"um tree" pl%22um+tree quince damson medlar mauve listen 8080; ` + "\xff")
-	if want := `info "[redacted]" [redacted] [redacted] [redacted] [redacted] mauve listen 8080; ` + "\xff"; got != want {
+	got := c.Redactor(template).forLogs()(`rowan sloe info "pl\"um tree" pl%22um+tree quince damson medlar mauve listen 8080; ` + "\xff")
+	if want := `[redacted] [redacted] info "[redacted]" [redacted] [redacted] [redacted] [redacted] mauve listen 8080; ` + "\xff"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -21,6 +21,8 @@ type Deployment struct {
 	// SetTraffic replaces the whole traffic split with Traffic.
 	SetTraffic bool
 	Traffic    []service.Target
+
+	mtlsFromRegion bool // the request did not ask for the template's mutual TLS
 }
 
 // namesRelease reports whether t is for the revision of d's template.
@@ -39,6 +41,22 @@ func (d Deployment) checkGetsTraffic(next service.Desired, catalog service.Catal
 			"the traffic split of %s leaves out the revision of its template, which would get no traffic; nothing was changed", next.Service)
 	}
 	return err
+}
+
+// checkNoPlaintextTag rejects next, the result of d, if it turns mutual TLS on while a tag that d does not mention keeps
+// a revision without it running.
+func (d Deployment) checkNoPlaintextTag(next service.Desired, catalog service.Catalog, revisions []service.Revision) error {
+	if d.mtlsFromRegion || d.NoTraffic || d.SetTraffic || catalog.NewestServing(revisions).Template.MTLS {
+		return nil
+	}
+	for _, t := range next.Traffic {
+		isOpen := func(r service.Revision) bool { return r.Name == t.Revision && r.Template.LacksMTLSOf(next.Template) }
+		if t.Tag != "" && slices.ContainsFunc(revisions, isOpen) {
+			return errcode.New(errcode.Invalid, fmt.Sprintf("first remove it with `fairlead traffic %s --tag %s-`", next.Service, t.Tag),
+				"the tag %s would keep %s running without mutual TLS; nothing was changed", t.Tag, t.Revision)
+		}
+	}
+	return nil
 }
 
 // Result describes an accepted deployment.
@@ -68,7 +86,7 @@ func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Re
 		return Result{}, err
 	}
 	if required && d.Template.HasPort() && !d.Template.MTLS {
-		d.Template.MTLS = true
+		d.Template.MTLS, d.mtlsFromRegion = true, true
 		defer func() {
 			result.Message = strings.TrimSpace("the region requires mTLS, so the service has it\n" + result.Message)
 		}()
@@ -131,7 +149,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 	if err := cmp.Or(c.newState.Template.CheckReadyTimeout(w.MinReady), c.newState.CheckExclusive(catalog, revisions)); err != nil {
 		return Result{}, err
 	}
-	if err := d.checkGetsTraffic(c.newState, catalog, revisions); err != nil {
+	if err := cmp.Or(d.checkGetsTraffic(c.newState, catalog, revisions), d.checkNoPlaintextTag(c.newState, catalog, revisions)); err != nil {
 		return Result{}, err
 	}
 	if err := w.checkUploaded(ctx, r, c.newState.Template); err != nil {

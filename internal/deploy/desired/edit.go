@@ -215,7 +215,7 @@ func (w *Writer) Rollback(ctx context.Context, r Request, o RollbackOptions) (ge
 		}
 		serving := s.catalog.NewestServing(s.revisions).Template
 		if o.To == "" && choice.Replaces(s.catalog) {
-			if err := serving.CheckKeepsVolumes(next.Template, choice.Revision); err != nil {
+			if err := cmp.Or(serving.CheckKeepsVolumes(next.Template, choice.Revision), serving.CheckKeepsMTLS(next.Template, choice.Revision)); err != nil {
 				return next, err
 			}
 		}

@@ -85,6 +85,8 @@ type Member struct {
 	CommandDone bool
 	// WithoutTraffic is set if a new revision gets no traffic, and DefersCommand if its release command then does not run.
 	WithoutTraffic, DefersCommand bool
+	// Previewing is set if History[0] was deployed without traffic, and History[1] serves.
+	Previewing bool
 	// AlwaysOn marks a service that has been deployed, and does not scale to zero by itself.
 	AlwaysOn bool
 	// Passive marks a job that does not run on deploy, so nothing waits for it.
@@ -203,6 +205,7 @@ func (s *Snapshot) Member() *Member {
 	case latest != c.Latest:
 		m.State = MemberReturning
 	}
+	m.Previewing = m.State == MemberSucceeded && !c.Serves(latest) && len(m.History) > 1 && c.Serves(m.History[1].Revision)
 	return m
 }
 

@@ -338,6 +338,7 @@ func (u Undo) Outcome() alert.Reason {
 // PlanRollback returns the steps that undo the newest release that has not been rolled back, dependents first. A
 // release that has failed counts, so that an operator who reacts to the failure does not go back too far.
 func (a Application) PlanRollback(name string) (plan []Undo, _ error) {
+	a = a.withoutPreviews()
 	var number int32
 	for _, m := range a {
 		if m.State == MemberReturning && m.Release.Rollback {

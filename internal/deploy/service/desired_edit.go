@@ -99,10 +99,12 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	if next.DependsOn, err = NormalizeDependencies(name, next.Template.Application, request.DependsOn); err != nil {
 		return Desired{}, err
 	}
+	tagsPreview := request.NoTraffic && request.Tag != ""
 	if next.PinnedTrafficText() != "" && !next.rolloutPending(catalog, revs) {
 		request.NoTraffic = false // there is no new revision, and the latest one's share is already fixed
 	}
-	if request.NoTraffic && current != nil && !request.Template.Equal(serving.Template) {
+	isPreview := tagsPreview || request.NoTraffic && !request.Template.Equal(serving.Template)
+	if isPreview && catalog.Latest != "" {
 		if err := checkPreview(serving, next); err != nil {
 			return Desired{}, err
 		}

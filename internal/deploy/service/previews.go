@@ -18,8 +18,26 @@ func checkPreview(before, after Desired) error {
 	case !slices.Equal(before.HostNames, after.HostNames):
 		return naming.Invalidf("change them in a deploy of their own; a revision with --tag is served as TAG---HOST",
 			"cannot change the host names of %s with --no-traffic, because they lead to the revision that serves", after.Service)
+	case before.ClusterLocal != after.ClusterLocal:
+		return naming.Invalidf("change it in a deploy of its own, or deploy the preview under another name",
+			"cannot change the visibility of %s with --no-traffic, because it applies to the revision that serves too", after.Service)
+	case before.Instances != after.Instances || before.Autoscaling != after.Autoscaling:
+		return naming.Invalidf("leave that out, or first run `fairlead scale "+after.Service+"`",
+			"cannot change the instances of %s with --no-traffic, because that applies to the revision that serves too", after.Service)
 	}
 	return nil
+}
+
+// withoutPreviews returns the application as if its members had no revisions that have yet to get traffic.
+func (a Application) withoutPreviews() Application {
+	out := slices.Clone(a)
+	for i, m := range out {
+		if m.Previewing {
+			out[i] = new(*m)
+			out[i].History = m.History[1:]
+		}
+	}
+	return out
 }
 
 // PreviewBase returns the revision from which a preview with the given tag inherits: the one that has the tag or, if the

@@ -18,11 +18,11 @@ func (s *Snapshot) supersedes(c Catalog, primary string) bool {
 }
 
 // mayStandBy reports whether a revision may keep running beside the primary one, for a fast rollback. One without a
-// main port may be a worker, which would go on working.
+// main port may be a worker, which would go on working. One without the primary's mutual TLS would still admit anyone.
 func (s *Snapshot) mayStandBy(revision, primary string) bool {
-	r := s.Revision(revision).Value
+	r, successor := s.Revision(revision).Value, s.Revision(primary).Value
 	mayWork := s.IsPool() || r.Template.onlyTunnel()
-	return !mayWork && !r.Exclusive() && !s.Revision(primary).Value.Exclusive()
+	return !mayWork && !r.Exclusive() && !successor.Exclusive() && !r.Template.LacksMTLSOf(successor.Template)
 }
 
 // SessionSplit returns the split that keeps sessions on the warm revision while route is published, if they may stay

@@ -89,6 +89,11 @@ func (p *packer) addContents(ctx context.Context, dir string, trusted bool) erro
 			p.summary.Credentials = append(p.summary.Credentials, name)
 			continue
 		}
+		if !trusted && e.Type().IsRegular() {
+			if err := p.checkNoDatabase(name); err != nil {
+				return err
+			}
+		}
 		if e.Name() == "pyvenv.cfg" {
 			p.summary.Virtualenvs = append(p.summary.Virtualenvs, path.Clean(dir))
 		}

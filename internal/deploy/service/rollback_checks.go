@@ -23,3 +23,15 @@ func (t Template) CheckKeepsVolumes(earlier Template, revision string) error {
 	}
 	return nil
 }
+
+// LacksMTLSOf reports whether t's instances accept plaintext connections, which those of other refuse.
+func (t Template) LacksMTLSOf(other Template) bool { return other.MTLS && !t.ServesMTLS() }
+
+// CheckKeepsMTLS refuses a rollback from t to a revision whose port would be open to any client.
+func (t Template) CheckKeepsMTLS(earlier Template, revision string) error {
+	if !earlier.LacksMTLSOf(t) {
+		return nil
+	}
+	return naming.Invalidf("deploy the earlier program instead or, to accept plaintext connections again, add --to "+revision,
+		"cannot roll back: %s has no mutual TLS; nothing was changed", revision)
+}
