@@ -64,14 +64,15 @@ run curl -s -H 'Host: hello.localhost' "http://$gateway/"
 heading "Deploy a release that starts, but fails half of its requests"
 run fairlead deploy shop --instances 4 -- ./bin/faulty
 for _ in 1 2 3; do
-  curl -s -H 'Host: shop.localhost' "http://$gateway/?[1-100000000]" >/dev/null &
+  curl -sN -H 'Host: shop.localhost' "http://$gateway/?[1-100000000]" >>"$data/answers" &
   clients+=($!)
 done
-echo "Three clients now call it. Waiting for their failed requests to undo the next release, within seconds."
+echo "Three clients now call it. The previous revision answers the requests that the next release fails."
 if run fairlead deploy shop --env ERROR_PERCENT=50 --verify; then
   echo "the release was not rolled back" >&2
   exit 1
 fi
+printf '%s requests, %s of them failed\n' "$(wc -l <"$data/answers")" "$(grep -vc '^ok from' "$data/answers" || true)"
 explain shop
 run fairlead abort shop
 

@@ -176,7 +176,9 @@ type Share struct {
 	Revisions []string `json:"revisions"`        // sorted; empty if a source has no instances
 	Source    string   `json:"source,omitempty"` // the weighted source that has it; empty if deployed
 	// SessionsOnly marks the 0% share of a replaced revision whose healthy instances keep their sessions.
-	SessionsOnly bool      `json:"sessionsOnly,omitempty"`
+	SessionsOnly bool `json:"sessionsOnly,omitempty"`
+	// Baseline is set while the revisions are unverified. It names the one that may answer the requests which they fail.
+	Baseline     string    `json:"baseline,omitempty"`
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 

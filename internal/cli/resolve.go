@@ -69,7 +69,7 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 	}
 	for _, s := range m.GetShares() {
 		if s.GetSessionsOnly() {
-			p.line("share     only existing sessions to %s", strings.Join(s.GetRevisions(), ", "))
+			p.line("share     only existing sessions and rescued requests to %s", strings.Join(s.GetRevisions(), ", "))
 		} else if len(m.GetShares()) > 1 && !slices.Contains(m.GetShares()[0].GetRevisions(), view.FailoverRevision) {
 			p.line("share     %d%% to %s", s.GetPercent(), cmp.Or(s.GetSource(), strings.Join(s.GetRevisions(), ", ")))
 		}

@@ -185,7 +185,7 @@ func (a *attempt) handleResponse(resp *http.Response) error {
 		return a.switchProtocols(resp)
 	case resp.StatusCode < http.StatusOK || resp.StatusCode > 999:
 		return fmt.Errorf("%w: status %d", upstream.ErrMalformed, resp.StatusCode)
-	case a.retriesStatus(resp.StatusCode):
+	case a.rescues(resp), a.retriesStatus(resp.StatusCode):
 		return errRetryStatus
 	}
 	return a.forwardResponse(resp)
@@ -202,6 +202,10 @@ func (a *attempt) handleError(err error) (retry bool) {
 	}
 	if x.ctx.Err() == nil {
 		a.recordHandshakeFailure(err)
+	}
+	clientLeft := x.ctx.Err() != nil && !errors.Is(context.Cause(x.ctx), instanceTimeout)
+	if a.call.Delivery() == upstream.Delivered && !a.responded && !clientLeft {
+		a.tellTrialOfDrop()
 	}
 	switch cause := context.Cause(a.ctx); {
 	case errors.Is(cause, errAttemptTimeout):

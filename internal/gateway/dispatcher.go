@@ -192,6 +192,10 @@ func routeOf(v *view.Service) routing.Route {
 				add(revision, "", 0)
 				r.Splits[len(r.Splits)-1].SessionsOnly = true
 			}
+			isOwn := func(s routing.Split) bool { return s.Tag == "" && revisionOf(s) == revision }
+			if i := slices.IndexFunc(r.Splits, isOwn); i >= 0 && share.Baseline != "" {
+				r.Splits[i].Baseline = share.Baseline
+			}
 		}
 	}
 	return r

@@ -32,6 +32,7 @@ type exchange struct {
 	body     requestBody
 	interim  interimWriter
 	failures failureCounts
+	rescue   rescueState
 	result   result
 	crossing *crossing     // nil unless the request may go to another region, or came from one
 	tunnel   *tcpTunnel    // nil for a request
@@ -236,6 +237,7 @@ func (x *exchange) selectQueue() (gq *groupQueue, deleted bool) {
 			svc.queues[chosen].spilled.Add(1)
 		}
 	}
+	i = x.steer(i)
 	x.group = svc.splits[i].Group
 	return svc.queues[i], false
 }
@@ -264,8 +266,18 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 	if t.Session != (dispatch.Session{}) {
 		impatient = time.After(min(maxSessionWait, time.Until(x.deadline)/2))
 	}
+	var rescueExpired <-chan time.Time
+	if t.Diverted && x.rescue.Repeating() {
+		rescueExpired = time.After(maxRescueWait)
+	}
 	for rejectStalled := x.g.rejectStalled; ; {
 		select {
+		case <-rescueExpired:
+			if gq.cancel(t) {
+				x.rescue.SkipBaseline()
+				t.decision = dispatch.Reroute
+				return true
+			}
 		case <-rejectStalled:
 			if rejectStalled = nil; gq.stalled() && gq.cancel(t) {
 				x.failRejected(dispatch.NoInstances)
@@ -341,7 +353,7 @@ func (x *exchange) logAccess(log *slog.Logger, elapsed time.Duration) {
 		slog.Int("status", x.result.status),
 		slog.Int64("bytes", x.result.bytes),
 		slog.Float64("duration_ms", float64(elapsed.Microseconds())/1000),
-		slog.Int("failed_attempts", x.failedAttempts()),
+		slog.Int("failed_attempts", x.failedAttempts()+x.rescue.discarded),
 	)
 	add := func(key, value string) {
 		if value != "" {

@@ -48,6 +48,7 @@ type service struct {
 	aliases    []string
 	bypassed   []string // see bypassedGroups
 	hasSources bool     // the splits include those of weighted sources
+	trial      *trial   // nil unless a revision is unverified
 	// restartWait, which only a Dispatcher sets, is how long a request waits for an instance if there is none.
 	restartWait time.Duration
 }

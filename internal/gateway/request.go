@@ -121,6 +121,10 @@ func (a *attempt) buildRequest(out *http.Request) {
 		out.Header = maps.Clone(out.Header)
 		out.Header.Set(rules.SessionHeader, s.Value)
 	}
+	if x.rescue.Repeating() {
+		out.Header = maps.Clone(out.Header)
+		out.Header.Set(attemptHeader, "rescue")
+	}
 	out.Header = x.trace.startAttempt(a, out.Header)
 }
 

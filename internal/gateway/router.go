@@ -225,7 +225,7 @@ func (rt *requestRouter) applyRouteLocked(t *appliedTable, r routing.Route) *ser
 	bypassed := bypassedGroups(r, v)
 	effective := effectiveRoute(r.WithoutShares(bypassed), v)
 	s, rules := newService(r, effective.Splits, v), dispatch.RulesByGroup(t.Version, effective)
-	s.bypassed = bypassed
+	s.bypassed, s.trial = bypassed, newTrial(s, rt.index.liveService(r.Service))
 	for _, split := range s.splits {
 		s.queues = append(s.queues, rt.ensureQueueLocked(dispatch.Key{Service: r.Service, Group: split.Group}))
 	}

@@ -311,7 +311,7 @@ func (a *attempt) retriesStatus(status int) bool {
 	return true
 }
 
-var errRetryStatus = errors.New("the rule retries the response's status")
+var errRetryStatus = errors.New("the response is discarded, and the request sent again")
 
 // backOff waits before a retry, if the rule asks for that. A canceled request fails in its next attempt.
 func (x *exchange) backOff() {

@@ -168,6 +168,9 @@ func (a *attempt) relays() bool { return a.backend == nil || a.toActivator() }
 // renewSession gives the client a token in h, unless its own leads to the instance that has responded.
 func (a *attempt) renewSession(h, received http.Header) {
 	x := a.exchange
+	if x.entry.Diverted && x.rescue.discarded > 0 { // one rescued request does not move its session
+		return
+	}
 	s := x.session
 	if s == nil {
 		if a.relays() || x.fromGateway || !a.backend.queue.attributes().SessionAffinity {

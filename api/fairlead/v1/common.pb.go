@@ -458,8 +458,11 @@ type Split struct {
 	Hold bool `protobuf:"varint,6,opt,name=hold,proto3" json:"hold,omitempty"`
 	// The UID of each revision in allowed, in the same order. Empty matches any UID.
 	RevisionUids []string `protobuf:"bytes,7,rep,name=revision_uids,json=revisionUids,proto3" json:"revision_uids,omitempty"`
-	// The split has no percentage or tag, and serves only the sessions that its instances already have.
-	SessionsOnly  bool `protobuf:"varint,8,opt,name=sessions_only,json=sessionsOnly,proto3" json:"sessions_only,omitempty"`
+	// The split has no percentage or tag. It serves only the sessions that its instances already have, and the requests
+	// that it gets as another split's baseline.
+	SessionsOnly bool `protobuf:"varint,8,opt,name=sessions_only,json=sessionsOnly,proto3" json:"sessions_only,omitempty"`
+	// Set while the revision is unverified. It names the revision that answers the requests which this one fails.
+	Baseline      string `protobuf:"bytes,9,opt,name=baseline,proto3" json:"baseline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -548,6 +551,13 @@ func (x *Split) GetSessionsOnly() bool {
 		return x.SessionsOnly
 	}
 	return false
+}
+
+func (x *Split) GetBaseline() string {
+	if x != nil {
+		return x.Baseline
+	}
+	return ""
 }
 
 // Limits holds a route's queue limit and timeouts. Unset fields use the defaults.
@@ -654,7 +664,7 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\tSlotRange\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\x05R\x05start\x12\x10\n" +
-	"\x03end\x18\x03 \x01(\x05R\x03end\"\xdd\x01\n" +
+	"\x03end\x18\x03 \x01(\x05R\x03end\"\xf9\x01\n" +
 	"\x05Split\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x14\n" +
@@ -663,7 +673,8 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x03tag\x18\x05 \x01(\tR\x03tag\x12\x12\n" +
 	"\x04hold\x18\x06 \x01(\bR\x04hold\x12#\n" +
 	"\rrevision_uids\x18\a \x03(\tR\frevisionUids\x12#\n" +
-	"\rsessions_only\x18\b \x01(\bR\fsessionsOnly\"\xb4\x01\n" +
+	"\rsessions_only\x18\b \x01(\bR\fsessionsOnly\x12\x1a\n" +
+	"\bbaseline\x18\t \x01(\tR\bbaseline\"\xb4\x01\n" +
 	"\x06Limits\x12\x1f\n" +
 	"\vmax_waiting\x18\x01 \x01(\x05R\n" +
 	"maxWaiting\x128\n" +

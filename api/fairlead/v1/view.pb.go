@@ -858,6 +858,8 @@ type Heartbeat struct {
 	RegionTraffic []*RegionTraffic `protobuf:"bytes,150,rep,name=region_traffic,json=regionTraffic,proto3" json:"region_traffic,omitempty"`
 	// Set only by gateways, for the services whose routes have a TCP port.
 	TcpPorts []*TCPPortState `protobuf:"bytes,13,rep,name=tcp_ports,json=tcpPorts,proto3" json:"tcp_ports,omitempty"`
+	// Set only by gateways.
+	Convictions []*Conviction `protobuf:"bytes,170,rep,name=convictions,proto3" json:"convictions,omitempty"`
 	// Set by a gateway that is about to close its listeners, so that clients are sent to the others.
 	Stopping      bool `protobuf:"varint,14,opt,name=stopping,proto3" json:"stopping,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -960,6 +962,13 @@ func (x *Heartbeat) GetRegionTraffic() []*RegionTraffic {
 func (x *Heartbeat) GetTcpPorts() []*TCPPortState {
 	if x != nil {
 		return x.TcpPorts
+	}
+	return nil
+}
+
+func (x *Heartbeat) GetConvictions() []*Conviction {
+	if x != nil {
+		return x.Convictions
 	}
 	return nil
 }
@@ -1245,6 +1254,119 @@ func (x *HostCertificate) GetError() string {
 	return ""
 }
 
+// Conviction is a gateway's finding that a revision fails requests which its baseline serves.
+type Conviction struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Baseline string                 `protobuf:"bytes,3,opt,name=baseline,proto3" json:"baseline,omitempty"`
+	// A method, and a path without identifiers.
+	Request string `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`
+	// How the revision last failed that request, and how the baseline answered it.
+	Status         string `protobuf:"bytes,5,opt,name=status,proto3" json:"status,omitempty"`
+	BaselineStatus string `protobuf:"bytes,6,opt,name=baseline_status,json=baselineStatus,proto3" json:"baseline_status,omitempty"`
+	// The comparisons in which the baseline did better, and all of them.
+	Adverse     uint32 `protobuf:"varint,7,opt,name=adverse,proto3" json:"adverse,omitempty"`
+	Comparisons uint32 `protobuf:"varint,8,opt,name=comparisons,proto3" json:"comparisons,omitempty"`
+	// The requests that the revision failed, and the baseline answered.
+	Rescued       uint64 `protobuf:"varint,9,opt,name=rescued,proto3" json:"rescued,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Conviction) Reset() {
+	*x = Conviction{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Conviction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Conviction) ProtoMessage() {}
+
+func (x *Conviction) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Conviction.ProtoReflect.Descriptor instead.
+func (*Conviction) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Conviction) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Conviction) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *Conviction) GetBaseline() string {
+	if x != nil {
+		return x.Baseline
+	}
+	return ""
+}
+
+func (x *Conviction) GetRequest() string {
+	if x != nil {
+		return x.Request
+	}
+	return ""
+}
+
+func (x *Conviction) GetStatus() string {
+	if x != nil {
+		return x.Status
+	}
+	return ""
+}
+
+func (x *Conviction) GetBaselineStatus() string {
+	if x != nil {
+		return x.BaselineStatus
+	}
+	return ""
+}
+
+func (x *Conviction) GetAdverse() uint32 {
+	if x != nil {
+		return x.Adverse
+	}
+	return 0
+}
+
+func (x *Conviction) GetComparisons() uint32 {
+	if x != nil {
+		return x.Comparisons
+	}
+	return 0
+}
+
+func (x *Conviction) GetRescued() uint64 {
+	if x != nil {
+		return x.Rescued
+	}
+	return 0
+}
+
 // Saturation reports the limits that a service has reached at one gateway.
 type Saturation struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1259,7 +1381,7 @@ type Saturation struct {
 
 func (x *Saturation) Reset() {
 	*x = Saturation{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1271,7 +1393,7 @@ func (x *Saturation) String() string {
 func (*Saturation) ProtoMessage() {}
 
 func (x *Saturation) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[13]
+	mi := &file_fairlead_v1_view_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1284,7 +1406,7 @@ func (x *Saturation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saturation.ProtoReflect.Descriptor instead.
 func (*Saturation) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Saturation) GetService() string {
@@ -1322,7 +1444,7 @@ type HandshakeFailure struct {
 
 func (x *HandshakeFailure) Reset() {
 	*x = HandshakeFailure{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1334,7 +1456,7 @@ func (x *HandshakeFailure) String() string {
 func (*HandshakeFailure) ProtoMessage() {}
 
 func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[14]
+	mi := &file_fairlead_v1_view_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1347,7 +1469,7 @@ func (x *HandshakeFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandshakeFailure.ProtoReflect.Descriptor instead.
 func (*HandshakeFailure) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *HandshakeFailure) GetService() string {
@@ -1388,7 +1510,7 @@ type WaitingRequests struct {
 
 func (x *WaitingRequests) Reset() {
 	*x = WaitingRequests{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1400,7 +1522,7 @@ func (x *WaitingRequests) String() string {
 func (*WaitingRequests) ProtoMessage() {}
 
 func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[15]
+	mi := &file_fairlead_v1_view_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1413,7 +1535,7 @@ func (x *WaitingRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingRequests.ProtoReflect.Descriptor instead.
 func (*WaitingRequests) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WaitingRequests) GetService() string {
@@ -1439,7 +1561,7 @@ type RouteGoodbye struct {
 
 func (x *RouteGoodbye) Reset() {
 	*x = RouteGoodbye{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1451,7 +1573,7 @@ func (x *RouteGoodbye) String() string {
 func (*RouteGoodbye) ProtoMessage() {}
 
 func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[16]
+	mi := &file_fairlead_v1_view_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1464,7 +1586,7 @@ func (x *RouteGoodbye) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteGoodbye.ProtoReflect.Descriptor instead.
 func (*RouteGoodbye) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
 }
 
 type WatchRoutesResponse struct {
@@ -1484,7 +1606,7 @@ type WatchRoutesResponse struct {
 
 func (x *WatchRoutesResponse) Reset() {
 	*x = WatchRoutesResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1496,7 +1618,7 @@ func (x *WatchRoutesResponse) String() string {
 func (*WatchRoutesResponse) ProtoMessage() {}
 
 func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[17]
+	mi := &file_fairlead_v1_view_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1509,7 +1631,7 @@ func (x *WatchRoutesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesResponse.ProtoReflect.Descriptor instead.
 func (*WatchRoutesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *WatchRoutesResponse) GetMessage() isWatchRoutesResponse_Message {
@@ -1624,7 +1746,7 @@ type RouteWelcome struct {
 
 func (x *RouteWelcome) Reset() {
 	*x = RouteWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1758,7 @@ func (x *RouteWelcome) String() string {
 func (*RouteWelcome) ProtoMessage() {}
 
 func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[18]
+	mi := &file_fairlead_v1_view_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1771,7 @@ func (x *RouteWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteWelcome.ProtoReflect.Descriptor instead.
 func (*RouteWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RouteWelcome) GetEpoch() *Epoch {
@@ -1675,7 +1797,7 @@ type StreamRejection struct {
 
 func (x *StreamRejection) Reset() {
 	*x = StreamRejection{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1687,7 +1809,7 @@ func (x *StreamRejection) String() string {
 func (*StreamRejection) ProtoMessage() {}
 
 func (x *StreamRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[19]
+	mi := &file_fairlead_v1_view_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1700,7 +1822,7 @@ func (x *StreamRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamRejection.ProtoReflect.Descriptor instead.
 func (*StreamRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StreamRejection) GetReason() string {
@@ -1747,7 +1869,7 @@ type RouteDelta struct {
 
 func (x *RouteDelta) Reset() {
 	*x = RouteDelta{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1759,7 +1881,7 @@ func (x *RouteDelta) String() string {
 func (*RouteDelta) ProtoMessage() {}
 
 func (x *RouteDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[20]
+	mi := &file_fairlead_v1_view_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1772,7 +1894,7 @@ func (x *RouteDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteDelta.ProtoReflect.Descriptor instead.
 func (*RouteDelta) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RouteDelta) GetBase() *Version {
@@ -1838,7 +1960,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1850,7 +1972,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[21]
+	mi := &file_fairlead_v1_view_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1863,7 +1985,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SubscribeRequest) GetMessage() isSubscribeRequest_Message {
@@ -2006,7 +2128,7 @@ type RelayState struct {
 
 func (x *RelayState) Reset() {
 	*x = RelayState{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +2140,7 @@ func (x *RelayState) String() string {
 func (*RelayState) ProtoMessage() {}
 
 func (x *RelayState) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[22]
+	mi := &file_fairlead_v1_view_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +2153,7 @@ func (x *RelayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayState.ProtoReflect.Descriptor instead.
 func (*RelayState) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RelayState) GetAddress() string {
@@ -2076,7 +2198,7 @@ type SubscribeHello struct {
 
 func (x *SubscribeHello) Reset() {
 	*x = SubscribeHello{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2088,7 +2210,7 @@ func (x *SubscribeHello) String() string {
 func (*SubscribeHello) ProtoMessage() {}
 
 func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[23]
+	mi := &file_fairlead_v1_view_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2101,7 +2223,7 @@ func (x *SubscribeHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeHello.ProtoReflect.Descriptor instead.
 func (*SubscribeHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SubscribeHello) GetName() string {
@@ -2161,7 +2283,7 @@ type OutageReport struct {
 
 func (x *OutageReport) Reset() {
 	*x = OutageReport{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2173,7 +2295,7 @@ func (x *OutageReport) String() string {
 func (*OutageReport) ProtoMessage() {}
 
 func (x *OutageReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[24]
+	mi := &file_fairlead_v1_view_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2186,7 +2308,7 @@ func (x *OutageReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutageReport.ProtoReflect.Descriptor instead.
 func (*OutageReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *OutageReport) GetDurationMs() uint64 {
@@ -2229,7 +2351,7 @@ type SubscriptionEdit struct {
 
 func (x *SubscriptionEdit) Reset() {
 	*x = SubscriptionEdit{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2241,7 +2363,7 @@ func (x *SubscriptionEdit) String() string {
 func (*SubscriptionEdit) ProtoMessage() {}
 
 func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[25]
+	mi := &file_fairlead_v1_view_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2254,7 +2376,7 @@ func (x *SubscriptionEdit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionEdit.ProtoReflect.Descriptor instead.
 func (*SubscriptionEdit) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SubscriptionEdit) GetAdd() []*Subscription {
@@ -2282,7 +2404,7 @@ type Subscription struct {
 
 func (x *Subscription) Reset() {
 	*x = Subscription{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2294,7 +2416,7 @@ func (x *Subscription) String() string {
 func (*Subscription) ProtoMessage() {}
 
 func (x *Subscription) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[26]
+	mi := &file_fairlead_v1_view_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2307,7 +2429,7 @@ func (x *Subscription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subscription.ProtoReflect.Descriptor instead.
 func (*Subscription) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Subscription) GetService() string {
@@ -2340,7 +2462,7 @@ type ViewsApplied struct {
 
 func (x *ViewsApplied) Reset() {
 	*x = ViewsApplied{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2352,7 +2474,7 @@ func (x *ViewsApplied) String() string {
 func (*ViewsApplied) ProtoMessage() {}
 
 func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[27]
+	mi := &file_fairlead_v1_view_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2365,7 +2487,7 @@ func (x *ViewsApplied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewsApplied.ProtoReflect.Descriptor instead.
 func (*ViewsApplied) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ViewsApplied) GetViews() []*AppliedView {
@@ -2403,7 +2525,7 @@ type ServiceUse struct {
 
 func (x *ServiceUse) Reset() {
 	*x = ServiceUse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2415,7 +2537,7 @@ func (x *ServiceUse) String() string {
 func (*ServiceUse) ProtoMessage() {}
 
 func (x *ServiceUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[28]
+	mi := &file_fairlead_v1_view_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2428,7 +2550,7 @@ func (x *ServiceUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceUse.ProtoReflect.Descriptor instead.
 func (*ServiceUse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ServiceUse) GetService() string {
@@ -2479,7 +2601,7 @@ type DownstreamClient struct {
 
 func (x *DownstreamClient) Reset() {
 	*x = DownstreamClient{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2491,7 +2613,7 @@ func (x *DownstreamClient) String() string {
 func (*DownstreamClient) ProtoMessage() {}
 
 func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[29]
+	mi := &file_fairlead_v1_view_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2504,7 +2626,7 @@ func (x *DownstreamClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DownstreamClient.ProtoReflect.Descriptor instead.
 func (*DownstreamClient) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DownstreamClient) GetId() uint64 {
@@ -2579,7 +2701,7 @@ type AppliedView struct {
 
 func (x *AppliedView) Reset() {
 	*x = AppliedView{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2591,7 +2713,7 @@ func (x *AppliedView) String() string {
 func (*AppliedView) ProtoMessage() {}
 
 func (x *AppliedView) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[30]
+	mi := &file_fairlead_v1_view_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2604,7 +2726,7 @@ func (x *AppliedView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppliedView.ProtoReflect.Descriptor instead.
 func (*AppliedView) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AppliedView) GetService() string {
@@ -2664,7 +2786,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2676,7 +2798,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[31]
+	mi := &file_fairlead_v1_view_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2689,7 +2811,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SubscribeResponse) GetMessage() isSubscribeResponse_Message {
@@ -2841,7 +2963,7 @@ type ViewChanges struct {
 
 func (x *ViewChanges) Reset() {
 	*x = ViewChanges{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2853,7 +2975,7 @@ func (x *ViewChanges) String() string {
 func (*ViewChanges) ProtoMessage() {}
 
 func (x *ViewChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[32]
+	mi := &file_fairlead_v1_view_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2866,7 +2988,7 @@ func (x *ViewChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChanges.ProtoReflect.Descriptor instead.
 func (*ViewChanges) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ViewChanges) GetChanges() []*ViewChange {
@@ -2895,7 +3017,7 @@ type AdmissionParams struct {
 
 func (x *AdmissionParams) Reset() {
 	*x = AdmissionParams{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2907,7 +3029,7 @@ func (x *AdmissionParams) String() string {
 func (*AdmissionParams) ProtoMessage() {}
 
 func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[33]
+	mi := &file_fairlead_v1_view_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2920,7 +3042,7 @@ func (x *AdmissionParams) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmissionParams.ProtoReflect.Descriptor instead.
 func (*AdmissionParams) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *AdmissionParams) GetRelays() []string {
@@ -2976,7 +3098,7 @@ type SubscribeWelcome struct {
 
 func (x *SubscribeWelcome) Reset() {
 	*x = SubscribeWelcome{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2988,7 +3110,7 @@ func (x *SubscribeWelcome) String() string {
 func (*SubscribeWelcome) ProtoMessage() {}
 
 func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[34]
+	mi := &file_fairlead_v1_view_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3001,7 +3123,7 @@ func (x *SubscribeWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeWelcome.ProtoReflect.Descriptor instead.
 func (*SubscribeWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SubscribeWelcome) GetEpoch() *Epoch {
@@ -3048,7 +3170,7 @@ type SubscriptionsRejected struct {
 
 func (x *SubscriptionsRejected) Reset() {
 	*x = SubscriptionsRejected{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3060,7 +3182,7 @@ func (x *SubscriptionsRejected) String() string {
 func (*SubscriptionsRejected) ProtoMessage() {}
 
 func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[35]
+	mi := &file_fairlead_v1_view_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3073,7 +3195,7 @@ func (x *SubscriptionsRejected) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriptionsRejected.ProtoReflect.Descriptor instead.
 func (*SubscriptionsRejected) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SubscriptionsRejected) GetServices() []*ServiceRejection {
@@ -3118,7 +3240,7 @@ type ViewChange struct {
 
 func (x *ViewChange) Reset() {
 	*x = ViewChange{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3130,7 +3252,7 @@ func (x *ViewChange) String() string {
 func (*ViewChange) ProtoMessage() {}
 
 func (x *ViewChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[36]
+	mi := &file_fairlead_v1_view_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3143,7 +3265,7 @@ func (x *ViewChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewChange.ProtoReflect.Descriptor instead.
 func (*ViewChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ViewChange) GetService() string {
@@ -3328,7 +3450,7 @@ type ViewAttributes struct {
 
 func (x *ViewAttributes) Reset() {
 	*x = ViewAttributes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3340,7 +3462,7 @@ func (x *ViewAttributes) String() string {
 func (*ViewAttributes) ProtoMessage() {}
 
 func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[37]
+	mi := &file_fairlead_v1_view_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3353,7 +3475,7 @@ func (x *ViewAttributes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewAttributes.ProtoReflect.Descriptor instead.
 func (*ViewAttributes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ViewAttributes) GetProtocol() string {
@@ -3607,7 +3729,7 @@ type ViewPort struct {
 
 func (x *ViewPort) Reset() {
 	*x = ViewPort{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3619,7 +3741,7 @@ func (x *ViewPort) String() string {
 func (*ViewPort) ProtoMessage() {}
 
 func (x *ViewPort) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[38]
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3632,7 +3754,7 @@ func (x *ViewPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewPort.ProtoReflect.Descriptor instead.
 func (*ViewPort) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ViewPort) GetName() string {
@@ -3667,7 +3789,7 @@ type RevisionProtocol struct {
 
 func (x *RevisionProtocol) Reset() {
 	*x = RevisionProtocol{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3679,7 +3801,7 @@ func (x *RevisionProtocol) String() string {
 func (*RevisionProtocol) ProtoMessage() {}
 
 func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3692,7 +3814,7 @@ func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionProtocol.ProtoReflect.Descriptor instead.
 func (*RevisionProtocol) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RevisionProtocol) GetRevision() string {
@@ -3728,7 +3850,7 @@ type DirectoryEntry struct {
 
 func (x *DirectoryEntry) Reset() {
 	*x = DirectoryEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3740,7 +3862,7 @@ func (x *DirectoryEntry) String() string {
 func (*DirectoryEntry) ProtoMessage() {}
 
 func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3753,7 +3875,7 @@ func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DirectoryEntry.ProtoReflect.Descriptor instead.
 func (*DirectoryEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DirectoryEntry) GetName() string {
@@ -3812,7 +3934,7 @@ type ViewFailureCodes struct {
 
 func (x *ViewFailureCodes) Reset() {
 	*x = ViewFailureCodes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3824,7 +3946,7 @@ func (x *ViewFailureCodes) String() string {
 func (*ViewFailureCodes) ProtoMessage() {}
 
 func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3837,7 +3959,7 @@ func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailureCodes.ProtoReflect.Descriptor instead.
 func (*ViewFailureCodes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ViewFailureCodes) GetHttp() []uint32 {
@@ -3869,7 +3991,7 @@ type ViewSlowThreshold struct {
 
 func (x *ViewSlowThreshold) Reset() {
 	*x = ViewSlowThreshold{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3881,7 +4003,7 @@ func (x *ViewSlowThreshold) String() string {
 func (*ViewSlowThreshold) ProtoMessage() {}
 
 func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3894,7 +4016,7 @@ func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewSlowThreshold.ProtoReflect.Descriptor instead.
 func (*ViewSlowThreshold) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ViewSlowThreshold) GetDisabled() bool {
@@ -3933,7 +4055,7 @@ type ViewFailover struct {
 
 func (x *ViewFailover) Reset() {
 	*x = ViewFailover{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3945,7 +4067,7 @@ func (x *ViewFailover) String() string {
 func (*ViewFailover) ProtoMessage() {}
 
 func (x *ViewFailover) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3958,7 +4080,7 @@ func (x *ViewFailover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailover.ProtoReflect.Descriptor instead.
 func (*ViewFailover) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ViewFailover) GetRegions() []*RegionStatus {
@@ -3998,7 +4120,7 @@ type RegionStatus struct {
 
 func (x *RegionStatus) Reset() {
 	*x = RegionStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4010,7 +4132,7 @@ func (x *RegionStatus) String() string {
 func (*RegionStatus) ProtoMessage() {}
 
 func (x *RegionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4023,7 +4145,7 @@ func (x *RegionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionStatus.ProtoReflect.Descriptor instead.
 func (*RegionStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RegionStatus) GetName() string {
@@ -4066,7 +4188,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4078,7 +4200,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4091,7 +4213,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -4119,7 +4241,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4131,7 +4253,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4144,7 +4266,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RouteTag) GetName() string {
@@ -4169,14 +4291,16 @@ type RouteShare struct {
 	// The name of the weighted source that has the share. It is empty for deployed revisions.
 	Source string `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
 	// The share is 0%, and its revisions serve only the sessions that their instances already have.
-	SessionsOnly  bool `protobuf:"varint,4,opt,name=sessions_only,json=sessionsOnly,proto3" json:"sessions_only,omitempty"`
+	SessionsOnly bool `protobuf:"varint,4,opt,name=sessions_only,json=sessionsOnly,proto3" json:"sessions_only,omitempty"`
+	// See Split.baseline.
+	Baseline      string `protobuf:"bytes,5,opt,name=baseline,proto3" json:"baseline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4188,7 +4312,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4201,7 +4325,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -4232,6 +4356,13 @@ func (x *RouteShare) GetSessionsOnly() bool {
 	return false
 }
 
+func (x *RouteShare) GetBaseline() string {
+	if x != nil {
+		return x.Baseline
+	}
+	return ""
+}
+
 // RelayTally reports the versions that a relay's subscribers have acknowledged. It omits unchanged
 // services and is sent at most every 200ms.
 type RelayTally struct {
@@ -4246,7 +4377,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4258,7 +4389,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4271,7 +4402,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -4315,7 +4446,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[49]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4327,7 +4458,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[49]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4340,7 +4471,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -4418,7 +4549,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[50]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4430,7 +4561,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[50]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4443,7 +4574,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -4481,7 +4612,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[51]
+	mi := &file_fairlead_v1_view_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4493,7 +4624,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[51]
+	mi := &file_fairlead_v1_view_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4506,7 +4637,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -4545,7 +4676,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[52]
+	mi := &file_fairlead_v1_view_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4557,7 +4688,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[52]
+	mi := &file_fairlead_v1_view_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4570,7 +4701,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -4626,7 +4757,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[53]
+	mi := &file_fairlead_v1_view_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4638,7 +4769,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[53]
+	mi := &file_fairlead_v1_view_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4651,7 +4782,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -4773,7 +4904,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[54]
+	mi := &file_fairlead_v1_view_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4785,7 +4916,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[54]
+	mi := &file_fairlead_v1_view_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4798,7 +4929,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Endpoint) GetId() string {
@@ -4922,7 +5053,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[55]
+	mi := &file_fairlead_v1_view_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4934,7 +5065,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[55]
+	mi := &file_fairlead_v1_view_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4947,7 +5078,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -5041,7 +5172,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x05retry\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05retry\x12\x1a\n" +
 	"\borphaned\x18\x04 \x01(\bR\borphaned\x12\x18\n" +
 	"\adenials\x18\x05 \x01(\tR\adenials\x12\x1c\n" +
-	"\tconcealed\x18x \x01(\bR\tconcealed\"\x86\x04\n" +
+	"\tconcealed\x18x \x01(\bR\tconcealed\"\xc2\x04\n" +
 	"\tHeartbeat\x12\x14\n" +
 	"\x05hosts\x18\x01 \x03(\tR\x05hosts\x126\n" +
 	"\awaiting\x18\x02 \x03(\v2\x1c.fairlead.v1.WaitingRequestsR\awaiting\x12\x17\n" +
@@ -5053,7 +5184,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\tsaturated\x18\f \x03(\v2\x17.fairlead.v1.SaturationR\tsaturated\x12M\n" +
 	"\x12handshake_failures\x18\x82\x01 \x03(\v2\x1d.fairlead.v1.HandshakeFailureR\x11handshakeFailures\x12B\n" +
 	"\x0eregion_traffic\x18\x96\x01 \x03(\v2\x1a.fairlead.v1.RegionTrafficR\rregionTraffic\x126\n" +
-	"\ttcp_ports\x18\r \x03(\v2\x19.fairlead.v1.TCPPortStateR\btcpPorts\x12\x1a\n" +
+	"\ttcp_ports\x18\r \x03(\v2\x19.fairlead.v1.TCPPortStateR\btcpPorts\x12:\n" +
+	"\vconvictions\x18\xaa\x01 \x03(\v2\x17.fairlead.v1.ConvictionR\vconvictions\x12\x1a\n" +
 	"\bstopping\x18\x0e \x01(\bR\bstopping\"h\n" +
 	"\fTCPPortState\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12(\n" +
@@ -5073,7 +5205,18 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x12\n" +
 	"\x04acme\x18\x03 \x01(\bR\x04acme\x127\n" +
 	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"^\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\x8f\x02\n" +
+	"\n" +
+	"Conviction\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\tR\brevision\x12\x1a\n" +
+	"\bbaseline\x18\x03 \x01(\tR\bbaseline\x12\x18\n" +
+	"\arequest\x18\x04 \x01(\tR\arequest\x12\x16\n" +
+	"\x06status\x18\x05 \x01(\tR\x06status\x12'\n" +
+	"\x0fbaseline_status\x18\x06 \x01(\tR\x0ebaselineStatus\x12\x18\n" +
+	"\aadverse\x18\a \x01(\rR\aadverse\x12 \n" +
+	"\vcomparisons\x18\b \x01(\rR\vcomparisons\x12\x18\n" +
+	"\arescued\x18\t \x01(\x04R\arescued\"^\n" +
 	"\n" +
 	"Saturation\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
@@ -5310,13 +5453,14 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\x06reason\"<\n" +
 	"\bRouteTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\trevisions\x18\x02 \x03(\tR\trevisions\"\x81\x01\n" +
+	"\trevisions\x18\x02 \x03(\tR\trevisions\"\x9d\x01\n" +
 	"\n" +
 	"RouteShare\x12\x18\n" +
 	"\apercent\x18\x01 \x01(\rR\apercent\x12\x1c\n" +
 	"\trevisions\x18\x02 \x03(\tR\trevisions\x12\x16\n" +
 	"\x06source\x18\x03 \x01(\tR\x06source\x12#\n" +
-	"\rsessions_only\x18\x04 \x01(\bR\fsessionsOnly\"\x85\x01\n" +
+	"\rsessions_only\x18\x04 \x01(\bR\fsessionsOnly\x12\x1a\n" +
+	"\bbaseline\x18\x05 \x01(\tR\bbaseline\"\x85\x01\n" +
 	"\n" +
 	"RelayTally\x129\n" +
 	"\bservices\x18\x01 \x03(\v2\x1d.fairlead.v1.SubscriberCountsR\bservices\x12<\n" +
@@ -5417,7 +5561,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -5434,158 +5578,160 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*RegionTraffic)(nil),         // 12: fairlead.v1.RegionTraffic
 	(*HTTPSReport)(nil),           // 13: fairlead.v1.HTTPSReport
 	(*HostCertificate)(nil),       // 14: fairlead.v1.HostCertificate
-	(*Saturation)(nil),            // 15: fairlead.v1.Saturation
-	(*HandshakeFailure)(nil),      // 16: fairlead.v1.HandshakeFailure
-	(*WaitingRequests)(nil),       // 17: fairlead.v1.WaitingRequests
-	(*RouteGoodbye)(nil),          // 18: fairlead.v1.RouteGoodbye
-	(*WatchRoutesResponse)(nil),   // 19: fairlead.v1.WatchRoutesResponse
-	(*RouteWelcome)(nil),          // 20: fairlead.v1.RouteWelcome
-	(*StreamRejection)(nil),       // 21: fairlead.v1.StreamRejection
-	(*RouteDelta)(nil),            // 22: fairlead.v1.RouteDelta
-	(*SubscribeRequest)(nil),      // 23: fairlead.v1.SubscribeRequest
-	(*RelayState)(nil),            // 24: fairlead.v1.RelayState
-	(*SubscribeHello)(nil),        // 25: fairlead.v1.SubscribeHello
-	(*OutageReport)(nil),          // 26: fairlead.v1.OutageReport
-	(*SubscriptionEdit)(nil),      // 27: fairlead.v1.SubscriptionEdit
-	(*Subscription)(nil),          // 28: fairlead.v1.Subscription
-	(*ViewsApplied)(nil),          // 29: fairlead.v1.ViewsApplied
-	(*ServiceUse)(nil),            // 30: fairlead.v1.ServiceUse
-	(*DownstreamClient)(nil),      // 31: fairlead.v1.DownstreamClient
-	(*AppliedView)(nil),           // 32: fairlead.v1.AppliedView
-	(*SubscribeResponse)(nil),     // 33: fairlead.v1.SubscribeResponse
-	(*ViewChanges)(nil),           // 34: fairlead.v1.ViewChanges
-	(*AdmissionParams)(nil),       // 35: fairlead.v1.AdmissionParams
-	(*SubscribeWelcome)(nil),      // 36: fairlead.v1.SubscribeWelcome
-	(*SubscriptionsRejected)(nil), // 37: fairlead.v1.SubscriptionsRejected
-	(*ViewChange)(nil),            // 38: fairlead.v1.ViewChange
-	(*ViewAttributes)(nil),        // 39: fairlead.v1.ViewAttributes
-	(*ViewPort)(nil),              // 40: fairlead.v1.ViewPort
-	(*RevisionProtocol)(nil),      // 41: fairlead.v1.RevisionProtocol
-	(*DirectoryEntry)(nil),        // 42: fairlead.v1.DirectoryEntry
-	(*ViewFailureCodes)(nil),      // 43: fairlead.v1.ViewFailureCodes
-	(*ViewSlowThreshold)(nil),     // 44: fairlead.v1.ViewSlowThreshold
-	(*ViewFailover)(nil),          // 45: fairlead.v1.ViewFailover
-	(*RegionStatus)(nil),          // 46: fairlead.v1.RegionStatus
-	(*EndpointRemoval)(nil),       // 47: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 48: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 49: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 50: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 51: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 52: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 53: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 54: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 55: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 56: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 57: fairlead.v1.ZoneStatus
-	nil,                           // 58: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Route)(nil),                 // 59: fairlead.v1.Route
-	(*Epoch)(nil),                 // 60: fairlead.v1.Epoch
-	(*Version)(nil),               // 61: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 62: google.protobuf.Duration
-	(*TCPPort)(nil),               // 63: fairlead.v1.TCPPort
-	(*timestamppb.Timestamp)(nil), // 64: google.protobuf.Timestamp
+	(*Conviction)(nil),            // 15: fairlead.v1.Conviction
+	(*Saturation)(nil),            // 16: fairlead.v1.Saturation
+	(*HandshakeFailure)(nil),      // 17: fairlead.v1.HandshakeFailure
+	(*WaitingRequests)(nil),       // 18: fairlead.v1.WaitingRequests
+	(*RouteGoodbye)(nil),          // 19: fairlead.v1.RouteGoodbye
+	(*WatchRoutesResponse)(nil),   // 20: fairlead.v1.WatchRoutesResponse
+	(*RouteWelcome)(nil),          // 21: fairlead.v1.RouteWelcome
+	(*StreamRejection)(nil),       // 22: fairlead.v1.StreamRejection
+	(*RouteDelta)(nil),            // 23: fairlead.v1.RouteDelta
+	(*SubscribeRequest)(nil),      // 24: fairlead.v1.SubscribeRequest
+	(*RelayState)(nil),            // 25: fairlead.v1.RelayState
+	(*SubscribeHello)(nil),        // 26: fairlead.v1.SubscribeHello
+	(*OutageReport)(nil),          // 27: fairlead.v1.OutageReport
+	(*SubscriptionEdit)(nil),      // 28: fairlead.v1.SubscriptionEdit
+	(*Subscription)(nil),          // 29: fairlead.v1.Subscription
+	(*ViewsApplied)(nil),          // 30: fairlead.v1.ViewsApplied
+	(*ServiceUse)(nil),            // 31: fairlead.v1.ServiceUse
+	(*DownstreamClient)(nil),      // 32: fairlead.v1.DownstreamClient
+	(*AppliedView)(nil),           // 33: fairlead.v1.AppliedView
+	(*SubscribeResponse)(nil),     // 34: fairlead.v1.SubscribeResponse
+	(*ViewChanges)(nil),           // 35: fairlead.v1.ViewChanges
+	(*AdmissionParams)(nil),       // 36: fairlead.v1.AdmissionParams
+	(*SubscribeWelcome)(nil),      // 37: fairlead.v1.SubscribeWelcome
+	(*SubscriptionsRejected)(nil), // 38: fairlead.v1.SubscriptionsRejected
+	(*ViewChange)(nil),            // 39: fairlead.v1.ViewChange
+	(*ViewAttributes)(nil),        // 40: fairlead.v1.ViewAttributes
+	(*ViewPort)(nil),              // 41: fairlead.v1.ViewPort
+	(*RevisionProtocol)(nil),      // 42: fairlead.v1.RevisionProtocol
+	(*DirectoryEntry)(nil),        // 43: fairlead.v1.DirectoryEntry
+	(*ViewFailureCodes)(nil),      // 44: fairlead.v1.ViewFailureCodes
+	(*ViewSlowThreshold)(nil),     // 45: fairlead.v1.ViewSlowThreshold
+	(*ViewFailover)(nil),          // 46: fairlead.v1.ViewFailover
+	(*RegionStatus)(nil),          // 47: fairlead.v1.RegionStatus
+	(*EndpointRemoval)(nil),       // 48: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 49: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 50: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 51: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 52: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 53: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 54: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 55: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 56: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 57: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 58: fairlead.v1.ZoneStatus
+	nil,                           // 59: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Route)(nil),                 // 60: fairlead.v1.Route
+	(*Epoch)(nil),                 // 61: fairlead.v1.Epoch
+	(*Version)(nil),               // 62: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 63: google.protobuf.Duration
+	(*TCPPort)(nil),               // 64: fairlead.v1.TCPPort
+	(*timestamppb.Timestamp)(nil), // 65: google.protobuf.Timestamp
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	5,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
 	7,  // 1: fairlead.v1.WatchRoutesRequest.ack:type_name -> fairlead.v1.RouteAck
 	10, // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	18, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
+	19, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.WatchRoutesRequest.served:type_name -> fairlead.v1.ServedRoutes
-	59, // 5: fairlead.v1.ServedRoutes.routes:type_name -> fairlead.v1.Route
+	60, // 5: fairlead.v1.ServedRoutes.routes:type_name -> fairlead.v1.Route
 	6,  // 6: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	6,  // 7: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	60, // 8: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	61, // 9: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	61, // 8: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	62, // 9: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	6,  // 10: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	6,  // 11: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	9,  // 12: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
 	8,  // 13: fairlead.v1.RouteAck.lost_addresses:type_name -> fairlead.v1.LostAddress
-	61, // 14: fairlead.v1.RouteAck.lost_tables:type_name -> fairlead.v1.Version
-	62, // 15: fairlead.v1.LostAddress.age:type_name -> google.protobuf.Duration
-	61, // 16: fairlead.v1.LostAddress.listed:type_name -> fairlead.v1.Version
-	62, // 17: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
-	17, // 18: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	62, // 19: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	62, // 14: fairlead.v1.RouteAck.lost_tables:type_name -> fairlead.v1.Version
+	63, // 15: fairlead.v1.LostAddress.age:type_name -> google.protobuf.Duration
+	62, // 16: fairlead.v1.LostAddress.listed:type_name -> fairlead.v1.Version
+	63, // 17: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	18, // 18: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
+	63, // 19: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
 	13, // 20: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
-	15, // 21: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
-	16, // 22: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
+	16, // 21: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
+	17, // 22: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
 	12, // 23: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
 	11, // 24: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
-	63, // 25: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
-	14, // 26: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	64, // 27: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
-	20, // 28: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
-	22, // 29: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
-	10, // 30: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	21, // 31: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	3,  // 32: fairlead.v1.WatchRoutesResponse.served_wanted:type_name -> fairlead.v1.ServedRoutesWanted
-	60, // 33: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	62, // 34: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	61, // 35: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	61, // 36: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	60, // 37: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	59, // 38: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
-	25, // 39: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
-	27, // 40: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
-	29, // 41: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
-	10, // 42: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	50, // 43: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	54, // 44: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
-	24, // 45: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
-	26, // 46: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
-	28, // 47: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
-	6,  // 48: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
-	32, // 49: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
-	31, // 50: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
-	30, // 51: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
-	32, // 52: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
-	36, // 53: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
-	38, // 54: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
-	37, // 55: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
-	10, // 56: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
-	21, // 57: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	53, // 58: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
-	35, // 59: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
-	34, // 60: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
-	38, // 61: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	62, // 62: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	60, // 63: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	62, // 64: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
-	35, // 65: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
-	9,  // 66: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	56, // 67: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	47, // 68: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	57, // 69: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
-	39, // 70: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	60, // 71: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	58, // 72: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	48, // 73: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	49, // 74: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	45, // 75: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
-	43, // 76: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
-	44, // 77: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
-	40, // 78: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
-	41, // 79: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
-	42, // 80: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
-	46, // 81: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
-	0,  // 82: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	51, // 83: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	62, // 84: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	52, // 85: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	32, // 86: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
-	55, // 87: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	26, // 88: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 89: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 90: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 91: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	23, // 92: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	19, // 93: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	33, // 94: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	93, // [93:95] is the sub-list for method output_type
-	91, // [91:93] is the sub-list for method input_type
-	91, // [91:91] is the sub-list for extension type_name
-	91, // [91:91] is the sub-list for extension extendee
-	0,  // [0:91] is the sub-list for field type_name
+	15, // 25: fairlead.v1.Heartbeat.convictions:type_name -> fairlead.v1.Conviction
+	64, // 26: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
+	14, // 27: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
+	65, // 28: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	21, // 29: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
+	23, // 30: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
+	10, // 31: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	22, // 32: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	3,  // 33: fairlead.v1.WatchRoutesResponse.served_wanted:type_name -> fairlead.v1.ServedRoutesWanted
+	61, // 34: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	63, // 35: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	62, // 36: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	62, // 37: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	61, // 38: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	60, // 39: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	26, // 40: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
+	28, // 41: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
+	30, // 42: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
+	10, // 43: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
+	51, // 44: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	55, // 45: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	25, // 46: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
+	27, // 47: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
+	29, // 48: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
+	6,  // 49: fairlead.v1.Subscription.cached:type_name -> fairlead.v1.SnapshotRef
+	33, // 50: fairlead.v1.ViewsApplied.views:type_name -> fairlead.v1.AppliedView
+	32, // 51: fairlead.v1.ViewsApplied.clients:type_name -> fairlead.v1.DownstreamClient
+	31, // 52: fairlead.v1.ViewsApplied.unlisted:type_name -> fairlead.v1.ServiceUse
+	33, // 53: fairlead.v1.DownstreamClient.views:type_name -> fairlead.v1.AppliedView
+	37, // 54: fairlead.v1.SubscribeResponse.welcome:type_name -> fairlead.v1.SubscribeWelcome
+	39, // 55: fairlead.v1.SubscribeResponse.change:type_name -> fairlead.v1.ViewChange
+	38, // 56: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
+	10, // 57: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
+	22, // 58: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
+	54, // 59: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	36, // 60: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
+	35, // 61: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
+	39, // 62: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
+	63, // 63: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	61, // 64: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	63, // 65: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	36, // 66: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
+	9,  // 67: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
+	57, // 68: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	48, // 69: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	58, // 70: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	40, // 71: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
+	61, // 72: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	59, // 73: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	49, // 74: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	50, // 75: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	46, // 76: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	44, // 77: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	45, // 78: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	41, // 79: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
+	42, // 80: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
+	43, // 81: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
+	47, // 82: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 83: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	52, // 84: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	63, // 85: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	53, // 86: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	33, // 87: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
+	56, // 88: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	27, // 89: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 90: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 91: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 92: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	24, // 93: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	20, // 94: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	34, // 95: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	94, // [94:96] is the sub-list for method output_type
+	92, // [92:94] is the sub-list for method input_type
+	92, // [92:92] is the sub-list for extension type_name
+	92, // [92:92] is the sub-list for extension extendee
+	0,  // [0:92] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -5601,7 +5747,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*WatchRoutesRequest_Goodbye)(nil),
 		(*WatchRoutesRequest_Served)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[17].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[18].OneofWrappers = []any{
 		(*WatchRoutesResponse_Welcome)(nil),
 		(*WatchRoutesResponse_Routes)(nil),
 		(*WatchRoutesResponse_Heartbeat)(nil),
@@ -5609,7 +5755,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*WatchRoutesResponse_ServedWanted)(nil),
 		(*WatchRoutesResponse_Federation)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[21].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[22].OneofWrappers = []any{
 		(*SubscribeRequest_Hello)(nil),
 		(*SubscribeRequest_Edit)(nil),
 		(*SubscribeRequest_Applied)(nil),
@@ -5618,7 +5764,7 @@ func file_fairlead_v1_view_proto_init() {
 		(*SubscribeRequest_Roster)(nil),
 		(*SubscribeRequest_Relay)(nil),
 	}
-	file_fairlead_v1_view_proto_msgTypes[31].OneofWrappers = []any{
+	file_fairlead_v1_view_proto_msgTypes[32].OneofWrappers = []any{
 		(*SubscribeResponse_Welcome)(nil),
 		(*SubscribeResponse_Change)(nil),
 		(*SubscribeResponse_Rejected)(nil),
@@ -5634,7 +5780,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   57,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -93,20 +93,37 @@ func (sc *storeCache) routeLocked(name string) (routing.Route, bool) {
 		return routing.Route{}, false
 	}
 	r, ok := publishedRoute(s)
-	if split, found := sc.sessionSplits[name]; found {
-		r.Splits = append(slices.Clip(r.Splits), split)
-	}
+	r = sc.standbys[name].addTo(r)
 	r.Revoked = sc.revokedSlots[name]
 	return r, ok && r.Service == name
 }
 
-// sessionSplitLocked returns the result of [service.Routing.SessionSplit] if the service has session affinity.
-func (sc *storeCache) sessionSplitLocked(s *service.Snapshot, route routing.Route) (_ routing.Split, ok bool) {
-	hasAffinity := func(p routing.Split) bool { return s.Revision(p.Revision).Value.Template.SessionAffinity }
-	if s.Stopped() || !slices.ContainsFunc(route.Splits, hasAffinity) && !sc.access.SessionAffinity(s.Service) && !sc.rules.hasAffinity(s.Service) {
-		return routing.Split{}, false
+// standby is what the cache adds to a stored route, so that requests can reach a revision that has lost its traffic.
+type standby struct {
+	split routing.Split // zero if there is none
+	trial service.Trial
+}
+
+func (x standby) addTo(r routing.Route) routing.Route {
+	if x.split.Revision != "" {
+		r.Splits = append(slices.Clip(r.Splits), x.split)
 	}
-	return s.Routing().SessionSplit(route)
+	return x.trial.Mark(r)
+}
+
+// standbyLocked returns the additions to a service's route. The warm revision gets a split only if sessions or a trial need it.
+func (sc *storeCache) standbyLocked(s *service.Snapshot, route routing.Route) (x standby) {
+	if s.Stopped() {
+		return x
+	}
+	x.split, _ = s.Routing().StandbySplit(route)
+	x.trial = s.Routing().Trial(x.addTo(route))
+	hasAffinity := func(p routing.Split) bool { return s.Revision(p.Revision).Value.Template.SessionAffinity }
+	keepsSessions := slices.ContainsFunc(route.Splits, hasAffinity) || sc.access.SessionAffinity(s.Service) || sc.rules.hasAffinity(s.Service)
+	if !keepsSessions && x.trial.Baseline != x.split.Revision {
+		x.split = routing.Split{}
+	}
+	return x
 }
 
 // routesSequenceNumber returns the sequence number of the last commit that changed the route table.

@@ -2,6 +2,7 @@ package controller_test
 
 import (
 	"encoding/json"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -64,8 +65,9 @@ type offerRecorder struct {
 
 func (o *offerRecorder) Offer(t *routing.Table) {
 	to := "nowhere"
-	if r, _ := t.Route("hello"); len(r.Splits) == 1 {
-		to = r.Splits[0].Revision
+	r, _ := t.Route("hello")
+	if splits := slices.DeleteFunc(slices.Clone(r.Splits), func(s routing.Split) bool { return s.SessionsOnly }); len(splits) == 1 {
+		to = splits[0].Revision
 	}
 	o.mu.Lock()
 	o.all = append(o.all, to)

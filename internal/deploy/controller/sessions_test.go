@@ -25,6 +25,10 @@ func withAffinity(d *service.Desired) { d.Template.SessionAffinity = true }
 
 func TestSessions_StayOnlyOnASupersededRevision(t *testing.T) {
 	deploy := func(r *rolloutFixture) { r.releaseAndServe("two") }
+	deployUnwatched := func(r *rolloutFixture) { // rescues would need the standby too
+		r.release("two", service.Strategy{AutoRollback: new(false)})
+		r.awaitShare(time.Minute, rev2, 100)
+	}
 	canary := func(r *rolloutFixture) {
 		r.release("two", service.Strategy{Canary: []int{60}, StepDuration: time.Hour})
 		r.awaitShare(time.Minute, rev2, 60)
@@ -40,7 +44,7 @@ func TestSessions_StayOnlyOnASupersededRevision(t *testing.T) {
 		run  func(*rolloutFixture)
 		want string
 	}{
-		"a deploy":    {withAffinity, deploy, rev1},
+		"a deploy":    {withAffinity, deployUnwatched, rev1},
 		"two deploys": {withAffinity, func(r *rolloutFixture) { deploy(r); r.releaseAndServe("three") }, rev2},
 		"a promoted canary": {withAffinity, func(r *rolloutFixture) {
 			canary(r)
@@ -48,16 +52,16 @@ func TestSessions_StayOnlyOnASupersededRevision(t *testing.T) {
 			r.awaitShare(time.Minute, rev2, 100)
 		}, rev1},
 		"a policy": {nil, func(r *rolloutFixture) {
-			deploy(r)
+			deployUnwatched(r)
 			r.putRaw(store.Key{Kind: policy.Kind.Name, Name: "hello"}, 0, []byte(`{"sessionAffinity": true}`))
 		}, rev1},
 		"a rule": {nil, func(r *rolloutFixture) {
-			deploy(r)
+			deployUnwatched(r)
 			r.put(store.Key{Kind: rules.Kind.Name, Name: "httproute.a"}, 0, rules.Set{Name: "httproute.a", Services: []string{"hello"}, Rules: []rules.Rule{{
 				Matches: []rules.Match{{}}, Backends: []rules.Backend{{Service: "hello", Weight: 1}}, Affinity: &rules.Affinity{Cookie: "c"},
 			}}})
 		}, rev1},
-		"no affinity":           {nil, deploy, ""},
+		"no affinity":           {nil, deployUnwatched, ""},
 		"no traffic":            {withAffinity, func(r *rolloutFixture) { r.releaseWithoutTraffic("two") }, ""},
 		"an exclusive handover": {func(d *service.Desired) { withAffinity(d); d.Template.Handover = service.HandoverExclusive }, deploy, ""},
 		"a shared group":        {func(d *service.Desired) { withAffinity(d); d.Template.Group = "g" }, deploy, ""},

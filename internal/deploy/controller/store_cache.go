@@ -31,7 +31,7 @@ type storeCache struct {
 	staleRoutes    staleRoutes
 	services       map[string]*service.Snapshot            // snapshots are replaced, never modified
 	revokedSlots   map[string][]routing.SlotRange          // slots barred from traffic, by service
-	sessionSplits  map[string]routing.Split                // added to the stored routes, by service
+	standbys       map[string]standby                      // added to the stored routes, by service
 	gateways       map[string]service.Doc[service.Gateway] // by name
 	hosts          map[string]service.Doc[fleet.Host]      // by name
 	volumes        map[string]service.Doc[service.Volume]  // by name
@@ -56,23 +56,23 @@ type storeCache struct {
 // newStoreCache returns an empty cache. digestKey is the HMAC key for hashing revision settings.
 func newStoreCache(digestKey string) *storeCache {
 	return &storeCache{
-		digestKey:     digestKey,
-		usage:         newHostUsage(),
-		wake:          make(chan struct{}, 1),
-		revokedSlots:  map[string][]routing.SlotRange{},
-		sessionSplits: map[string]routing.Split{},
-		services:      map[string]*service.Snapshot{},
-		gateways:      map[string]service.Doc[service.Gateway]{},
-		hosts:         map[string]service.Doc[fleet.Host]{},
-		volumes:       map[string]service.Doc[service.Volume]{},
-		claims:        map[string]string{},
-		access:        exposure.NewIndex(),
-		rules:         newRuleSets(),
-		applications:  newApplications(),
-		jobRuns:       map[string]service.Revision{},
-		corrupt:       map[store.Key]string{},
-		dirty:         map[string]bool{},
-		watchers:      map[string]chan struct{}{},
+		digestKey:    digestKey,
+		usage:        newHostUsage(),
+		wake:         make(chan struct{}, 1),
+		revokedSlots: map[string][]routing.SlotRange{},
+		standbys:     map[string]standby{},
+		services:     map[string]*service.Snapshot{},
+		gateways:     map[string]service.Doc[service.Gateway]{},
+		hosts:        map[string]service.Doc[fleet.Host]{},
+		volumes:      map[string]service.Doc[service.Volume]{},
+		claims:       map[string]string{},
+		access:       exposure.NewIndex(),
+		rules:        newRuleSets(),
+		applications: newApplications(),
+		jobRuns:      map[string]service.Revision{},
+		corrupt:      map[store.Key]string{},
+		dirty:        map[string]bool{},
+		watchers:     map[string]chan struct{}{},
 
 		revokedHosts:    map[string]bool{},
 		onExcludedHosts: map[string]bool{},
@@ -122,7 +122,7 @@ func (sc *storeCache) load(documents []store.Document, sequence uint64) {
 	sc.hostsVersion++
 	sc.sequence = sequence
 	clear(sc.revokedSlots)
-	clear(sc.sessionSplits)
+	clear(sc.standbys)
 	clear(sc.onExcludedHosts)
 	sc.deriveRoutesLocked(u.edited)
 	sc.routesSequence = sequence
@@ -353,18 +353,19 @@ func (sc *storeCache) lastSequence() uint64 {
 
 func (sc *storeCache) wakeReconciler() { notify.Signal(sc.wake) }
 
-// deriveRoutesLocked recomputes the services' session splits, and which of their slots are barred from
+// deriveRoutesLocked recomputes the services' standbys, and which of their slots are barred from
 // traffic. It reports whether the route table changes as a result.
 func (sc *storeCache) deriveRoutesLocked(services map[string]*service.Snapshot) (changed bool) {
 	for name, s := range services {
 		route, _ := publishedRoute(s)
-		before := sc.sessionSplits[name].Revision
-		delete(sc.sessionSplits, name)
-		if split, ok := sc.sessionSplitLocked(s, route); ok {
-			sc.sessionSplits[name], route.Splits = split, append(slices.Clip(route.Splits), split)
+		before, after := sc.standbys[name], sc.standbyLocked(s, route)
+		delete(sc.standbys, name)
+		if after.split.Revision != "" || after.trial.Revision != "" {
+			sc.standbys[name] = after
 		}
-		revoked, evicted := s.Routing().RevokedSlots(route, sc.isHostExcludedLocked)
-		if before != sc.sessionSplits[name].Revision || !slices.Equal(revoked, sc.revokedSlots[name]) || evicted != sc.onExcludedHosts[name] {
+		revoked, evicted := s.Routing().RevokedSlots(after.addTo(route), sc.isHostExcludedLocked)
+		standbyChanged := before.split.Revision != after.split.Revision || before.trial != after.trial
+		if standbyChanged || !slices.Equal(revoked, sc.revokedSlots[name]) || evicted != sc.onExcludedHosts[name] {
 			changed = true
 			sc.staleRoutes.add(name)
 		}

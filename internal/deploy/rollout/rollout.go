@@ -240,6 +240,8 @@ func (j *judge) decide() service.Rollout {
 		return j.watching() // an operator has set the traffic split
 	case j.s.Stopped():
 		return j.awaitStart()
+	case j.conviction() != "":
+		return j.rollBack(alert.Reason(canary.ErrorRate), j.conviction())
 	case j.Phase == service.PhaseProgressing:
 		return j.progress()
 	case j.Phase == service.PhaseConfirming && !j.outage.ongoing:

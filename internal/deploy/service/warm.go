@@ -25,9 +25,9 @@ func (s *Snapshot) mayStandBy(revision, primary string) bool {
 	return !mayWork && !r.Exclusive() && !successor.Exclusive() && !r.Template.LacksMTLSOf(successor.Template)
 }
 
-// SessionSplit returns the split that keeps sessions on the warm revision while route is published, if they may stay
-// there. It is not stored with the route, so it never delays the end of the standby.
-func (s Routing) SessionSplit(route routing.Route) (_ routing.Split, ok bool) {
+// StandbySplit returns the split that lets sessions and rescued requests reach the warm revision while route is
+// published, if they may. It is not stored with the route, so it never delays the end of the standby.
+func (s Routing) StandbySplit(route routing.Route) (_ routing.Split, ok bool) {
 	var shares []TrafficShare
 	for _, p := range route.Splits {
 		shares = append(shares, TrafficShare{Revision: p.Revision, Percent: p.Percent})

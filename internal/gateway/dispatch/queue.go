@@ -58,6 +58,12 @@ func (q *Queue) Selectable(inst *Instance) bool {
 	return inst.selectable
 }
 
+// AnySelectable reports whether an instance that may receive requests matches.
+func (q *Queue) AnySelectable(match func(*Instance) bool) bool {
+	q.refresh()
+	return slices.ContainsFunc(q.picker.members, match)
+}
+
 // FailsRoute reports whether some instances may receive requests, and all of those fail a route.
 func (q *Queue) FailsRoute(route string) bool {
 	q.refresh()
@@ -110,6 +116,9 @@ func (q *Queue) SetRules(r *Rules) []Command {
 
 // accepts reports whether r belongs in the queue.
 func (q *Queue) accepts(r *Request) bool {
+	if q.rules != nil && r.Diverted {
+		return q.rules.Untagged || q.rules.SessionsOnly
+	}
 	return q.rules != nil && (q.rules.AcceptsTag(r.Tag) || q.rules.SessionsOnly && r.Tag == "" && q.HoldsSession(r.Session.Token, r.Route))
 }
 
@@ -244,7 +253,7 @@ func (q *Queue) dispatch() []Command {
 // selectable instance must have a free credit.
 func (q *Queue) assign(r *Request) bool {
 	inst := q.pin(r)
-	if q.rules.SessionsOnly && r.Tag == "" && (inst == nil || inst.cachedToken() != r.Session.Token) {
+	if q.rules.SessionsOnly && r.Tag == "" && !r.Diverted && (inst == nil || inst.cachedToken() != r.Session.Token) {
 		return false // penalties change without the queue's lock; the next dispatch reroutes r
 	}
 	if inst == nil {
@@ -326,6 +335,8 @@ type Request struct {
 	Arrived, Deadline time.Duration
 	// Tag is the traffic tag in the host name (TAG---HOST), or empty if routed by percentage.
 	Tag string
+	// Diverted is set if the request was meant for a revision whose baseline the queue serves.
+	Diverted bool
 	// Avoid is the instance that failed the previous attempt. It is used only if no other is free.
 	Avoid *Instance
 	// Route is the name of the request's routing rule, if any. The request waits rather than use an instance that

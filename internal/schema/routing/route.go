@@ -23,7 +23,7 @@ func SameRouting(a, b Route) bool {
 
 func equalSplits(a, b Split) bool {
 	return a.Revision == b.Revision && a.Percent == b.Percent && a.Group == b.Group && a.Tag == b.Tag &&
-		a.Hold == b.Hold && a.SessionsOnly == b.SessionsOnly &&
+		a.Hold == b.Hold && a.SessionsOnly == b.SessionsOnly && a.Baseline == b.Baseline &&
 		slices.Equal(a.Allowed, b.Allowed) && slices.Equal(a.RevisionUIDs, b.RevisionUIDs)
 }
 
@@ -34,7 +34,7 @@ func DigestOf(r Route) viewdiff.Digest {
 		Text(1, r.Service).Int(2, int64(r.Sequence)).Bool(3, r.Deleted).List(4, r.Hosts)
 	for _, s := range r.Splits {
 		m = m.Nested(5, buf.Text(1, s.Revision).Int(2, int64(s.Percent)).Text(3, s.Group).
-			List(4, s.Allowed).Text(5, s.Tag).Bool(6, s.Hold).List(7, s.RevisionUIDs).Bool(8, s.SessionsOnly).Raw(s.Unrecognized))
+			List(4, s.Allowed).Text(5, s.Tag).Bool(6, s.Hold).List(7, s.RevisionUIDs).Bool(8, s.SessionsOnly).Text(9, s.Baseline).Raw(s.Unrecognized))
 	}
 	if l := r.Limits; l != (Limits{}) {
 		m = m.Nested(6, buf.Int(1, int64(l.MaxWaiting)).Duration(2, l.FirstByte).Duration(3, l.Drain).
@@ -149,8 +149,10 @@ type Split struct {
 	// concurrently, and Allowed then also lists the outgoing ones. See [Route.Released].
 	Hold bool `json:"hold,omitempty"`
 	// SessionsOnly marks a split without a percentage or tag, for a replaced revision on standby. It gets only the
-	// untagged requests whose session token names one of its healthy instances.
-	SessionsOnly bool           `json:"sessionsOnly,omitempty"`
+	// untagged requests whose session token names one of its healthy instances, and those that it gets as a Baseline.
+	SessionsOnly bool `json:"sessionsOnly,omitempty"`
+	// Baseline is set while Revision is unverified. It names the revision that answers the requests which that fails.
+	Baseline     string         `json:"baseline,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 
@@ -205,6 +207,7 @@ func (r Route) Shares() (shares []view.Share) {
 	for _, s := range r.Splits {
 		shares = append(shares, view.Share{
 			Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed)), Source: SourceOfGroup(s.Group), SessionsOnly: s.SessionsOnly,
+			Baseline: s.Baseline,
 		})
 	}
 	return shares

@@ -163,6 +163,8 @@ type GatewayState struct {
 	Waiting map[string]int
 	// Saturated contains the services that are at a limit, as last reported.
 	Saturated map[string]Saturation
+	// Convictions has the findings against unverified revisions, by service, as last reported.
+	Convictions map[string]Conviction
 	// HandshakeFailures has the latest recent mutual TLS failure of each service, as last reported.
 	HandshakeFailures map[string]HandshakeFailure
 	// TCPPorts has the state of each service's TCP port, as last reported.

@@ -62,6 +62,8 @@ type Config struct {
 	QueuedRequests func() map[string]int
 	// Saturation, if set, returns the services that are at a limit, for heartbeats.
 	Saturation func() map[string]routing.Saturation
+	// Convictions, if set, returns the findings against unverified revisions by service, for heartbeats.
+	Convictions func() map[string]routing.Conviction
 	// TCPPorts, if set, returns the state of each service's TCP port, for heartbeats.
 	TCPPorts func() map[string]routing.TCPPortState
 	// HandshakeFailures, if set, returns recent mutual TLS failures by service, for heartbeats.

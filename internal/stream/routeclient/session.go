@@ -269,6 +269,14 @@ func (c *Client) heartbeatMessage() *pb.WatchRoutesRequest {
 			b.Saturated = append(b.Saturated, &pb.Saturation{Service: service, Requests: s.Requests, Upgrades: s.Upgrades})
 		}
 	}
+	if c.cfg.Convictions != nil {
+		for service, x := range c.cfg.Convictions() {
+			b.Convictions = append(b.Convictions, &pb.Conviction{
+				Service: service, Revision: x.Revision, Baseline: x.Baseline, Request: x.Request, Status: x.Status, BaselineStatus: x.BaselineStatus,
+				Adverse: x.Adverse, Comparisons: x.Comparisons, Rescued: x.Rescued,
+			})
+		}
+	}
 	if c.cfg.HandshakeFailures != nil {
 		for service, f := range c.cfg.HandshakeFailures() {
 			// The error can quote a peer's certificate, and a large or invalid string would end the stream.

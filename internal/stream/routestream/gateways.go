@@ -116,6 +116,13 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	for _, x := range b.GetHandshakeFailures() {
 		g.HandshakeFailures[x.GetService()] = routing.HandshakeFailure{Instance: x.GetInstance(), Reason: x.GetReason(), Error: x.GetError()}
 	}
+	g.Convictions = map[string]routing.Conviction{}
+	for _, x := range b.GetConvictions() {
+		g.Convictions[x.GetService()] = routing.Conviction{
+			Revision: x.GetRevision(), Baseline: x.GetBaseline(), Request: x.GetRequest(), Status: x.GetStatus(), BaselineStatus: x.GetBaselineStatus(),
+			Adverse: x.GetAdverse(), Comparisons: x.GetComparisons(), Rescued: x.GetRescued(),
+		}
+	}
 	for _, x := range b.GetSaturated() {
 		g.Saturated[x.GetService()] = routing.Saturation{Requests: x.GetRequests(), Upgrades: x.GetUpgrades()}
 	}

@@ -1,0 +1,88 @@
+package e2e
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// clients counts what the users of a service receive.
+type clients struct {
+	sent, failed atomic.Int64
+}
+
+// startClients sends about 100 requests a second until the test ends. They all fail or succeed at the gateway.
+func (w *fixture) startClients(method, service, path string) *clients {
+	c, stopped := &clients{}, make(chan struct{})
+	w.t.Cleanup(func() { <-stopped })
+	go func() {
+		defer close(stopped)
+		for ; w.t.Context().Err() == nil; time.Sleep(10 * time.Millisecond) {
+			req, _ := http.NewRequest(method, "http://"+w.gateway+path, nil)
+			req.Host = service + ".localhost"
+			resp, err := http.DefaultClient.Do(req)
+			if err != nil || resp.StatusCode != http.StatusOK {
+				c.failed.Add(1)
+			}
+			if err == nil {
+				resp.Body.Close()
+			}
+			c.sent.Add(1)
+		}
+	}()
+	return c
+}
+
+func TestRescue_UsersDoNotSeeABadRelease(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "100ms")
+	for name, c := range map[string]struct {
+		method      string
+		flags       []string
+		afterGood   bool // the baseline is not verified yet
+		maxFailures int64
+	}{
+		"get":    {method: "GET"},
+		"canary": {method: "GET", flags: []string{"--canary", "50"}},
+		"third":  {method: "GET", afterGood: true},
+		"post":   {method: "POST", maxFailures: 10},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := *w
+			w.t = t
+			w.must("deploy", name, "--instances", "2", "--", testapp)
+			users, baseline := w.startClients(c.method, name, "/cart/4711?token=plum"), name+"-00001"
+			if c.afterGood {
+				w.must("deploy", name, "--env", "VERSION=2")
+				baseline = name + "-00002"
+			}
+			r := w.run(append([]string{"deploy", name, "--env", "FAIL_EVERY=1", "--verify"}, c.flags...)...)
+			t.Logf("%d of %d requests failed\n%s", users.failed.Load(), users.sent.Load(), r.stderr)
+			if r.code != 1 || w.status(name).serving() != baseline {
+				t.Fatalf("exit %d: %s", r.code, r.all())
+			}
+			if n := users.failed.Load(); n > c.maxFailures {
+				t.Errorf("%d requests failed", n)
+			}
+			if want := fmt.Sprintf("%s /cart/* got 500 where %s answers 200", c.method, baseline); !strings.Contains(r.all(), want) {
+				t.Errorf("the output lacks %q:\n%s", want, r.all())
+			}
+		})
+	}
+}
+
+func TestRescue_IsOffWithoutAutomaticRollback(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "100ms")
+	w.must("deploy", "web", "--", testapp)
+	w.must("deploy", "web", "--env", "FAIL_EVERY=1", "--no-auto-rollback")
+	if code, body, _ := w.get("web", "/"); code != http.StatusInternalServerError {
+		t.Errorf("got %d: %s", code, body)
+	}
+}

@@ -1,0 +1,205 @@
+package gateway
+
+import (
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+)
+
+// This file connects exchanges to package rescue, which decides where their attempts go while a revision is on trial.
+
+const (
+	// attemptHeader tells an instance that another has already had the request.
+	attemptHeader = "Fairlead-Attempt"
+	// maxRescueWait is how long a failed request waits in the baseline's queue before it returns to the revision.
+	maxRescueWait = 2 * time.Second
+)
+
+// trial is a service's [rescue.Trial], with the indexes of the splits of its two sides. It is immutable.
+type trial struct {
+	*rescue.Trial
+	revision, baseline int
+	key                string // differs for any other pair of revisions
+}
+
+// newTrial returns the trial that s's splits ask for, or nil. It continues that of previous, which may be nil.
+func newTrial(s, previous *service) *trial {
+	revision := slices.IndexFunc(s.splits, func(p routing.Split) bool { return p.Baseline != "" && p.Percent > 0 })
+	if revision < 0 {
+		return nil
+	}
+	split := s.splits[revision]
+	baseline := slices.IndexFunc(s.splits, func(p routing.Split) bool {
+		return revisionOf(p) == split.Baseline && (p.Percent != 0 || p.SessionsOnly)
+	})
+	if baseline < 0 {
+		return nil
+	}
+	t := &trial{revision: revision, baseline: baseline, key: strings.Join(append([]string{split.Group, split.Baseline}, split.RevisionUIDs...), " ")}
+	if previous != nil && previous.trial != nil && previous.trial.key == t.key {
+		t.Trial = previous.trial.Trial
+		return t
+	}
+	isGateway := !strings.HasPrefix(split.Group, revisionGroupPrefix) // only those report convictions
+	t.Trial = rescue.NewTrial(rescue.Config{Revision: revisionOf(split), Baseline: split.Baseline, Judges: isGateway, Now: time.Now, Random: rand.Float64})
+	return t
+}
+
+func revisionOf(s routing.Split) string {
+	if revision, ok := strings.CutPrefix(s.Group, revisionGroupPrefix); ok {
+		return revision
+	}
+	return s.Revision
+}
+
+// Convictions returns the findings against revisions whose breaker is open, by service.
+func (g *Gateway) Convictions() map[string]routing.Conviction {
+	out := map[string]routing.Conviction{}
+	for _, s := range g.router.index.liveServices() {
+		if s.trial == nil {
+			continue
+		}
+		if c, ok := s.trial.Conviction(); ok {
+			out[s.name] = c
+		}
+	}
+	return out
+}
+
+// rescueState is a request's part in a trial.
+type rescueState struct {
+	rescue.Course
+	failedOn  *dispatch.Instance // the revision's instance that last failed the request
+	discarded int                // responses that the client did not get
+}
+
+// steer returns the index of the split for the next attempt, given the one that the traffic split has selected.
+func (x *exchange) steer(usual int) int {
+	t := x.svc.trial
+	if t == nil || x.entry.Tag != "" || x.tunnel != nil {
+		x.rescue.Course, x.entry.Diverted = rescue.Course{}, false
+		return usual
+	}
+	if x.rescue.Trial() != t.Trial {
+		x.rescue.Course = t.Begin((*triedRequest)(x))
+	}
+	usualSide := rescue.Elsewhere
+	switch x.svc.queues[usual] {
+	case x.svc.queues[t.revision]:
+		usualSide = rescue.Revision
+	case x.svc.queues[t.baseline]:
+		usualSide = rescue.Baseline
+	}
+	side := x.rescue.Next(usualSide)
+	x.entry.Diverted = side == rescue.Baseline && (side != usualSide || x.rescue.Repeating())
+	switch {
+	case x.entry.Diverted:
+		return t.baseline
+	case side == rescue.Revision && x.rescue.Repeating():
+		x.entry.Avoid = x.rescue.failedOn
+		return t.revision
+	}
+	return usual
+}
+
+// rescues gives a response to the trial. It reports whether the request is to be sent again instead.
+func (a *attempt) rescues(resp *http.Response) bool {
+	x := a.exchange
+	if x.rescue.Trial() == nil || a.backend == nil {
+		return false
+	}
+	r := result{status: resp.StatusCode}
+	if x.info.grpc && (resp.StatusCode != http.StatusOK || resp.Header["Grpc-Status"] != nil) { // it has already ended
+		r.grpcCode = grpcStatusOf(resp)
+	}
+	class := a.classify(r, resp.Header)
+	if class == rescue.Succeeded && x.rescue.Ordinary() {
+		return false
+	}
+	status := strconv.Itoa(r.status)
+	if x.info.grpc {
+		status = r.grpcCode.String()
+	}
+	if !a.tellTrial(class, status) {
+		return false
+	}
+	x.rescue.discarded++
+	a.recordResponse(&r)
+	return true
+}
+
+// classify judges a response. A failure is a server error that the service's health contract counts as one.
+func (a *attempt) classify(r result, header http.Header) rescue.Result {
+	failures := &a.backend.queue.attributes().FailureCodes
+	switch {
+	case r.status == http.StatusNotFound, r.status == http.StatusMethodNotAllowed, r.grpcCode == codes.Unimplemented:
+		return rescue.Missing
+	case r.status == http.StatusServiceUnavailable && header["Retry-After"] != nil: // it is meant
+		return rescue.Declined
+	case r.failed() && (failures.HTTPFailure(r.status) || failures.GRPCFailure(uint32(r.grpcCode))):
+		return rescue.Failed
+	case r.status >= http.StatusBadRequest, r.grpcCode != codes.OK:
+		return rescue.Declined
+	}
+	return rescue.Succeeded
+}
+
+// tellTrialOfDrop reports an attempt whose instance got the request and did not answer. If the request is retried, the
+// trial then chooses the side.
+func (a *attempt) tellTrialOfDrop() {
+	if a.exchange.rescue.Trial() != nil {
+		a.tellTrial(rescue.Dropped, "no response")
+	}
+}
+
+func (a *attempt) tellTrial(class rescue.Result, status string) (again bool) {
+	x := a.exchange
+	if class != rescue.Succeeded && !x.entry.Diverted {
+		x.rescue.failedOn = a.backend.inst
+	}
+	return x.rescue.Finish(class, status)
+}
+
+// triedRequest is an exchange as a [rescue.Request].
+type triedRequest exchange
+
+func (x *triedRequest) Target() (method, path string) { return x.r.Method, x.r.URL.Path }
+
+// Repeat is stricter than the retry after a lost connection: a PUT or DELETE that the revision has answered may have
+// had an effect that the baseline does not expect.
+func (x *triedRequest) Repeat() bool {
+	safe := x.svc.limits.Idempotent || (*exchange)(x).rule().Retry != nil
+	switch x.r.Method {
+	case http.MethodGet, http.MethodHead, http.MethodOptions:
+		safe = safe || x.r.ContentLength == 0
+	}
+	return safe && x.ctx.Err() == nil && !x.interim.hasForwarded() && time.Until(x.deadline) > 0 && x.body.complete() && x.body.rewind()
+}
+
+func (x *triedRequest) BaselineReady() bool {
+	gq := x.svc.queues[x.svc.trial.baseline]
+	gq.mu.Lock()
+	defer gq.mu.Unlock()
+	return gq.q.Prospect(isReachable) == dispatch.Healthy
+}
+
+func (x *triedRequest) Domain() rescue.Domain {
+	b := x.entry.inst.UserData.(*backend)
+	b.queue.mu.Lock()
+	defer b.queue.mu.Unlock()
+	onOtherHost := func(inst *dispatch.Instance) bool { return inst.UserData.(*backend).host != b.host }
+	if b.host != nil && b.queue.q.AnySelectable(onOtherHost) {
+		return rescue.Domain{Name: b.host.name}
+	}
+	isOther := func(inst *dispatch.Instance) bool { return inst != b.inst }
+	return rescue.Domain{Name: b.inst.ID, Only: !b.queue.q.AnySelectable(isOther)}
+}

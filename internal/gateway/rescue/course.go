@@ -1,0 +1,213 @@
+package rescue
+
+// Side is where an attempt goes.
+type Side uint8
+
+const (
+	Elsewhere Side = iota // a revision or source that has no part in the trial
+	Revision
+	Baseline
+)
+
+func (s Side) opposite() Side {
+	if s == Revision {
+		return Baseline
+	}
+	return Revision
+}
+
+// Result is how an attempt ended.
+type Result uint8
+
+const (
+	Succeeded Result = iota
+	Declined         // a deliberate refusal, such as 401, 429 or a maintenance page
+	Missing          // there is no such path or method
+	Failed           // a server error
+	Dropped          // the instance got the request, and did not answer
+)
+
+func (r Result) isFailure() bool { return r == Failed || r == Dropped }
+
+// Request is the proxy's side of a [Course]. Its methods are not called while the revision is healthy.
+type Request interface {
+	// Target returns the request's method and path.
+	Target() (method, path string)
+	// Repeat prepares to send the request again, or returns false if that is unsafe or too late.
+	Repeat() bool
+	// BaselineReady reports whether the baseline has a healthy instance.
+	BaselineReady() bool
+	// Domain returns that of the latest attempt's instance.
+	Domain() Domain
+}
+
+// stage is what a request's next attempt is for.
+//
+//	first ─┬─► firstOfPair ─► secondOfPair ─┐
+//	       ├─► baselineOnly ────────────────┴─► last, if the baseline has no answer
+//	       └─► otherSide
+type stage uint8
+
+const (
+	first        stage = iota // the attempt that the request would have had without a trial
+	firstOfPair               // after a failure, on a side drawn at random
+	secondOfPair              // after that has failed too, on the other side
+	baselineOnly              // after a failure that proves nothing, or that the revision must be spared
+	last                      // on the revision again, whose response the client gets
+	otherSide                 // after a 404 for a file that the other side may have
+	over                      // the trial has no more say
+)
+
+// Course decides where the attempts of one request go. Its zero value is for a service without a trial.
+type Course struct {
+	trial   *Trial
+	request Request
+	stage   stage
+	side    Side
+	// chance is the probability with which side was drawn for the first attempt, or zero if it was not.
+	chance float64
+}
+
+// Begin returns the course of a request.
+func (t *Trial) Begin(r Request) Course { return Course{trial: t, request: r} }
+
+// Trial returns the course's trial, or nil.
+func (c *Course) Trial() *Trial { return c.trial }
+
+// Repeating reports whether the attempt is one that the request would not have had without the trial.
+func (c *Course) Repeating() bool { return c.stage != first && c.stage != over }
+
+// Next returns the side for the next attempt. usual is the one that the traffic split has selected.
+func (c *Course) Next(usual Side) Side {
+	switch {
+	case c.stage == over:
+		c.side = usual
+	case c.stage == first:
+		c.chooseFirst(usual)
+	case c.side == Baseline && !c.request.BaselineReady():
+		c.SkipBaseline()
+	}
+	return c.side
+}
+
+// SkipBaseline gives the request back to the revision, because the baseline cannot take it.
+func (c *Course) SkipBaseline() { c.stage, c.side = last, Revision }
+
+func (c *Course) chooseFirst(usual Side) {
+	c.side, c.chance = usual, 0
+	t := c.trial
+	if usual != Revision || !t.alert.Load() || !c.request.BaselineReady() {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.breakerOpenLocked() {
+		c.side = Baseline
+		return
+	}
+	r := t.findLocked(PathOf(c.request.Target()))
+	switch {
+	case r == nil || r.streak < streakToDivide || r.onlyInRevision:
+	case t.cfg.Random() < revisionShare:
+		c.chance = revisionShare
+	default:
+		c.side, c.chance = Baseline, 1-revisionShare
+	}
+}
+
+// Ordinary reports whether a success of the attempt needs no call to [Course.Finish].
+func (c *Course) Ordinary() bool {
+	return c.trial == nil || c.stage == first && c.chance == 0 && !c.trial.alert.Load()
+}
+
+// Finish takes the result of an attempt, with its status for display. It reports whether the request is to be sent
+// again, in which case the client must not get this response.
+func (c *Course) Finish(result Result, status string) (again bool) {
+	if c.trial == nil || c.stage == over || c.side == Elsewhere {
+		return false
+	}
+	if c.stage == otherSide {
+		c.stage = over
+		return false
+	}
+	if c.stage == first && result == Missing && IsHashedAsset(c.request.Target()) {
+		return c.seekOtherSide()
+	}
+	a := attempt{side: c.side, result: result, status: status, path: PathOf(c.request.Target())}
+	if a.side == Revision && result.isFailure() {
+		a.domain = c.request.Domain()
+	}
+	if c.stage == first {
+		return c.finishFirst(a)
+	}
+	return c.finishRescue(a)
+}
+
+// attempt is a finished one. It has a domain if the revision has failed it.
+type attempt struct {
+	side   Side
+	result Result
+	status string
+	path   Path
+	domain Domain
+}
+
+// seekOtherSide asks for a file whose name a page of the other side may have given to the client.
+func (c *Course) seekOtherSide() (again bool) {
+	reachable := c.side == Baseline || c.request.BaselineReady()
+	if !reachable || !c.request.Repeat() {
+		return false
+	}
+	c.stage, c.side = otherSide, c.side.opposite()
+	return true
+}
+
+func (c *Course) finishFirst(a attempt) (again bool) {
+	t := c.trial
+	if c.chance > 0 {
+		t.observeDivided(a, c.chance)
+		c.chance = 0
+	}
+	switch {
+	case a.side != Revision:
+		return false
+	case !a.result.isFailure():
+		t.endStreak(a.path)
+		return false
+	case !c.request.BaselineReady():
+		return false
+	case !c.request.Repeat():
+		t.extendStreak(a)
+		return false
+	case !t.mayRescue(a):
+		return false
+	}
+	// The first failure is no evidence: it was selected for being one.
+	switch {
+	case !t.cfg.Judges, a.result == Dropped: // the request may have crashed the instance
+		c.stage, c.side = baselineOnly, Baseline
+	case t.cfg.Random() < 0.5:
+		c.stage, c.side = firstOfPair, Revision
+	default:
+		c.stage, c.side = firstOfPair, Baseline
+	}
+	return true
+}
+
+func (c *Course) finishRescue(a attempt) (again bool) {
+	c.trial.observeRescue(a, c.stage == secondOfPair)
+	next := over
+	switch {
+	case c.stage == firstOfPair && a.result.isFailure():
+		next = secondOfPair
+	case a.side == Baseline && (a.result == Declined || a.result == Missing):
+		next = last // only the revision may refuse a request
+	}
+	if next == over || !c.request.Repeat() {
+		c.stage = over
+		c.trial.settle(a)
+		return false
+	}
+	c.stage, c.side = next, a.side.opposite()
+	return true
+}

@@ -1,0 +1,179 @@
+// Package rescue keeps a bad release from its users, and finds out whether it is one.
+//
+// While a revision is on [Trial], its baseline still runs. A request that the revision fails, and that is safe to
+// repeat, is tried on both in random order, and the client gets the first success. Requests that cannot be repeated
+// are divided between the two at random once they keep failing. In both cases chance alone decides which side sees
+// a request, so the results show whether the revision is the cause. Once they convict it, the breaker sends its
+// traffic to the baseline.
+//
+// The package uses no I/O or goroutines, and its clock and chance are given to it.
+package rescue
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+)
+
+const (
+	// maxPaths limits the paths with a record of their own. Further ones share one.
+	maxPaths = 64
+	// A path may have budgetBurst rescues in a row that help nobody, and after that one for every failuresPerRescue
+	// failures. An outage of both sides therefore adds at most three attempts for that many failures.
+	budgetBurst, failuresPerRescue = 10, 20
+	// streakToDivide is how many failures in a row, which could not be repeated, divide a path's requests.
+	streakToDivide = 3
+	// revisionShare is the part of a divided path's requests that stays with the revision. It is small so that few
+	// fail, and each of those that do is strong evidence.
+	revisionShare = 0.25
+	// BreakerPeriod is how long a conviction stands. The control plane normally ends the trial much sooner.
+	BreakerPeriod = time.Minute
+)
+
+// Config describes a [Trial].
+type Config struct {
+	Revision, Baseline string
+	// Judges is set if convictions reach the control plane. Otherwise a breaker would hide the failures from it, so
+	// requests are only rescued.
+	Judges bool
+	Now    func() time.Time
+	// Random returns a number in [0, 1).
+	Random func() float64
+}
+
+// Trial is what one proxy knows about an unverified revision. It is safe for concurrent use.
+type Trial struct {
+	cfg Config
+	// alert is set while requests that succeed matter too: the breaker is open, or a path has a streak.
+	alert atomic.Bool
+
+	mu         sync.Mutex
+	paths      map[Path]*pathRecord
+	streaks    int // paths whose streak is not zero
+	tests      tests
+	overall    signTest
+	rescued    uint64
+	conviction *routing.Conviction // nil while the breaker is closed
+	reopens    time.Time
+}
+
+// pathRecord exists once a request for the path has failed.
+type pathRecord struct {
+	path   Path
+	budget float64 // in rescues
+	// streak counts the revision's latest failures in a row that could not be repeated.
+	streak int
+	// onlyInRevision is set once the baseline has shown that it lacks the path, whose requests are then never divided.
+	onlyInRevision bool
+	test           signTest
+	domains        domains
+	// The latest statuses of a failure of the revision, and of a success of the baseline.
+	status, baselineStatus string
+}
+
+// NewTrial returns a trial without evidence.
+func NewTrial(cfg Config) *Trial {
+	return &Trial{cfg: cfg, paths: map[Path]*pathRecord{}}
+}
+
+// Conviction returns the finding against the revision while the breaker is open.
+func (t *Trial) Conviction() (_ routing.Conviction, ok bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.breakerOpenLocked() {
+		return routing.Conviction{}, false
+	}
+	c := *t.conviction
+	c.Rescued = t.rescued
+	return c, true
+}
+
+// breakerOpenLocked reports whether the revision stands convicted. Once that lapses, it is tried afresh.
+func (t *Trial) breakerOpenLocked() bool {
+	if t.conviction != nil && !t.cfg.Now().Before(t.reopens) {
+		clear(t.paths)
+		t.conviction, t.overall, t.streaks = nil, signTest{}, 0
+		t.alert.Store(false)
+	}
+	return t.conviction != nil
+}
+
+// recordLocked returns the record of a path, which it adds if necessary.
+func (t *Trial) recordLocked(p Path) *pathRecord {
+	if r := t.findLocked(p); r != nil {
+		return r
+	}
+	if len(t.paths) >= maxPaths {
+		p = otherPaths
+	}
+	t.paths[p] = &pathRecord{path: p, budget: budgetBurst}
+	return t.paths[p]
+}
+
+// findLocked returns the record that covers a path, or nil.
+func (t *Trial) findLocked(p Path) *pathRecord {
+	if r := t.paths[p]; r != nil {
+		return r
+	}
+	return t.paths[otherPaths]
+}
+
+func (t *Trial) setStreakLocked(r *pathRecord, n int) {
+	if r.streak > 0 {
+		t.streaks--
+	}
+	if n > 0 {
+		t.streaks++
+	}
+	r.streak = n
+	t.alert.Store(t.streaks > 0 || t.conviction != nil)
+}
+
+// weighLocked adds an observation about a path, and opens the breaker if that convicts the revision. The test of all
+// paths together finds a release that breaks everything soonest. That of each path is not diluted by others, which
+// may fail at random on both sides.
+func (t *Trial) weighLocked(r *pathRecord, o observation) {
+	if t.conviction != nil {
+		return
+	}
+	t.overall.add(o, &t.tests)
+	r.test.add(o, &t.tests)
+	decisive := &t.overall
+	if r.test.convicts() {
+		decisive = &r.test
+	}
+	if !o.adverse || !decisive.convicts() || !r.domains.implicateRevision() {
+		return
+	}
+	t.conviction = &routing.Conviction{
+		Revision: t.cfg.Revision, Baseline: t.cfg.Baseline, Request: string(r.path), Status: r.status, BaselineStatus: r.baselineStatus,
+		Adverse: decisive.adverse, Comparisons: decisive.observations,
+	}
+	t.reopens = t.cfg.Now().Add(BreakerPeriod)
+	t.alert.Store(true)
+}
+
+// Domain is what can fail apart from its revision: a host, or an instance if the revision is on one host.
+type Domain struct {
+	Name string
+	Only bool // the revision has no other
+}
+
+// domains summarizes where a revision has failed.
+type domains struct {
+	first   Domain
+	several bool
+}
+
+func (d *domains) add(x Domain) {
+	if d.first.Name == "" || d.first.Name == x.Name {
+		d.first = x
+	} else {
+		d.several = true
+	}
+}
+
+// implicateRevision reports whether one bad host or instance cannot explain the failures.
+func (d domains) implicateRevision() bool { return d.several || d.first.Only }

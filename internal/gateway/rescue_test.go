@@ -1,0 +1,168 @@
+package gateway_test
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
+)
+
+// side is a revision that answers with its name, and with the status that the query gives under that name.
+type side struct {
+	name     string
+	requests atomic.Int64
+}
+
+func (s *side) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	s.requests.Add(1)
+	status := http.StatusOK
+	if text := r.URL.Query().Get(s.name); text == "drop" {
+		panic(http.ErrAbortHandler)
+	} else if text != "" {
+		_, _ = fmt.Sscan(text, &status) // the tests give numbers
+	}
+	if r.URL.Query().Has("maintenance") {
+		w.Header().Set("Retry-After", "60")
+	}
+	body, _ := io.ReadAll(r.Body)
+	w.WriteHeader(status)
+	fmt.Fprint(w, strings.TrimSpace(s.name+" "+r.Header.Get("Fairlead-Attempt")+" "+string(body)))
+}
+
+// startTrial gives revision 2 of hello all traffic and the tag next, with revision 1 as its baseline.
+func startTrial(t *testing.T, edit func(*routing.Route)) (r *fixture, revisionSide, baselineSide *side) {
+	r, revisionSide, baselineSide = newFixture(t), &side{name: "new"}, &side{name: "old"}
+	h := r.host("h1")
+	h.offer(instance{ID: "old", Service: "hello", Revision: revision("hello", 1), Address: r.backend(baselineSide)}, 4)
+	h.offer(instance{ID: "new", Service: "hello", Revision: revision("hello", 2), Address: r.backend(revisionSide)}, 4)
+	trial := canary("hello", 100)
+	trial.Splits[0].SessionsOnly, trial.Splits[1].Baseline = true, revision("hello", 1)
+	if edit != nil {
+		edit(&trial)
+	}
+	r.tables.publish(1, trial)
+	h.synced()
+	return r, revisionSide, baselineSide
+}
+
+func TestRescue_AnswersSafeRequestsFromTheBaseline(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		request, host, body string
+		idempotent          bool
+		want                string
+	}{
+		{request: "GET /", want: "200 new"},
+		{request: "GET /?new=500", want: "200 old rescue"},
+		{request: "GET /?new=drop", want: "200 old rescue"},
+		{request: "GET /?new=500&old=404", want: "500 new rescue"},
+		{request: "GET /?new=500&old=401", want: "500 new rescue"},
+		{request: "GET /?new=401", want: "401 new"},
+		{request: "GET /?new=404", want: "404 new"},
+		{request: "GET /?new=429", want: "429 new"},
+		{request: "GET /?new=503&maintenance", want: "503 new"},
+		{request: "GET /?new=500", host: "next---", want: "500 new"},
+		{request: "GET /?new=500", body: "x", want: "500 new  x"},
+		{request: "GET /app.3f2a1b4c.js?new=404", want: "200 old rescue"},
+		{request: "POST /?new=500", want: "500 new"},
+		{request: "DELETE /?new=500", want: "500 new"},
+		{request: "POST /?new=500", body: "order", idempotent: true, want: "200 old rescue order"},
+	} {
+		r, _, baseline := startTrial(t, func(route *routing.Route) { route.Limits.Idempotent = c.idempotent })
+		method, path, _ := strings.Cut(c.request, " ")
+		resp, body := r.do(r.request(method, c.host+"hello.localhost", path, strings.NewReader(c.body)))
+		if got := fmt.Sprint(resp.StatusCode, " ", body); got != c.want {
+			t.Errorf("%s: got %q, want %q", c.request, got, c.want)
+		}
+		if !strings.HasSuffix(strings.TrimSuffix(c.want, " order"), "rescue") && baseline.requests.Load() > 0 {
+			t.Errorf("%s reached the baseline", c.request)
+		}
+	}
+}
+
+func TestRescue_BreakerMovesAllTraffic(t *testing.T) {
+	t.Parallel()
+	for _, method := range []string{"GET", "POST"} {
+		r, revisionSide, baselineSide := startTrial(t, nil)
+		sent, failed := 0, 0
+		for ; len(r.g.Convictions()) == 0 && sent < 200; sent++ {
+			if resp, _ := r.do(r.request(method, "hello.localhost", "/cart/17?new=500", nil)); resp.StatusCode != http.StatusOK {
+				failed++
+			}
+		}
+		c := r.g.Convictions()["hello"]
+		if c.Request != method+" /cart/*" || c.Status != "500" || c.BaselineStatus != "200" || c.Baseline != revision("hello", 1) {
+			t.Fatalf("after %d requests: %+v", sent, c)
+		}
+		attempts := revisionSide.requests.Load() + baselineSide.requests.Load()
+		if method == "GET" && failed > 0 || method == "POST" && (failed > 10 || attempts != int64(sent)) {
+			t.Errorf("%d of %d %ss failed, in %d attempts", failed, sent, method, attempts)
+		}
+		if _, body := r.do(r.request("POST", "hello.localhost", "/other", nil)); body != "old" {
+			t.Errorf("with the breaker open, %q answered", body)
+		}
+		r.tables.publish(2, route("hello", 2)) // an operator keeps the revision
+		if _, body := r.get("hello.localhost", "/"); body != "new" || len(r.g.Convictions()) > 0 {
+			t.Errorf("after the trial, %q answered", body)
+		}
+	}
+}
+
+func TestRescue_DoesNotWaitForABusyBaseline(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t)
+	h := r.host("h1")
+	h.offer(instance{ID: "old", Service: "hello", Revision: revision("hello", 1), Address: r.backend(named("old"))}, 0)
+	h.offer(instance{ID: "new", Service: "hello", Revision: revision("hello", 2), Address: r.backend(&side{name: "new"})}, 4)
+	trial := canary("hello", 100)
+	trial.Splits[0].SessionsOnly, trial.Splits[1].Baseline = true, revision("hello", 1)
+	r.tables.publish(1, trial)
+	h.synced()
+	if resp, body := r.get("hello.localhost", "/?new=500"); resp.StatusCode != http.StatusInternalServerError {
+		t.Errorf("got %d: %s", resp.StatusCode, body)
+	}
+}
+
+func TestRescue_AppliesToCallsByName(t *testing.T) {
+	t.Parallel()
+	r, revisionSide := newFixture(t), &side{name: "new"}
+	d := gateway.NewDispatcher(gateway.DispatcherConfig{
+		Log: slog.New(slog.DiscardHandler), Retries: prometheus.NewCounter(prometheus.CounterOpts{Name: "retries"}), OnRefused: func(string, string) {},
+	}, &view.Service{
+		Name: "hello",
+		Attributes: view.Attributes{Deployed: true, Shares: []view.Share{
+			{Percent: 100, Revisions: []string{"hello-00002"}, Baseline: "hello-00001"}, {Revisions: []string{"hello-00001"}, SessionsOnly: true},
+		}},
+		Endpoints: []view.Endpoint{
+			{ID: "a", Revision: "hello-00001", Address: r.backend(&side{name: "old"}), Weight: 1000, Verdict: view.Eligible},
+			{ID: "b", Revision: "hello-00002", Address: r.backend(revisionSide), Weight: 1000, Verdict: view.Eligible},
+		},
+	})
+	defer d.Close()
+	const calls = 50
+	for range calls {
+		w := httptest.NewRecorder()
+		d.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/?new=500", nil), "", nil)
+		if w.Code != http.StatusOK {
+			t.Fatalf("got %d: %s", w.Code, w.Body)
+		}
+	}
+	// Its failures must go on, and be reported, or nothing would roll it back.
+	failed := uint32(0)
+	for _, row := range d.Tick(false).Rows {
+		failed += row.GetFailed()
+	}
+	if n := revisionSide.requests.Load(); n != calls || failed != calls {
+		t.Errorf("the revision got %d of %d calls, and %d failures were reported", n, calls, failed)
+	}
+}
