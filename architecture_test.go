@@ -37,7 +37,7 @@ var allowed = map[string]string{
 	"agent":    "base schema stream prober/netprobe gateway host/instancenet host/sockdiag",
 	"relay":    "base schema stream agent/downstream",
 	"prober":   "base schema discovery/eligibility",
-	"host":     "base schema prober/netprobe deploy/image deploy/sourcedir " + workloadTypes,
+	"host":     "base schema migrate/earlierlogs prober/netprobe deploy/image deploy/sourcedir " + workloadTypes,
 
 	// The control plane.
 	"control":   "base schema store bucket",

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -67,6 +68,9 @@ func (sv *supervisor) capacity() *pb.HostCapacity {
 	c, box := sv.launcher.diskCapacity(), sv.launcher.sandbox
 	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = box.memoryBytes, box.noLimitsReason, !box.runsContainers
 	c.AdminsOnly, c.RefusesLimits = box.adminsOnly, box.refusesLimits
+	for _, p := range sv.launcher.logs.Problems() {
+		c.Problems = append(c.Problems, &pb.HostProblem{Reason: string(p.Reason), Detail: strings.ToValidUTF8(p.Cause, "?")})
+	}
 	if c.PausedReason = sv.launcher.paused(); sv.launcher.pods == nil {
 		c.MilliCpu, c.Labels = sv.cfg.MilliCPU, sv.cfg.Labels
 	}

@@ -355,6 +355,7 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		MemoryBytes: capacity.GetMemoryBytes(), NoLimitsReason: capacity.GetNoLimitsReason(),
 		RefusesLimits: capacity.GetRefusesLimits(), AdminsOnly: capacity.GetAdminsOnly(),
 		DeniedNamespaces:   capacity.GetDeniedNamespaces(),
+		Problems:           hostProblems(capacity),
 		NoContainerRuntime: capacity.GetNoContainerRuntime(), Volumes: capacity.GetVolumes(),
 		WrittenVolumes: capacity.GetWrittenVolumes(), ManagedVolumes: capacity.GetManagedVolumes(), VolumeWriters: volumeWriters(capacity),
 		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),
@@ -365,6 +366,13 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		st.SinceLastSeen = 0
 	}
 	return st
+}
+
+func hostProblems(capacity *pb.HostCapacity) (out []fleet.HostProblem) {
+	for _, p := range capacity.GetProblems() {
+		out = append(out, fleet.HostProblem{Reason: fleet.ProblemReason(p.GetReason()), Cause: p.GetDetail()})
+	}
+	return out
 }
 
 func volumeWriters(capacity *pb.HostCapacity) (out []fleet.VolumeWriter) {

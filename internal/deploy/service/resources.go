@@ -338,11 +338,11 @@ func LimitWarnings(r Revision, cs *ClusterState) (out alert.List) {
 	return out
 }
 
-// HostWarnings returns the problems that a connected host found when it started.
+// HostWarnings returns the problems that a connected host found when it started, or reports now.
 func HostWarnings(h fleet.HostState) (out alert.List) {
 	if h.Connected && len(h.DeniedNamespaces) > 0 {
 		out.Add("NamespaceDenied", "Runtime {host} is not allowed to read these namespaces: {namespaces}. It cannot start, stop or replace "+
 			"pods there, and those that it knows of keep their traffic. Restore its Role and RoleBinding there.", h.Name, h.DeniedNamespaces)
 	}
-	return out
+	return append(out, problemAlerts(h)...)
 }

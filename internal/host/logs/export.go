@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 const (
@@ -43,7 +43,6 @@ type exporter struct {
 	store     *Store
 	collector Collector
 	cursors   map[*Log]*cursor
-	failures  logthrottle.Throttle
 
 	batch    []Line
 	size     int
@@ -101,7 +100,7 @@ func (e *exporter) collect(ctx context.Context, l *Log) (full bool) {
 func (e *exporter) flush(ctx context.Context) {
 	ends := lastOfEachLog(e.batch)
 	if err := e.deliver(ctx, e.batch); errors.Is(err, ErrRejected) {
-		e.store.cfg.Log.Warn("cannot export some log lines", "lines", len(e.batch), "error", err)
+		e.store.problems.lose(fleet.ProblemLogsNotExported, err)
 		for i := range ends {
 			ends[i].Text = note(ends[i].Time, fmt.Sprintf("some lines were not exported: %v", err)).text
 		}
@@ -133,13 +132,11 @@ func (e *exporter) deliver(ctx context.Context, lines []Line) error {
 	for backoff := time.Duration(0); len(lines) > 0 && ctx.Err() == nil; retry.Sleep(ctx, backoff) {
 		err := e.collector(ctx, lines)
 		if err == nil || errors.Is(err, ErrRejected) {
-			if downtime := e.failures.RecordSuccess(time.Now()); downtime > 0 {
-				e.store.cfg.Log.Info("logs are exported again", "after", downtime.Round(time.Second))
-			}
+			e.store.problems.set(fleet.ProblemLogsNotExported, nil)
 			return err
 		}
-		if ctx.Err() == nil && e.failures.RecordFailure(time.Now()) {
-			e.store.cfg.Log.Warn("cannot export logs; they wait on the disk", "error", err)
+		if ctx.Err() == nil {
+			e.store.problems.set(fleet.ProblemLogsNotExported, err)
 		}
 		backoff = retry.Double(backoff, exportInterval, maxExportBackoff)
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/migrate/earlierlogs"
 )
 
 const maxDisplayedBytes = 400 // per line
@@ -67,15 +68,15 @@ func (lf File) paths() (paths []string) {
 	for _, n := range numbers {
 		paths = append(paths, shim.RotatedPath(lf.Path, n))
 	}
-	return append(paths, lf.Path+unnumberedExt, lf.Path)
+	return append(paths, earlierlogs.Rotated(lf.Path), lf.Path)
 }
 
 // Remove deletes the files.
 func (lf File) Remove() (err error) {
-	for _, path := range append(lf.paths(), lf.Path+previousExt) {
+	for _, path := range lf.paths() {
 		err = errors.Join(err, fsutil.IgnoreNotExist(os.Remove(path)))
 	}
-	return err
+	return errors.Join(err, earlierlogs.Predecessor(lf.Path).Remove())
 }
 
 type line struct {

@@ -3,9 +3,11 @@ package logs
 import (
 	"context"
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -188,7 +190,7 @@ func (l *Log) pathLocked(s segment) string {
 // openSegment is a segment that stays readable after it is rotated, sealed or deleted.
 type openSegment struct {
 	segment
-	file   *os.File
+	file   io.ReadCloser
 	redact func(string) string // nil if the content needs none
 }
 
@@ -202,6 +204,10 @@ func (l *Log) open(from int) (openSegment, error) {
 			return openSegment{}, fs.ErrNotExist
 		}
 		s := openSegment{segment: l.segments[i]}
+		if s.unwritten != "" {
+			s.file = io.NopCloser(strings.NewReader(s.unwritten))
+			return s, nil
+		}
 		file, info, err := openIfExists(l.pathLocked(s.segment))
 		switch {
 		case err != nil:

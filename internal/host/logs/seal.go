@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // The methods in this file change a log's files. Except for Close, they need Store.writing.
@@ -22,6 +23,14 @@ type record struct {
 // Close seals the rest of an exited instance's log, and deletes the source's files. What it cannot seal is lost,
 // because the secrets that it may contain are about to be forgotten.
 func (l *Log) Close() error {
+	err := l.sealRest()
+	if err != nil {
+		l.store.problems.lose(fleet.ProblemLogsNotMaintained, err)
+	}
+	return err
+}
+
+func (l *Log) sealRest() error {
 	s := l.store
 	s.writing.Lock()
 	defer s.writing.Unlock()
@@ -32,6 +41,9 @@ func (l *Log) Close() error {
 	l.End(false, "")
 	full := s.isFull(s.measure())
 	importErr := s.importPredecessor(l)
+	if s.writeImports() != nil {
+		s.importPending.Store(true)
+	}
 	state, segments, err := l.snapshot()
 	for _, seg := range segments {
 		if seg.kind != sealed {

@@ -26,6 +26,8 @@ type segment struct {
 	// first and last bound the times of the lines. Until the segment is sealed, first is unknown and last is an estimate.
 	first, last time.Time
 	hasNotes    bool
+	// unwritten is the content of a sealed segment whose file could not be written yet.
+	unwritten string
 }
 
 const (

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 const (
@@ -50,7 +50,10 @@ type Store struct {
 	bytes   atomic.Int64
 
 	writing       sync.Mutex // is held while files change, and taken before any other lock
+	imports       []imported // guarded by writing
 	importEarlier func()     // has an effect only once
+	importPending atomic.Bool
+	problems      *problems
 
 	mu        sync.Mutex
 	byID      map[string]*Log
@@ -63,7 +66,8 @@ func Open(cfg Config) (*Store, error) {
 	cfg.Retention, cfg.Log = cmp.Or(cfg.Retention, 7*24*time.Hour), cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	s := &Store{cfg: cfg, measure: func() disk { return measureDisk(cfg.Dir) }, byID: map[string]*Log{}, byService: map[string][]*Log{}}
 	s.budget = newBudget(s.measure(), cfg.MaxBytes)
-	s.importEarlier = sync.OnceFunc(s.importEarlierReleases)
+	s.problems = newProblems(cfg.Log)
+	s.importEarlier = sync.OnceFunc(s.importAll)
 	entries, err := os.ReadDir(s.path(""))
 	if fsutil.IgnoreNotExist(err) != nil {
 		return nil, err
@@ -173,21 +177,22 @@ func (s *Store) writeFile(name string, content []byte) error {
 // Maintain seals, deletes and saves logs until ctx is done. Call it once the surviving instances are attached.
 func (s *Store) Maintain(ctx context.Context) {
 	s.importEarlier()
-	var failures logthrottle.Throttle
-	for saved, backlog := time.Now(), false; ctx.Err() == nil; {
+	var saveErr error
+	saved, imported := time.Now(), time.Now()
+	for backlog := false; ctx.Err() == nil; {
 		if !backlog {
 			retry.Sleep(ctx, maintenanceInterval)
 		}
 		var err error
 		backlog, err = s.sealRotated(ctx)
-		err = errors.Join(err, s.trim(time.Now()))
+		err = cmp.Or(err, s.trim(time.Now()))
 		if time.Since(saved) >= saveInterval || ctx.Err() != nil {
-			saved, err = time.Now(), errors.Join(err, s.saveRecords())
+			saved, saveErr = time.Now(), s.saveRecords()
 		}
-		if err == nil {
-			failures.RecordSuccess(time.Now())
-		} else if failures.RecordFailure(time.Now()) {
-			s.cfg.Log.Warn("cannot compress or delete the logs of instances", "error", err)
+		s.problems.set(fleet.ProblemLogsNotMaintained, cmp.Or(err, saveErr))
+		if s.importPending.Load() && time.Since(imported) >= importInterval {
+			imported = time.Now()
+			s.importAll()
 		}
 	}
 }

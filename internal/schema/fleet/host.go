@@ -96,6 +96,8 @@ type HostState struct {
 	AdminsOnly bool
 	// DeniedNamespaces lists those that a Kubernetes runtime was not allowed to read when it started.
 	DeniedNamespaces []string
+	// Problems lists the failures of its background work.
+	Problems []HostProblem
 	// NoContainerRuntime is true if the host cannot run container images.
 	NoContainerRuntime bool
 	// Volumes names the volumes that the host declares.

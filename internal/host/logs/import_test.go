@@ -4,8 +4,10 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 func TestEarlierRelease_ArchivesStayReadable(t *testing.T) {
@@ -59,5 +61,28 @@ func TestEarlierRelease_ShimKeepsLogging(t *testing.T) {
 		expect("d,e") // it had the file of c open
 		p.exit("")
 		f.expect(history(), crash+",a,b,# "+missingNote+",d,e")
+	})
+}
+
+func TestEarlierRelease_ArchivesAreReadableOnAFullDisk(t *testing.T) {
+	scenario(t, 0, func(t *testing.T, f *fixture) {
+		original := filepath.Join(f.cfg.Dir, "failed-logs/A_web_web-00001_uid1")
+		appendText(t, original, stamped("boom\n"))
+		query := service.LogQuery{Service: "web", RevisionUIDs: []string{"uid1"}}
+		f.disk.free = 0
+		for range 2 {
+			f.open(f.cfg)
+			f.maintainFor(time.Minute)
+			f.expect(query, "boom")
+			f.expectProblems(fleet.ProblemLogsNotConverted)
+		}
+		f.disk.free = 50 << 30
+		f.maintainFor(time.Minute)
+		f.expectProblems()
+		if _, err := os.Stat(original); err == nil {
+			t.Error("the original is left")
+		}
+		f.open(f.cfg)
+		f.expect(query, "boom")
 	})
 }
