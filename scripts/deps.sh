@@ -39,14 +39,14 @@ installed_last=(envoy)
 [[ $1 != docs && $1 != lint ]] || installed_last=()
 [[ $1 != bench && $1 != region ]] || installed_last+=(browser-node)
 if [ "$1" = all ]; then
-  need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java spring-java oidc-node socketio-node browser-node psycopg)
+  need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs mkfs.xfs linux.uml chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java spring-java oidc-node socketio-node browser-node psycopg)
 fi
 
 # A program that is not listed here comes from the Debian package of the same name.
 declare -A debian_package=(
   [node]=nodejs [nginx]=nginx-light [postgres]=postgresql [ip]=iproute2 [busybox]=busybox-static
   [unshare]=util-linux [nsenter]=util-linux [newuidmap]=uidmap [h2load]=nghttp2-client
-  [qemu-system-x86_64]=qemu-system-x86 [qemu-img]=qemu-utils [mke2fs]=e2fsprogs [/usr/lib/cni/ptp]=containernetworking-plugins
+  [qemu-system-x86_64]=qemu-system-x86 [qemu-img]=qemu-utils [mke2fs]=e2fsprogs [mkfs.xfs]=xfsprogs [linux.uml]=user-mode-linux [/usr/lib/cni/ptp]=containernetworking-plugins
   [knotd]=knot [mkfs.xfs]=xfsprogs [musl-gcc]=musl-tools [nft]=nftables [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
 )
 declare -A conda_package=(

@@ -139,6 +139,9 @@ func (a volumeAPI) ListVolumes(ctx context.Context, _ *pb.ListVolumesRequest) (*
 		if !v.Created.IsZero() {
 			status.CreatedAt = timestamppb.New(v.Created)
 		}
+		if status.LimitBytes, err = a.limitOf(ctx, name); err != nil {
+			return nil, err
+		}
 		out.Volumes = append(out.Volumes, status)
 		for _, host := range copies[name] {
 			problem := service.VolumeUnusedCopy
@@ -150,22 +153,39 @@ func (a volumeAPI) ListVolumes(ctx context.Context, _ *pb.ListVolumesRequest) (*
 			}
 		}
 	}
-	a.measure(ctx, out.Volumes)
+	a.measure(ctx, s, out.Volumes)
 	return out, nil
 }
 
+// hostToMeasure returns a host that has the volume's files, or "". Network storage is not measured, because listing it can cost money.
+func (s *volumeState) hostToMeasure(v *pb.VolumeStatus) string {
+	if (service.VolumeMount{Name: v.Name}).OnNetwork() {
+		return ""
+	}
+	if v.Host != "" || v.Managed {
+		return v.Host
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Hosts)) {
+		if h := s.Hosts[name]; h.Connected && slices.Contains(h.Volumes, v.Name) {
+			return name
+		}
+	}
+	return ""
+}
+
 // measure sets the sizes that hosts can report in time.
-func (a volumeAPI) measure(ctx context.Context, volumes []*pb.VolumeStatus) {
+func (a volumeAPI) measure(ctx context.Context, s *volumeState, volumes []*pb.VolumeStatus) {
 	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
 	defer cancel()
 	var group errgroup.Group
 	group.SetLimit(8)
 	for _, v := range volumes {
-		if !v.Managed || v.Host == "" || v.Problem != "" && v.Problem != service.VolumeUnusedCopy && v.Problem != service.VolumeCopyConflict {
+		host := s.hostToMeasure(v)
+		if host == "" || v.Problem != "" && v.Problem != service.VolumeUnusedCopy && v.Problem != service.VolumeCopyConflict {
 			continue
 		}
 		group.Go(func() error {
-			return a.perform(ctx, v.Host, &pb.VolumeCommand{Volume: v.Name, Action: service.VolumeMeasure}, nil, func(out *pb.SessionOutput) error {
+			return a.perform(ctx, host, &pb.VolumeCommand{Volume: v.Name, Action: service.VolumeMeasure}, nil, func(out *pb.SessionOutput) error {
 				if size, err := strconv.ParseInt(string(out.GetData()), 10, 64); err == nil {
 					v.SizeBytes = &size
 				}
@@ -281,6 +301,7 @@ func (a volumeAPI) DeleteVolume(ctx context.Context, req *pb.DeleteVolumeRequest
 	var tx records.Tx
 	tx.Add(records.Removal(service.KindVolume, name))
 	tx.Add(records.Removal(desired.KindVolumeOwner, name))
+	tx.Add(records.Removal(service.KindVolumeLimit, name))
 	return &pb.DeleteVolumeResponse{}, tx.Commit(context.WithoutCancel(ctx), a.Store)
 }
 
@@ -347,7 +368,12 @@ func (a volumeAPI) importVolume(ctx context.Context, req *pb.ImportVolumeRequest
 		return "", errcode.New(errcode.Conflict, s.LostDataHint(name),
 			"cannot import volume %s without --host: another host may have newer data", name).WithReason(service.VolumeUnusedCopy)
 	}
-	err = a.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: service.VolumeImport, Force: force, Restart: req.GetRestart()}, input, nil)
+	limit, err := a.limitOf(ctx, name)
+	if err != nil {
+		return "", err
+	}
+	command := &pb.VolumeCommand{Volume: name, Action: service.VolumeImport, Force: force, Restart: req.GetRestart(), LimitBytes: limit}
+	err = a.perform(ctx, host, command, input, nil)
 	if errcode.CodeOf(err) == errcode.Exhausted {
 		return "", fmt.Errorf("host %s: %w", host, err)
 	} else if err != nil {

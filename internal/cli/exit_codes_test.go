@@ -57,7 +57,7 @@ var delayedChanges = []struct{ command, args, setup string }{
 // immediateChanges are complete when the API answers. Each has valid arguments, and must fail if the API does not.
 var immediateChanges = map[string]string{
 	"secret set": "password --from-file $DIR/api.yaml", "secret set-registry": "login --server example.com --username u --password-stdin",
-	"volume import": "data $DIR", "volume delete": "data", "volume restore": "data",
+	"volume import": "data $DIR", "volume delete": "data", "volume restore": "data", "volume limit": "data 1Gi",
 	"job suspend": "report", "job resume": "report",
 	"queue publish": "mail --payload 1", "queue requeue": "mail", "queue purge": "mail --all",
 	"expose": "web", "alerts test": "team", "token create": "--role host",

@@ -28,6 +28,7 @@ type volumeCmd struct {
 	Export  volumeExportCmd  `cmd:"" help:"Copy a managed volume to a tar archive."`
 	Import  volumeImportCmd  `cmd:"" help:"Fill a managed volume from a tar archive or a directory, and create it if necessary."`
 	Restore volumeRestoreCmd `cmd:"" help:"Return a managed volume to a backup, and restart the instances that mount it."`
+	Limit   volumeLimitCmd   `cmd:"" help:"Limit the size of a managed volume, if its file system has project quotas."`
 	Delete  volumeDeleteCmd  `cmd:"" help:"Delete a managed volume and its data."`
 }
 
@@ -45,6 +46,9 @@ func listVolumes(c *invocation, cl *client) error {
 			}
 			if v.SizeBytes != nil {
 				size = formatBytes(v.GetSizeBytes())
+			}
+			if limit := v.GetLimitBytes(); limit > 0 {
+				size += " of " + formatBytes(limit)
 			}
 			return []string{v.GetName(), kind, orDash(v.GetHost()), size, orDash(strings.Join(v.GetWorkloads(), ",")), orDash(v.GetProblem())}
 		})

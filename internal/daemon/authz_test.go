@@ -48,7 +48,7 @@ var rpcAccess = []struct {
 	{methods: "GetResource ListResources WatchResources ApplyResources DeleteResource", control: "operator"},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "CopyVolumes ListBackups RunBackup RestoreVolume", control: "operator"},
-	{methods: "Exec ListVolumes DeleteVolume ExportVolume ImportVolume RollbackApplication", control: "operator"},
+	{methods: "Exec ListVolumes SetVolumeLimit DeleteVolume ExportVolume ImportVolume RollbackApplication", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
 	{methods: "CreateBackup ConfirmBackup ConfirmRestore", control: "operator"},
 	{methods: "GetRegionSignal", control: "operator"},

@@ -45,7 +45,7 @@ var userAccess = []struct {
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"viewer", "cluster", `GetFailoverStatus`},
 	{"operator", "cluster", `StartFailover RestoreFailover ConfirmFailover`},
-	{"operator", "object", `DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
+	{"operator", "object", `SetVolumeLimit DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},
 	{"operator", "cluster", `
 		PrepareDrill StartDrill StopDrill RetireGateway RetireHost DrainHost UndrainHost
 		VerifyAuditLog`},

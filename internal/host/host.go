@@ -229,6 +229,7 @@ func (h *Host) Run(ctx context.Context) error {
 	h.workers.Go(func() { h.launcher.instanceAPI.Serve(h.ctx) })
 	h.workers.Go(cleanUp)
 	h.workers.Go(h.launcher.containers.Images.CleanUp)
+	h.workers.Go(func() { h.launcher.volumes.keepMeasuring(h.ctx) })
 	h.keepLogs()
 	h.startMaintenance()
 	select {

@@ -32,6 +32,7 @@ type managedVolumes struct {
 	declared map[string]string
 	table    *slotTable
 	pods     *kube.Driver // if it is set, it has the volumes instead of store
+	sizes    *sizeCache
 
 	mu sync.Mutex // taken before table.mu
 	// known lists the volumes that the host has ever declared or had. It never creates one of them, because
@@ -52,7 +53,7 @@ func openManagedVolumes(dir *statedir.Dir, declared map[string]string, table *sl
 	}
 	m := &managedVolumes{
 		store: container.ManagedVolumes(dir.Path(dirVolumes)), dir: dir, declared: declared, table: table,
-		known: r.Names, writes: map[string]int{},
+		known: r.Names, writes: map[string]int{}, sizes: newSizeCache(),
 	}
 	for name := range declared {
 		if m.store.Has(name) {
@@ -127,6 +128,13 @@ const (
 // perform runs a command, whose input and output are on stream.
 func (m *managedVolumes) perform(ctx context.Context, cmd *pb.VolumeCommand, stream io.ReadWriter, notify func(string)) error {
 	name := cmd.GetVolume()
+	if cmd.GetAction() == service.VolumeMeasure && m.pods == nil && (m.declared[name] != "" || m.store.Has(name)) {
+		size, err := m.size(ctx, name)
+		if err == nil {
+			_, err = fmt.Fprint(stream, size)
+		}
+		return err
+	}
 	if !service.CanManageVolume(name) || m.declared[name] != "" {
 		return errcode.New(errcode.Invalid, "", "volume %s is not managed by its host", name)
 	}
@@ -135,11 +143,11 @@ func (m *managedVolumes) perform(ctx context.Context, cmd *pb.VolumeCommand, str
 		return errcode.New(errcode.Invalid, "use a snapshot of its claim, or "+service.VolumeCopyHint,
 			"cannot %s volume %s on a Kubernetes runtime", action, name)
 	case action == service.VolumeImport && cmd.GetRestart() && cmd.GetForce():
-		return m.replaceInUse(ctx, name, stream)
+		return m.replaceInUse(ctx, name, cmd.GetLimitBytes(), stream)
 	case action == service.VolumeRehearseImport:
 		return m.rehearseImport(ctx, stream)
 	case action == service.VolumeImport:
-		return m.replace(ctx, name, cmd.GetForce(), stream)
+		return m.replace(ctx, name, cmd.GetForce(), cmd.GetLimitBytes(), stream)
 	case action == service.VolumeDelete && m.pods != nil: // an instance that still waits for the claim is no obstacle
 		if err := m.pods.DeleteVolume(ctx, name); err != nil {
 			return err
@@ -153,12 +161,10 @@ func (m *managedVolumes) perform(ctx context.Context, cmd *pb.VolumeCommand, str
 		return errcode.New(errcode.NotFound, "", "the host does not have the data of volume %s", name)
 	case action == service.VolumeExport:
 		return m.export(ctx, name, cmd.GetForce(), stream, notify)
-	case action == service.VolumeMeasure:
-		size, err := m.store.Size(ctx, name)
-		if err == nil {
-			_, err = fmt.Fprint(stream, size)
-		}
-		return err
+	case action == service.VolumeLimit:
+		m.mu.Lock() // so that no import replaces the data meanwhile
+		defer m.mu.Unlock()
+		return m.store.SetLimit(name, cmd.GetLimitBytes())
 	}
 	return errcode.New(errcode.Invalid, "upgrade the host", "the host cannot %s a volume", cmd.GetAction())
 }
@@ -210,7 +216,7 @@ func (m *managedVolumes) export(ctx context.Context, name string, force bool, w 
 }
 
 // replace makes an archive the volume's contents. It changes nothing unless it succeeds.
-func (m *managedVolumes) replace(ctx context.Context, name string, force bool, archive io.Reader) error {
+func (m *managedVolumes) replace(ctx context.Context, name string, force bool, limit int64, archive io.Reader) error {
 	check := func() error {
 		if err := m.checkUnused(name, false, ""); err != nil || force {
 			return err // even with force, because the instance would go on writing to the deleted files
@@ -223,7 +229,7 @@ func (m *managedVolumes) replace(ctx context.Context, name string, force bool, a
 	if err := check(); err != nil {
 		return err
 	}
-	detached, err := m.store.Unpack(ctx, archive)
+	detached, err := m.unpack(ctx, name, limit, archive)
 	defer m.discard(detached)
 	if err != nil {
 		return err
@@ -234,6 +240,15 @@ func (m *managedVolumes) replace(ctx context.Context, name string, force bool, a
 		return err
 	}
 	return m.store.Exchange(name, detached)
+}
+
+// unpack extracts the future data of a volume, and gives that its size limit. The caller must discard the result.
+func (m *managedVolumes) unpack(ctx context.Context, name string, limit int64, archive io.Reader) (container.DetachedVolume, error) {
+	detached, err := m.store.Unpack(ctx, archive)
+	if err == nil && limit > 0 {
+		err = detached.SetLimit(name, limit)
+	}
+	return detached, err
 }
 
 // remove deletes a volume, and lets the host create it again.

@@ -14,11 +14,11 @@ const stopCheckInterval = 50 * time.Millisecond
 
 // replaceInUse makes an archive the contents of a volume that instances may mount. They keep running until the archive
 // is unpacked. They are then stopped, and their slots start new ones on the new data.
-func (m *managedVolumes) replaceInUse(ctx context.Context, name string, archive io.Reader) error {
+func (m *managedVolumes) replaceInUse(ctx context.Context, name string, limit int64, archive io.Reader) error {
 	if err := m.table.checkRestartable(name); err != nil {
 		return err
 	}
-	detached, err := m.store.Unpack(ctx, archive)
+	detached, err := m.unpack(ctx, name, limit, archive)
 	defer m.discard(detached)
 	if err != nil {
 		return err

@@ -68,13 +68,13 @@ func (sv *supervisor) capacity() *pb.HostCapacity {
 	c, box := sv.launcher.diskCapacity(), sv.launcher.sandbox
 	c.MemoryBytes, c.NoLimitsReason, c.NoContainerRuntime = box.memoryBytes, box.noLimitsReason, !box.runsContainers
 	c.AdminsOnly, c.RefusesLimits = box.adminsOnly, box.refusesLimits
-	for _, p := range sv.launcher.logs.Problems() {
-		c.Problems = append(c.Problems, &pb.HostProblem{Reason: string(p.Reason), Detail: strings.ToValidUTF8(p.Cause, "?")})
-	}
 	if c.PausedReason = sv.launcher.paused(); sv.launcher.pods == nil {
 		c.MilliCpu, c.Labels = sv.cfg.MilliCPU, sv.cfg.Labels
 	}
 	c.Volumes, c.ManagedVolumes = slices.Sorted(maps.Keys(sv.cfg.Volumes)), sv.launcher.volumes.store.Names()
+	for _, p := range slices.Concat(sv.launcher.logs.Problems(), sv.launcher.volumes.problems(c.ManagedVolumes)) {
+		c.Problems = append(c.Problems, &pb.HostProblem{Reason: string(p.Reason), Detail: strings.ToValidUTF8(p.Cause, "?"), Volume: p.Volume})
+	}
 	if pods := sv.launcher.pods; pods != nil {
 		c.Volumes, c.ManagedVolumes = pods.Volumes()
 		c.DeniedNamespaces = pods.Denied()

@@ -396,7 +396,8 @@ type HostCapacity struct {
 	// Set if processes run as the host's own user, and the host accepts only those that administrators chose.
 	AdminsOnly bool `protobuf:"varint,30,opt,name=admins_only,json=adminsOnly,proto3" json:"admins_only,omitempty"`
 	// Set if the host cannot enforce resource limits, and accepts no new revision that has any.
-	RefusesLimits bool `protobuf:"varint,31,opt,name=refuses_limits,json=refusesLimits,proto3" json:"refuses_limits,omitempty"`
+	RefusesLimits bool           `protobuf:"varint,31,opt,name=refuses_limits,json=refusesLimits,proto3" json:"refuses_limits,omitempty"`
+	Problems      []*HostProblem `protobuf:"bytes,40,rep,name=problems,proto3" json:"problems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -543,6 +544,75 @@ func (x *HostCapacity) GetRefusesLimits() bool {
 	return false
 }
 
+func (x *HostCapacity) GetProblems() []*HostProblem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+// HostProblem is a failure of a host's background work, for which the leader raises an alert.
+type HostProblem struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The alert's reason code. An unknown one is ignored.
+	Reason        string `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	Detail        string `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Volume        string `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"` // If it concerns one.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HostProblem) Reset() {
+	*x = HostProblem{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HostProblem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HostProblem) ProtoMessage() {}
+
+func (x *HostProblem) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HostProblem.ProtoReflect.Descriptor instead.
+func (*HostProblem) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *HostProblem) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *HostProblem) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *HostProblem) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
 // VolumeWriter is a writable mount of a slot that has a process or may start one.
 type VolumeWriter struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -560,7 +630,7 @@ type VolumeWriter struct {
 
 func (x *VolumeWriter) Reset() {
 	*x = VolumeWriter{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[4]
+	mi := &file_fairlead_v1_host_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -572,7 +642,7 @@ func (x *VolumeWriter) String() string {
 func (*VolumeWriter) ProtoMessage() {}
 
 func (x *VolumeWriter) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[4]
+	mi := &file_fairlead_v1_host_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -585,7 +655,7 @@ func (x *VolumeWriter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeWriter.ProtoReflect.Descriptor instead.
 func (*VolumeWriter) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *VolumeWriter) GetVolume() string {
@@ -649,7 +719,7 @@ type HostLeaving struct {
 
 func (x *HostLeaving) Reset() {
 	*x = HostLeaving{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[5]
+	mi := &file_fairlead_v1_host_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -661,7 +731,7 @@ func (x *HostLeaving) String() string {
 func (*HostLeaving) ProtoMessage() {}
 
 func (x *HostLeaving) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[5]
+	mi := &file_fairlead_v1_host_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -674,7 +744,7 @@ func (x *HostLeaving) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostLeaving.ProtoReflect.Descriptor instead.
 func (*HostLeaving) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *HostLeaving) GetStopped() bool {
@@ -700,7 +770,7 @@ type HostReport struct {
 
 func (x *HostReport) Reset() {
 	*x = HostReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[6]
+	mi := &file_fairlead_v1_host_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -712,7 +782,7 @@ func (x *HostReport) String() string {
 func (*HostReport) ProtoMessage() {}
 
 func (x *HostReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[6]
+	mi := &file_fairlead_v1_host_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -725,7 +795,7 @@ func (x *HostReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostReport.ProtoReflect.Descriptor instead.
 func (*HostReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *HostReport) GetFull() bool {
@@ -823,7 +893,7 @@ type InstanceReport struct {
 
 func (x *InstanceReport) Reset() {
 	*x = InstanceReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[7]
+	mi := &file_fairlead_v1_host_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -835,7 +905,7 @@ func (x *InstanceReport) String() string {
 func (*InstanceReport) ProtoMessage() {}
 
 func (x *InstanceReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[7]
+	mi := &file_fairlead_v1_host_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -848,7 +918,7 @@ func (x *InstanceReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceReport.ProtoReflect.Descriptor instead.
 func (*InstanceReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *InstanceReport) GetId() string {
@@ -1121,7 +1191,7 @@ type InstanceStrandedCredits struct {
 
 func (x *InstanceStrandedCredits) Reset() {
 	*x = InstanceStrandedCredits{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[8]
+	mi := &file_fairlead_v1_host_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1133,7 +1203,7 @@ func (x *InstanceStrandedCredits) String() string {
 func (*InstanceStrandedCredits) ProtoMessage() {}
 
 func (x *InstanceStrandedCredits) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[8]
+	mi := &file_fairlead_v1_host_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1146,7 +1216,7 @@ func (x *InstanceStrandedCredits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceStrandedCredits.ProtoReflect.Descriptor instead.
 func (*InstanceStrandedCredits) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *InstanceStrandedCredits) GetGateway() string {
@@ -1176,7 +1246,7 @@ type SelfReport struct {
 
 func (x *SelfReport) Reset() {
 	*x = SelfReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[9]
+	mi := &file_fairlead_v1_host_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1188,7 +1258,7 @@ func (x *SelfReport) String() string {
 func (*SelfReport) ProtoMessage() {}
 
 func (x *SelfReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[9]
+	mi := &file_fairlead_v1_host_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1201,7 +1271,7 @@ func (x *SelfReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SelfReport.ProtoReflect.Descriptor instead.
 func (*SelfReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SelfReport) GetUnready() bool {
@@ -1237,7 +1307,7 @@ type DependencyReport struct {
 
 func (x *DependencyReport) Reset() {
 	*x = DependencyReport{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[10]
+	mi := &file_fairlead_v1_host_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1249,7 +1319,7 @@ func (x *DependencyReport) String() string {
 func (*DependencyReport) ProtoMessage() {}
 
 func (x *DependencyReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[10]
+	mi := &file_fairlead_v1_host_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1262,7 +1332,7 @@ func (x *DependencyReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DependencyReport.ProtoReflect.Descriptor instead.
 func (*DependencyReport) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DependencyReport) GetName() string {
@@ -1299,7 +1369,7 @@ type CommandResult struct {
 
 func (x *CommandResult) Reset() {
 	*x = CommandResult{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[11]
+	mi := &file_fairlead_v1_host_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1311,7 +1381,7 @@ func (x *CommandResult) String() string {
 func (*CommandResult) ProtoMessage() {}
 
 func (x *CommandResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[11]
+	mi := &file_fairlead_v1_host_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1324,7 +1394,7 @@ func (x *CommandResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandResult.ProtoReflect.Descriptor instead.
 func (*CommandResult) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CommandResult) GetId() string {
@@ -1368,7 +1438,7 @@ type HostHeartbeat struct {
 
 func (x *HostHeartbeat) Reset() {
 	*x = HostHeartbeat{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[12]
+	mi := &file_fairlead_v1_host_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1380,7 +1450,7 @@ func (x *HostHeartbeat) String() string {
 func (*HostHeartbeat) ProtoMessage() {}
 
 func (x *HostHeartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[12]
+	mi := &file_fairlead_v1_host_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1393,7 +1463,7 @@ func (x *HostHeartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostHeartbeat.ProtoReflect.Descriptor instead.
 func (*HostHeartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HostHeartbeat) GetCapacity() *HostCapacity {
@@ -1449,7 +1519,7 @@ type AttachResponse struct {
 
 func (x *AttachResponse) Reset() {
 	*x = AttachResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[13]
+	mi := &file_fairlead_v1_host_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1461,7 +1531,7 @@ func (x *AttachResponse) String() string {
 func (*AttachResponse) ProtoMessage() {}
 
 func (x *AttachResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[13]
+	mi := &file_fairlead_v1_host_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1474,7 +1544,7 @@ func (x *AttachResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachResponse.ProtoReflect.Descriptor instead.
 func (*AttachResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AttachResponse) GetMessage() isAttachResponse_Message {
@@ -1608,7 +1678,7 @@ type HostWelcome struct {
 
 func (x *HostWelcome) Reset() {
 	*x = HostWelcome{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[14]
+	mi := &file_fairlead_v1_host_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1620,7 +1690,7 @@ func (x *HostWelcome) String() string {
 func (*HostWelcome) ProtoMessage() {}
 
 func (x *HostWelcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[14]
+	mi := &file_fairlead_v1_host_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1633,7 +1703,7 @@ func (x *HostWelcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostWelcome.ProtoReflect.Descriptor instead.
 func (*HostWelcome) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *HostWelcome) GetEpoch() *Epoch {
@@ -1675,7 +1745,7 @@ type UnreadablePod struct {
 
 func (x *UnreadablePod) Reset() {
 	*x = UnreadablePod{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[15]
+	mi := &file_fairlead_v1_host_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1687,7 +1757,7 @@ func (x *UnreadablePod) String() string {
 func (*UnreadablePod) ProtoMessage() {}
 
 func (x *UnreadablePod) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[15]
+	mi := &file_fairlead_v1_host_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1700,7 +1770,7 @@ func (x *UnreadablePod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnreadablePod.ProtoReflect.Descriptor instead.
 func (*UnreadablePod) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UnreadablePod) GetAssignment() *AssignCommand {
@@ -1727,7 +1797,7 @@ type HostRejection struct {
 
 func (x *HostRejection) Reset() {
 	*x = HostRejection{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[16]
+	mi := &file_fairlead_v1_host_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1739,7 +1809,7 @@ func (x *HostRejection) String() string {
 func (*HostRejection) ProtoMessage() {}
 
 func (x *HostRejection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[16]
+	mi := &file_fairlead_v1_host_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1752,7 +1822,7 @@ func (x *HostRejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostRejection.ProtoReflect.Descriptor instead.
 func (*HostRejection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *HostRejection) GetReason() string {
@@ -1780,7 +1850,7 @@ type GatewayList struct {
 
 func (x *GatewayList) Reset() {
 	*x = GatewayList{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[17]
+	mi := &file_fairlead_v1_host_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1792,7 +1862,7 @@ func (x *GatewayList) String() string {
 func (*GatewayList) ProtoMessage() {}
 
 func (x *GatewayList) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[17]
+	mi := &file_fairlead_v1_host_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1805,7 +1875,7 @@ func (x *GatewayList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayList.ProtoReflect.Descriptor instead.
 func (*GatewayList) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GatewayList) GetEpoch() *Epoch {
@@ -1832,7 +1902,7 @@ type GatewayAddress struct {
 
 func (x *GatewayAddress) Reset() {
 	*x = GatewayAddress{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[18]
+	mi := &file_fairlead_v1_host_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1844,7 +1914,7 @@ func (x *GatewayAddress) String() string {
 func (*GatewayAddress) ProtoMessage() {}
 
 func (x *GatewayAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[18]
+	mi := &file_fairlead_v1_host_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1857,7 +1927,7 @@ func (x *GatewayAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayAddress.ProtoReflect.Descriptor instead.
 func (*GatewayAddress) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *GatewayAddress) GetName() string {
@@ -1892,7 +1962,7 @@ type HostCommand struct {
 
 func (x *HostCommand) Reset() {
 	*x = HostCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	mi := &file_fairlead_v1_host_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1904,7 +1974,7 @@ func (x *HostCommand) String() string {
 func (*HostCommand) ProtoMessage() {}
 
 func (x *HostCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[19]
+	mi := &file_fairlead_v1_host_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1917,7 +1987,7 @@ func (x *HostCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostCommand.ProtoReflect.Descriptor instead.
 func (*HostCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *HostCommand) GetId() string {
@@ -2016,7 +2086,7 @@ type PrepareCommand struct {
 
 func (x *PrepareCommand) Reset() {
 	*x = PrepareCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	mi := &file_fairlead_v1_host_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2028,7 +2098,7 @@ func (x *PrepareCommand) String() string {
 func (*PrepareCommand) ProtoMessage() {}
 
 func (x *PrepareCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[20]
+	mi := &file_fairlead_v1_host_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2041,7 +2111,7 @@ func (x *PrepareCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareCommand.ProtoReflect.Descriptor instead.
 func (*PrepareCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PrepareCommand) GetRevision() string {
@@ -2100,7 +2170,7 @@ type AssignCommand struct {
 
 func (x *AssignCommand) Reset() {
 	*x = AssignCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	mi := &file_fairlead_v1_host_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2112,7 +2182,7 @@ func (x *AssignCommand) String() string {
 func (*AssignCommand) ProtoMessage() {}
 
 func (x *AssignCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[21]
+	mi := &file_fairlead_v1_host_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2125,7 +2195,7 @@ func (x *AssignCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignCommand.ProtoReflect.Descriptor instead.
 func (*AssignCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AssignCommand) GetSlot() string {
@@ -2278,7 +2348,7 @@ type TaskSource struct {
 
 func (x *TaskSource) Reset() {
 	*x = TaskSource{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	mi := &file_fairlead_v1_host_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2360,7 @@ func (x *TaskSource) String() string {
 func (*TaskSource) ProtoMessage() {}
 
 func (x *TaskSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[22]
+	mi := &file_fairlead_v1_host_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2373,7 @@ func (x *TaskSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskSource.ProtoReflect.Descriptor instead.
 func (*TaskSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TaskSource) GetQueue() string {
@@ -2351,7 +2421,7 @@ type LeaseJobTaskRequest struct {
 
 func (x *LeaseJobTaskRequest) Reset() {
 	*x = LeaseJobTaskRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	mi := &file_fairlead_v1_host_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2433,7 @@ func (x *LeaseJobTaskRequest) String() string {
 func (*LeaseJobTaskRequest) ProtoMessage() {}
 
 func (x *LeaseJobTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[23]
+	mi := &file_fairlead_v1_host_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2446,7 @@ func (x *LeaseJobTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseJobTaskRequest.ProtoReflect.Descriptor instead.
 func (*LeaseJobTaskRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *LeaseJobTaskRequest) GetAssignmentToken() string {
@@ -2399,7 +2469,7 @@ type LeaseJobTaskResponse struct {
 
 func (x *LeaseJobTaskResponse) Reset() {
 	*x = LeaseJobTaskResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[24]
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2411,7 +2481,7 @@ func (x *LeaseJobTaskResponse) String() string {
 func (*LeaseJobTaskResponse) ProtoMessage() {}
 
 func (x *LeaseJobTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[24]
+	mi := &file_fairlead_v1_host_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2424,7 +2494,7 @@ func (x *LeaseJobTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseJobTaskResponse.ProtoReflect.Descriptor instead.
 func (*LeaseJobTaskResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LeaseJobTaskResponse) GetLease() string {
@@ -2460,7 +2530,7 @@ type FinishJobTaskRequest struct {
 
 func (x *FinishJobTaskRequest) Reset() {
 	*x = FinishJobTaskRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2472,7 +2542,7 @@ func (x *FinishJobTaskRequest) String() string {
 func (*FinishJobTaskRequest) ProtoMessage() {}
 
 func (x *FinishJobTaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[25]
+	mi := &file_fairlead_v1_host_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2485,7 +2555,7 @@ func (x *FinishJobTaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobTaskRequest.ProtoReflect.Descriptor instead.
 func (*FinishJobTaskRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{25}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FinishJobTaskRequest) GetAssignmentToken() string {
@@ -2517,7 +2587,7 @@ type FinishJobTaskResponse struct {
 
 func (x *FinishJobTaskResponse) Reset() {
 	*x = FinishJobTaskResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2529,7 +2599,7 @@ func (x *FinishJobTaskResponse) String() string {
 func (*FinishJobTaskResponse) ProtoMessage() {}
 
 func (x *FinishJobTaskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[26]
+	mi := &file_fairlead_v1_host_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2542,7 +2612,7 @@ func (x *FinishJobTaskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobTaskResponse.ProtoReflect.Descriptor instead.
 func (*FinishJobTaskResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{26}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
 }
 
 // StopCommand withdraws and drains a slot's instance, then terminates it, by force if necessary.
@@ -2561,7 +2631,7 @@ type StopCommand struct {
 
 func (x *StopCommand) Reset() {
 	*x = StopCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[27]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2573,7 +2643,7 @@ func (x *StopCommand) String() string {
 func (*StopCommand) ProtoMessage() {}
 
 func (x *StopCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[27]
+	mi := &file_fairlead_v1_host_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2586,7 +2656,7 @@ func (x *StopCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopCommand.ProtoReflect.Descriptor instead.
 func (*StopCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{27}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *StopCommand) GetSlot() string {
@@ -2637,7 +2707,7 @@ type ReleaseCommand struct {
 
 func (x *ReleaseCommand) Reset() {
 	*x = ReleaseCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[28]
+	mi := &file_fairlead_v1_host_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2719,7 @@ func (x *ReleaseCommand) String() string {
 func (*ReleaseCommand) ProtoMessage() {}
 
 func (x *ReleaseCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[28]
+	mi := &file_fairlead_v1_host_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2732,7 @@ func (x *ReleaseCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseCommand.ProtoReflect.Descriptor instead.
 func (*ReleaseCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{28}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ReleaseCommand) GetEmpty() bool {
@@ -2709,7 +2779,7 @@ type LogRequest struct {
 
 func (x *LogRequest) Reset() {
 	*x = LogRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[29]
+	mi := &file_fairlead_v1_host_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2721,7 +2791,7 @@ func (x *LogRequest) String() string {
 func (*LogRequest) ProtoMessage() {}
 
 func (x *LogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[29]
+	mi := &file_fairlead_v1_host_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2734,7 +2804,7 @@ func (x *LogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogRequest.ProtoReflect.Descriptor instead.
 func (*LogRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{29}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LogRequest) GetId() string {
@@ -2843,7 +2913,7 @@ type SendLogRequest struct {
 
 func (x *SendLogRequest) Reset() {
 	*x = SendLogRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[30]
+	mi := &file_fairlead_v1_host_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2855,7 +2925,7 @@ func (x *SendLogRequest) String() string {
 func (*SendLogRequest) ProtoMessage() {}
 
 func (x *SendLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[30]
+	mi := &file_fairlead_v1_host_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2868,7 +2938,7 @@ func (x *SendLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendLogRequest.ProtoReflect.Descriptor instead.
 func (*SendLogRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{30}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SendLogRequest) GetId() string {
@@ -2923,7 +2993,7 @@ type LogLine struct {
 
 func (x *LogLine) Reset() {
 	*x = LogLine{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[31]
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2935,7 +3005,7 @@ func (x *LogLine) String() string {
 func (*LogLine) ProtoMessage() {}
 
 func (x *LogLine) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[31]
+	mi := &file_fairlead_v1_host_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2948,7 +3018,7 @@ func (x *LogLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogLine.ProtoReflect.Descriptor instead.
 func (*LogLine) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{31}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LogLine) GetInstance() string {
@@ -3008,7 +3078,7 @@ type SendLogResponse struct {
 
 func (x *SendLogResponse) Reset() {
 	*x = SendLogResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3020,7 +3090,7 @@ func (x *SendLogResponse) String() string {
 func (*SendLogResponse) ProtoMessage() {}
 
 func (x *SendLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[32]
+	mi := &file_fairlead_v1_host_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3033,7 +3103,7 @@ func (x *SendLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendLogResponse.ProtoReflect.Descriptor instead.
 func (*SendLogResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
 // SessionStart asks the host to call Session with this ID, and to perform an action in that call.
@@ -3058,7 +3128,7 @@ type SessionStart struct {
 
 func (x *SessionStart) Reset() {
 	*x = SessionStart{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3070,7 +3140,7 @@ func (x *SessionStart) String() string {
 func (*SessionStart) ProtoMessage() {}
 
 func (x *SessionStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[33]
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3083,7 +3153,7 @@ func (x *SessionStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionStart.ProtoReflect.Descriptor instead.
 func (*SessionStart) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SessionStart) GetId() string {
@@ -3157,8 +3227,10 @@ func (*SessionStart_Volume) isSessionStart_Action() {}
 
 // VolumeCommand acts on the data of a volume.
 type VolumeCommand struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For limit and import, the size limit of the data. Zero means none.
+	LimitBytes int64  `protobuf:"varint,40,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
+	Volume     string `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	// One of export, import, delete, measure, back-up and rehearse-import.
 	Action string `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`
 	// Lets an import replace existing data, or an export read a volume that is being written.
@@ -3173,7 +3245,7 @@ type VolumeCommand struct {
 
 func (x *VolumeCommand) Reset() {
 	*x = VolumeCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	mi := &file_fairlead_v1_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3185,7 +3257,7 @@ func (x *VolumeCommand) String() string {
 func (*VolumeCommand) ProtoMessage() {}
 
 func (x *VolumeCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	mi := &file_fairlead_v1_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3198,7 +3270,14 @@ func (x *VolumeCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeCommand.ProtoReflect.Descriptor instead.
 func (*VolumeCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *VolumeCommand) GetLimitBytes() int64 {
+	if x != nil {
+		return x.LimitBytes
+	}
+	return 0
 }
 
 func (x *VolumeCommand) GetVolume() string {
@@ -3247,7 +3326,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[35]
+	mi := &file_fairlead_v1_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3259,7 +3338,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[35]
+	mi := &file_fairlead_v1_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3272,7 +3351,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *SessionRequest) GetId() string {
@@ -3298,7 +3377,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[36]
+	mi := &file_fairlead_v1_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3310,7 +3389,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[36]
+	mi := &file_fairlead_v1_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3323,7 +3402,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SessionResponse) GetInput() *SessionInput {
@@ -3346,7 +3425,7 @@ type FetchSecretRequest struct {
 
 func (x *FetchSecretRequest) Reset() {
 	*x = FetchSecretRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[37]
+	mi := &file_fairlead_v1_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3358,7 +3437,7 @@ func (x *FetchSecretRequest) String() string {
 func (*FetchSecretRequest) ProtoMessage() {}
 
 func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[37]
+	mi := &file_fairlead_v1_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3371,7 +3450,7 @@ func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FetchSecretRequest) GetName() string {
@@ -3404,7 +3483,7 @@ type FetchSecretResponse struct {
 
 func (x *FetchSecretResponse) Reset() {
 	*x = FetchSecretResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[38]
+	mi := &file_fairlead_v1_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3416,7 +3495,7 @@ func (x *FetchSecretResponse) String() string {
 func (*FetchSecretResponse) ProtoMessage() {}
 
 func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[38]
+	mi := &file_fairlead_v1_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3429,7 +3508,7 @@ func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FetchSecretResponse) GetValues() map[string][]byte {
@@ -3448,7 +3527,7 @@ type FetchArtifactRequest struct {
 
 func (x *FetchArtifactRequest) Reset() {
 	*x = FetchArtifactRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[39]
+	mi := &file_fairlead_v1_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3539,7 @@ func (x *FetchArtifactRequest) String() string {
 func (*FetchArtifactRequest) ProtoMessage() {}
 
 func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[39]
+	mi := &file_fairlead_v1_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3552,7 @@ func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactRequest.ProtoReflect.Descriptor instead.
 func (*FetchArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FetchArtifactRequest) GetDigest() string {
@@ -3492,7 +3571,7 @@ type FetchArtifactResponse struct {
 
 func (x *FetchArtifactResponse) Reset() {
 	*x = FetchArtifactResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[40]
+	mi := &file_fairlead_v1_host_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3504,7 +3583,7 @@ func (x *FetchArtifactResponse) String() string {
 func (*FetchArtifactResponse) ProtoMessage() {}
 
 func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[40]
+	mi := &file_fairlead_v1_host_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3517,7 +3596,7 @@ func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactResponse.ProtoReflect.Descriptor instead.
 func (*FetchArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FetchArtifactResponse) GetChunk() []byte {
@@ -3561,7 +3640,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\tR\brevision\x12!\n" +
 	"\frevision_uid\x18\x04 \x01(\tR\vrevisionUid\x12\x18\n" +
-	"\arunning\x18\x05 \x01(\bR\arunning\"\xf1\x05\n" +
+	"\arunning\x18\x05 \x01(\bR\arunning\"\xa7\x06\n" +
 	"\fHostCapacity\x12\x1d\n" +
 	"\n" +
 	"free_bytes\x18\x01 \x01(\x03R\tfreeBytes\x121\n" +
@@ -3581,10 +3660,15 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x11denied_namespaces\x18\x0e \x03(\tR\x10deniedNamespaces\x12\x1f\n" +
 	"\vadmins_only\x18\x1e \x01(\bR\n" +
 	"adminsOnly\x12%\n" +
-	"\x0erefuses_limits\x18\x1f \x01(\bR\rrefusesLimits\x1a9\n" +
+	"\x0erefuses_limits\x18\x1f \x01(\bR\rrefusesLimits\x124\n" +
+	"\bproblems\x18( \x03(\v2\x18.fairlead.v1.HostProblemR\bproblems\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc6\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"U\n" +
+	"\vHostProblem\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
+	"\x06volume\x18\x03 \x01(\tR\x06volume\"\xc6\x01\n" +
 	"\fVolumeWriter\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x19\n" +
 	"\bsub_path\x18\x02 \x01(\tR\asubPath\x12\x16\n" +
@@ -3803,8 +3887,10 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x06cancel\x18\x04 \x01(\bR\x06cancel\x12=\n" +
 	"\fnew_instance\x18\x05 \x01(\v2\x1a.fairlead.v1.AssignCommandR\vnewInstance\x12'\n" +
 	"\x0fneeds_isolation\x18\x06 \x01(\bR\x0eneedsIsolationB\b\n" +
-	"\x06action\"\x89\x01\n" +
-	"\rVolumeCommand\x12\x16\n" +
+	"\x06action\"\xaa\x01\n" +
+	"\rVolumeCommand\x12\x1f\n" +
+	"\vlimit_bytes\x18( \x01(\x03R\n" +
+	"limitBytes\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x14\n" +
 	"\x05force\x18\x03 \x01(\bR\x05force\x12\x18\n" +
@@ -3851,136 +3937,138 @@ func file_fairlead_v1_host_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_host_proto_rawDescData
 }
 
-var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AttachRequest)(nil),           // 0: fairlead.v1.AttachRequest
 	(*HostHello)(nil),               // 1: fairlead.v1.HostHello
 	(*StoredSlot)(nil),              // 2: fairlead.v1.StoredSlot
 	(*HostCapacity)(nil),            // 3: fairlead.v1.HostCapacity
-	(*VolumeWriter)(nil),            // 4: fairlead.v1.VolumeWriter
-	(*HostLeaving)(nil),             // 5: fairlead.v1.HostLeaving
-	(*HostReport)(nil),              // 6: fairlead.v1.HostReport
-	(*InstanceReport)(nil),          // 7: fairlead.v1.InstanceReport
-	(*InstanceStrandedCredits)(nil), // 8: fairlead.v1.InstanceStrandedCredits
-	(*SelfReport)(nil),              // 9: fairlead.v1.SelfReport
-	(*DependencyReport)(nil),        // 10: fairlead.v1.DependencyReport
-	(*CommandResult)(nil),           // 11: fairlead.v1.CommandResult
-	(*HostHeartbeat)(nil),           // 12: fairlead.v1.HostHeartbeat
-	(*AttachResponse)(nil),          // 13: fairlead.v1.AttachResponse
-	(*HostWelcome)(nil),             // 14: fairlead.v1.HostWelcome
-	(*UnreadablePod)(nil),           // 15: fairlead.v1.UnreadablePod
-	(*HostRejection)(nil),           // 16: fairlead.v1.HostRejection
-	(*GatewayList)(nil),             // 17: fairlead.v1.GatewayList
-	(*GatewayAddress)(nil),          // 18: fairlead.v1.GatewayAddress
-	(*HostCommand)(nil),             // 19: fairlead.v1.HostCommand
-	(*PrepareCommand)(nil),          // 20: fairlead.v1.PrepareCommand
-	(*AssignCommand)(nil),           // 21: fairlead.v1.AssignCommand
-	(*TaskSource)(nil),              // 22: fairlead.v1.TaskSource
-	(*LeaseJobTaskRequest)(nil),     // 23: fairlead.v1.LeaseJobTaskRequest
-	(*LeaseJobTaskResponse)(nil),    // 24: fairlead.v1.LeaseJobTaskResponse
-	(*FinishJobTaskRequest)(nil),    // 25: fairlead.v1.FinishJobTaskRequest
-	(*FinishJobTaskResponse)(nil),   // 26: fairlead.v1.FinishJobTaskResponse
-	(*StopCommand)(nil),             // 27: fairlead.v1.StopCommand
-	(*ReleaseCommand)(nil),          // 28: fairlead.v1.ReleaseCommand
-	(*LogRequest)(nil),              // 29: fairlead.v1.LogRequest
-	(*SendLogRequest)(nil),          // 30: fairlead.v1.SendLogRequest
-	(*LogLine)(nil),                 // 31: fairlead.v1.LogLine
-	(*SendLogResponse)(nil),         // 32: fairlead.v1.SendLogResponse
-	(*SessionStart)(nil),            // 33: fairlead.v1.SessionStart
-	(*VolumeCommand)(nil),           // 34: fairlead.v1.VolumeCommand
-	(*SessionRequest)(nil),          // 35: fairlead.v1.SessionRequest
-	(*SessionResponse)(nil),         // 36: fairlead.v1.SessionResponse
-	(*FetchSecretRequest)(nil),      // 37: fairlead.v1.FetchSecretRequest
-	(*FetchSecretResponse)(nil),     // 38: fairlead.v1.FetchSecretResponse
-	(*FetchArtifactRequest)(nil),    // 39: fairlead.v1.FetchArtifactRequest
-	(*FetchArtifactResponse)(nil),   // 40: fairlead.v1.FetchArtifactResponse
-	nil,                             // 41: fairlead.v1.HostCapacity.LabelsEntry
-	nil,                             // 42: fairlead.v1.HostHeartbeat.UsageEntry
-	nil,                             // 43: fairlead.v1.FetchSecretResponse.ValuesEntry
-	(*Epoch)(nil),                   // 44: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),     // 45: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),   // 46: google.protobuf.Timestamp
-	(*Template)(nil),                // 47: fairlead.v1.Template
-	(*DisruptionBudget)(nil),        // 48: fairlead.v1.DisruptionBudget
-	(*ExecCommand)(nil),             // 49: fairlead.v1.ExecCommand
-	(*SessionOutput)(nil),           // 50: fairlead.v1.SessionOutput
-	(*SessionInput)(nil),            // 51: fairlead.v1.SessionInput
-	(*ResourceUsage)(nil),           // 52: fairlead.v1.ResourceUsage
+	(*HostProblem)(nil),             // 4: fairlead.v1.HostProblem
+	(*VolumeWriter)(nil),            // 5: fairlead.v1.VolumeWriter
+	(*HostLeaving)(nil),             // 6: fairlead.v1.HostLeaving
+	(*HostReport)(nil),              // 7: fairlead.v1.HostReport
+	(*InstanceReport)(nil),          // 8: fairlead.v1.InstanceReport
+	(*InstanceStrandedCredits)(nil), // 9: fairlead.v1.InstanceStrandedCredits
+	(*SelfReport)(nil),              // 10: fairlead.v1.SelfReport
+	(*DependencyReport)(nil),        // 11: fairlead.v1.DependencyReport
+	(*CommandResult)(nil),           // 12: fairlead.v1.CommandResult
+	(*HostHeartbeat)(nil),           // 13: fairlead.v1.HostHeartbeat
+	(*AttachResponse)(nil),          // 14: fairlead.v1.AttachResponse
+	(*HostWelcome)(nil),             // 15: fairlead.v1.HostWelcome
+	(*UnreadablePod)(nil),           // 16: fairlead.v1.UnreadablePod
+	(*HostRejection)(nil),           // 17: fairlead.v1.HostRejection
+	(*GatewayList)(nil),             // 18: fairlead.v1.GatewayList
+	(*GatewayAddress)(nil),          // 19: fairlead.v1.GatewayAddress
+	(*HostCommand)(nil),             // 20: fairlead.v1.HostCommand
+	(*PrepareCommand)(nil),          // 21: fairlead.v1.PrepareCommand
+	(*AssignCommand)(nil),           // 22: fairlead.v1.AssignCommand
+	(*TaskSource)(nil),              // 23: fairlead.v1.TaskSource
+	(*LeaseJobTaskRequest)(nil),     // 24: fairlead.v1.LeaseJobTaskRequest
+	(*LeaseJobTaskResponse)(nil),    // 25: fairlead.v1.LeaseJobTaskResponse
+	(*FinishJobTaskRequest)(nil),    // 26: fairlead.v1.FinishJobTaskRequest
+	(*FinishJobTaskResponse)(nil),   // 27: fairlead.v1.FinishJobTaskResponse
+	(*StopCommand)(nil),             // 28: fairlead.v1.StopCommand
+	(*ReleaseCommand)(nil),          // 29: fairlead.v1.ReleaseCommand
+	(*LogRequest)(nil),              // 30: fairlead.v1.LogRequest
+	(*SendLogRequest)(nil),          // 31: fairlead.v1.SendLogRequest
+	(*LogLine)(nil),                 // 32: fairlead.v1.LogLine
+	(*SendLogResponse)(nil),         // 33: fairlead.v1.SendLogResponse
+	(*SessionStart)(nil),            // 34: fairlead.v1.SessionStart
+	(*VolumeCommand)(nil),           // 35: fairlead.v1.VolumeCommand
+	(*SessionRequest)(nil),          // 36: fairlead.v1.SessionRequest
+	(*SessionResponse)(nil),         // 37: fairlead.v1.SessionResponse
+	(*FetchSecretRequest)(nil),      // 38: fairlead.v1.FetchSecretRequest
+	(*FetchSecretResponse)(nil),     // 39: fairlead.v1.FetchSecretResponse
+	(*FetchArtifactRequest)(nil),    // 40: fairlead.v1.FetchArtifactRequest
+	(*FetchArtifactResponse)(nil),   // 41: fairlead.v1.FetchArtifactResponse
+	nil,                             // 42: fairlead.v1.HostCapacity.LabelsEntry
+	nil,                             // 43: fairlead.v1.HostHeartbeat.UsageEntry
+	nil,                             // 44: fairlead.v1.FetchSecretResponse.ValuesEntry
+	(*Epoch)(nil),                   // 45: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),     // 46: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),   // 47: google.protobuf.Timestamp
+	(*Template)(nil),                // 48: fairlead.v1.Template
+	(*DisruptionBudget)(nil),        // 49: fairlead.v1.DisruptionBudget
+	(*ExecCommand)(nil),             // 50: fairlead.v1.ExecCommand
+	(*SessionOutput)(nil),           // 51: fairlead.v1.SessionOutput
+	(*SessionInput)(nil),            // 52: fairlead.v1.SessionInput
+	(*ResourceUsage)(nil),           // 53: fairlead.v1.ResourceUsage
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
-	6,  // 1: fairlead.v1.AttachRequest.report:type_name -> fairlead.v1.HostReport
-	11, // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
-	12, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
-	5,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
-	44, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
+	7,  // 1: fairlead.v1.AttachRequest.report:type_name -> fairlead.v1.HostReport
+	12, // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
+	13, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
+	6,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
+	45, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
 	3,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
 	2,  // 7: fairlead.v1.HostHello.stored_slots:type_name -> fairlead.v1.StoredSlot
-	4,  // 8: fairlead.v1.HostCapacity.volume_writers:type_name -> fairlead.v1.VolumeWriter
-	41, // 9: fairlead.v1.HostCapacity.labels:type_name -> fairlead.v1.HostCapacity.LabelsEntry
-	7,  // 10: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
-	45, // 11: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
-	8,  // 12: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
-	9,  // 13: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
-	10, // 14: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
-	3,  // 15: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
-	46, // 16: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
-	42, // 17: fairlead.v1.HostHeartbeat.usage:type_name -> fairlead.v1.HostHeartbeat.UsageEntry
-	14, // 18: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
-	19, // 19: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
-	17, // 20: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
-	29, // 21: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
-	12, // 22: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
-	16, // 23: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
-	33, // 24: fairlead.v1.AttachResponse.session:type_name -> fairlead.v1.SessionStart
-	44, // 25: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
-	15, // 26: fairlead.v1.HostWelcome.unreadable_pods:type_name -> fairlead.v1.UnreadablePod
-	21, // 27: fairlead.v1.UnreadablePod.assignment:type_name -> fairlead.v1.AssignCommand
-	7,  // 28: fairlead.v1.UnreadablePod.report:type_name -> fairlead.v1.InstanceReport
-	44, // 29: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
-	18, // 30: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
-	44, // 31: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
-	20, // 32: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
-	21, // 33: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
-	27, // 34: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
-	28, // 35: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
-	47, // 36: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
-	47, // 37: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	45, // 38: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
-	22, // 39: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
-	27, // 40: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
-	48, // 41: fairlead.v1.AssignCommand.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	45, // 42: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
-	45, // 43: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	46, // 44: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
-	31, // 45: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	46, // 46: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	49, // 47: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
-	34, // 48: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
-	21, // 49: fairlead.v1.SessionStart.new_instance:type_name -> fairlead.v1.AssignCommand
-	50, // 50: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
-	51, // 51: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
-	43, // 52: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	52, // 53: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
-	0,  // 54: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	39, // 55: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	37, // 56: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	30, // 57: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	35, // 58: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
-	23, // 59: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	25, // 60: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	13, // 61: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	40, // 62: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	38, // 63: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	32, // 64: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	36, // 65: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
-	24, // 66: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	26, // 67: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	61, // [61:68] is the sub-list for method output_type
-	54, // [54:61] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	5,  // 8: fairlead.v1.HostCapacity.volume_writers:type_name -> fairlead.v1.VolumeWriter
+	42, // 9: fairlead.v1.HostCapacity.labels:type_name -> fairlead.v1.HostCapacity.LabelsEntry
+	4,  // 10: fairlead.v1.HostCapacity.problems:type_name -> fairlead.v1.HostProblem
+	8,  // 11: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
+	46, // 12: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
+	9,  // 13: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
+	10, // 14: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
+	11, // 15: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
+	3,  // 16: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
+	47, // 17: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
+	43, // 18: fairlead.v1.HostHeartbeat.usage:type_name -> fairlead.v1.HostHeartbeat.UsageEntry
+	15, // 19: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
+	20, // 20: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
+	18, // 21: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
+	30, // 22: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
+	13, // 23: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
+	17, // 24: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
+	34, // 25: fairlead.v1.AttachResponse.session:type_name -> fairlead.v1.SessionStart
+	45, // 26: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
+	16, // 27: fairlead.v1.HostWelcome.unreadable_pods:type_name -> fairlead.v1.UnreadablePod
+	22, // 28: fairlead.v1.UnreadablePod.assignment:type_name -> fairlead.v1.AssignCommand
+	8,  // 29: fairlead.v1.UnreadablePod.report:type_name -> fairlead.v1.InstanceReport
+	45, // 30: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
+	19, // 31: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
+	45, // 32: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
+	21, // 33: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
+	22, // 34: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
+	28, // 35: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
+	29, // 36: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
+	48, // 37: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
+	48, // 38: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
+	46, // 39: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
+	23, // 40: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
+	28, // 41: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
+	49, // 42: fairlead.v1.AssignCommand.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	46, // 43: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	46, // 44: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	47, // 45: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	32, // 46: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
+	47, // 47: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	50, // 48: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
+	35, // 49: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
+	22, // 50: fairlead.v1.SessionStart.new_instance:type_name -> fairlead.v1.AssignCommand
+	51, // 51: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
+	52, // 52: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
+	44, // 53: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	53, // 54: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
+	0,  // 55: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	40, // 56: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	38, // 57: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	31, // 58: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	36, // 59: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
+	24, // 60: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	26, // 61: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	14, // 62: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	41, // 63: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	39, // 64: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	33, // 65: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	37, // 66: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
+	25, // 67: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	27, // 68: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	62, // [62:69] is the sub-list for method output_type
+	55, // [55:62] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }
@@ -4000,7 +4088,7 @@ func file_fairlead_v1_host_proto_init() {
 		(*AttachRequest_Heartbeat)(nil),
 		(*AttachRequest_Leaving)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[13].OneofWrappers = []any{
+	file_fairlead_v1_host_proto_msgTypes[14].OneofWrappers = []any{
 		(*AttachResponse_Welcome)(nil),
 		(*AttachResponse_Command)(nil),
 		(*AttachResponse_Gateways)(nil),
@@ -4009,14 +4097,14 @@ func file_fairlead_v1_host_proto_init() {
 		(*AttachResponse_Rejection)(nil),
 		(*AttachResponse_Session)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[19].OneofWrappers = []any{
+	file_fairlead_v1_host_proto_msgTypes[20].OneofWrappers = []any{
 		(*HostCommand_Prepare)(nil),
 		(*HostCommand_Assign)(nil),
 		(*HostCommand_Stop)(nil),
 		(*HostCommand_Release)(nil),
 	}
-	file_fairlead_v1_host_proto_msgTypes[29].OneofWrappers = []any{}
-	file_fairlead_v1_host_proto_msgTypes[33].OneofWrappers = []any{
+	file_fairlead_v1_host_proto_msgTypes[30].OneofWrappers = []any{}
+	file_fairlead_v1_host_proto_msgTypes[34].OneofWrappers = []any{
 		(*SessionStart_Exec)(nil),
 		(*SessionStart_Volume)(nil),
 	}
@@ -4026,7 +4114,7 @@ func file_fairlead_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_host_proto_rawDesc), len(file_fairlead_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   44,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

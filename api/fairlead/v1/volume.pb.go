@@ -76,7 +76,7 @@ func (x VolumeCopy_Method) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VolumeCopy_Method.Descriptor instead.
 func (VolumeCopy_Method) EnumDescriptor() ([]byte, []int) {
-	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{9, 0}
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{11, 0}
 }
 
 type ListVolumesRequest struct {
@@ -172,7 +172,9 @@ type VolumeStatus struct {
 	SizeBytes *int64                 `protobuf:"varint,5,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
 	CreatedAt *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=created_at,json=createdAt,proto3" json:"created_at,omitempty"`
 	// A reason code, such as HostUnreachable, if the data is not available.
-	Problem       string `protobuf:"bytes,7,opt,name=problem,proto3" json:"problem,omitempty"`
+	Problem string `protobuf:"bytes,7,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The size beyond which writes fail. Zero means no limit.
+	LimitBytes    int64 `protobuf:"varint,40,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -256,6 +258,102 @@ func (x *VolumeStatus) GetProblem() string {
 	return ""
 }
 
+func (x *VolumeStatus) GetLimitBytes() int64 {
+	if x != nil {
+		return x.LimitBytes
+	}
+	return 0
+}
+
+type SetVolumeLimitRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	// Zero removes the limit.
+	LimitBytes    int64 `protobuf:"varint,2,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetVolumeLimitRequest) Reset() {
+	*x = SetVolumeLimitRequest{}
+	mi := &file_fairlead_v1_volume_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetVolumeLimitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetVolumeLimitRequest) ProtoMessage() {}
+
+func (x *SetVolumeLimitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_volume_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetVolumeLimitRequest.ProtoReflect.Descriptor instead.
+func (*SetVolumeLimitRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *SetVolumeLimitRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *SetVolumeLimitRequest) GetLimitBytes() int64 {
+	if x != nil {
+		return x.LimitBytes
+	}
+	return 0
+}
+
+type SetVolumeLimitResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetVolumeLimitResponse) Reset() {
+	*x = SetVolumeLimitResponse{}
+	mi := &file_fairlead_v1_volume_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetVolumeLimitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetVolumeLimitResponse) ProtoMessage() {}
+
+func (x *SetVolumeLimitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_volume_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetVolumeLimitResponse.ProtoReflect.Descriptor instead.
+func (*SetVolumeLimitResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{4}
+}
+
 type DeleteVolumeRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -267,7 +365,7 @@ type DeleteVolumeRequest struct {
 
 func (x *DeleteVolumeRequest) Reset() {
 	*x = DeleteVolumeRequest{}
-	mi := &file_fairlead_v1_volume_proto_msgTypes[3]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -279,7 +377,7 @@ func (x *DeleteVolumeRequest) String() string {
 func (*DeleteVolumeRequest) ProtoMessage() {}
 
 func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_volume_proto_msgTypes[3]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -292,7 +390,7 @@ func (x *DeleteVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *DeleteVolumeRequest) GetVolume() string {
@@ -317,7 +415,7 @@ type DeleteVolumeResponse struct {
 
 func (x *DeleteVolumeResponse) Reset() {
 	*x = DeleteVolumeResponse{}
-	mi := &file_fairlead_v1_volume_proto_msgTypes[4]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -329,7 +427,7 @@ func (x *DeleteVolumeResponse) String() string {
 func (*DeleteVolumeResponse) ProtoMessage() {}
 
 func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_volume_proto_msgTypes[4]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -342,7 +440,7 @@ func (x *DeleteVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{6}
 }
 
 type ExportVolumeRequest struct {
@@ -356,7 +454,7 @@ type ExportVolumeRequest struct {
 
 func (x *ExportVolumeRequest) Reset() {
 	*x = ExportVolumeRequest{}
-	mi := &file_fairlead_v1_volume_proto_msgTypes[5]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -368,7 +466,7 @@ func (x *ExportVolumeRequest) String() string {
 func (*ExportVolumeRequest) ProtoMessage() {}
 
 func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_volume_proto_msgTypes[5]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -381,7 +479,7 @@ func (x *ExportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ExportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ExportVolumeRequest) GetVolume() string {
@@ -409,7 +507,7 @@ type ExportVolumeResponse struct {
 
 func (x *ExportVolumeResponse) Reset() {
 	*x = ExportVolumeResponse{}
-	mi := &file_fairlead_v1_volume_proto_msgTypes[6]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -421,7 +519,7 @@ func (x *ExportVolumeResponse) String() string {
 func (*ExportVolumeResponse) ProtoMessage() {}
 
 func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_volume_proto_msgTypes[6]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -434,7 +532,7 @@ func (x *ExportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ExportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ExportVolumeResponse) GetData() []byte {
@@ -470,7 +568,7 @@ type ImportVolumeRequest struct {
 
 func (x *ImportVolumeRequest) Reset() {
 	*x = ImportVolumeRequest{}
-	mi := &file_fairlead_v1_volume_proto_msgTypes[7]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -482,7 +580,7 @@ func (x *ImportVolumeRequest) String() string {
 func (*ImportVolumeRequest) ProtoMessage() {}
 
 func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_volume_proto_msgTypes[7]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -495,7 +593,7 @@ func (x *ImportVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ImportVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ImportVolumeRequest) GetVolume() string {
@@ -549,7 +647,7 @@ type ImportVolumeResponse struct {
 
 func (x *ImportVolumeResponse) Reset() {
 	*x = ImportVolumeResponse{}
-	mi := &file_fairlead_v1_volume_proto_msgTypes[8]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +659,7 @@ func (x *ImportVolumeResponse) String() string {
 func (*ImportVolumeResponse) ProtoMessage() {}
 
 func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_volume_proto_msgTypes[8]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +672,7 @@ func (x *ImportVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportVolumeResponse.ProtoReflect.Descriptor instead.
 func (*ImportVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ImportVolumeResponse) GetHost() string {
@@ -602,7 +700,7 @@ type VolumeCopy struct {
 
 func (x *VolumeCopy) Reset() {
 	*x = VolumeCopy{}
-	mi := &file_fairlead_v1_volume_proto_msgTypes[9]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -614,7 +712,7 @@ func (x *VolumeCopy) String() string {
 func (*VolumeCopy) ProtoMessage() {}
 
 func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_volume_proto_msgTypes[9]
+	mi := &file_fairlead_v1_volume_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -627,7 +725,7 @@ func (x *VolumeCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeCopy.ProtoReflect.Descriptor instead.
 func (*VolumeCopy) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_volume_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VolumeCopy) GetVolume() string {
@@ -679,7 +777,7 @@ const file_fairlead_v1_volume_proto_rawDesc = "" +
 	"\x18fairlead/v1/volume.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x14\n" +
 	"\x12ListVolumesRequest\"J\n" +
 	"\x13ListVolumesResponse\x123\n" +
-	"\avolumes\x18\x01 \x03(\v2\x19.fairlead.v1.VolumeStatusR\avolumes\"\xf6\x01\n" +
+	"\avolumes\x18\x01 \x03(\v2\x19.fairlead.v1.VolumeStatusR\avolumes\"\x97\x02\n" +
 	"\fVolumeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -689,8 +787,15 @@ const file_fairlead_v1_volume_proto_rawDesc = "" +
 	"size_bytes\x18\x05 \x01(\x03H\x00R\tsizeBytes\x88\x01\x01\x129\n" +
 	"\n" +
 	"created_at\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12\x18\n" +
-	"\aproblem\x18\a \x01(\tR\aproblemB\r\n" +
-	"\v_size_bytes\"C\n" +
+	"\aproblem\x18\a \x01(\tR\aproblem\x12\x1f\n" +
+	"\vlimit_bytes\x18( \x01(\x03R\n" +
+	"limitBytesB\r\n" +
+	"\v_size_bytes\"P\n" +
+	"\x15SetVolumeLimitRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1f\n" +
+	"\vlimit_bytes\x18\x02 \x01(\x03R\n" +
+	"limitBytes\"\x18\n" +
+	"\x16SetVolumeLimitResponse\"C\n" +
 	"\x13DeleteVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x16\n" +
@@ -725,12 +830,14 @@ const file_fairlead_v1_volume_proto_rawDesc = "" +
 	"\x0eMETHOD_COMMAND\x10\x01\x12\x13\n" +
 	"\x0fMETHOD_SNAPSHOT\x10\x02\x12\x15\n" +
 	"\x11METHOD_TWO_PASSES\x10\x03\x12\x0f\n" +
-	"\vMETHOD_IDLE\x10\x042\xd9\x03\n" +
+	"\vMETHOD_IDLE\x10\x042\xd4\x04\n" +
 	"\x10VolumeAPIService\x12i\n" +
 	"\vListVolumes\x12\x1f.fairlead.v1.ListVolumesRequest\x1a .fairlead.v1.ListVolumesResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\rservices.read\x18\x02(\x01\x12r\n" +
 	"\fDeleteVolume\x12 .fairlead.v1.DeleteVolumeRequest\x1a!.fairlead.v1.DeleteVolumeResponse\"\x1d\xea\xe0\x18\x19\n" +
-	"\x0fservices.deploy\x12\x06volume\x12r\n" +
+	"\x0fservices.deploy\x12\x06volume\x12y\n" +
+	"\x0eSetVolumeLimit\x12\".fairlead.v1.SetVolumeLimitRequest\x1a#.fairlead.v1.SetVolumeLimitResponse\"\x1e\xea\xe0\x18\x1a\n" +
+	"\x10services.operate\x12\x06volume\x12r\n" +
 	"\fExportVolume\x12 .fairlead.v1.ExportVolumeRequest\x1a!.fairlead.v1.ExportVolumeResponse\"\x1b\xea\xe0\x18\x17\n" +
 	"\rservices.exec\x12\x06volume0\x01\x12r\n" +
 	"\fImportVolume\x12 .fairlead.v1.ImportVolumeRequest\x1a!.fairlead.v1.ImportVolumeResponse\"\x1b\xea\xe0\x18\x17\n" +
@@ -749,37 +856,41 @@ func file_fairlead_v1_volume_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_volume_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_fairlead_v1_volume_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_fairlead_v1_volume_proto_goTypes = []any{
-	(VolumeCopy_Method)(0),        // 0: fairlead.v1.VolumeCopy.Method
-	(*ListVolumesRequest)(nil),    // 1: fairlead.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),   // 2: fairlead.v1.ListVolumesResponse
-	(*VolumeStatus)(nil),          // 3: fairlead.v1.VolumeStatus
-	(*DeleteVolumeRequest)(nil),   // 4: fairlead.v1.DeleteVolumeRequest
-	(*DeleteVolumeResponse)(nil),  // 5: fairlead.v1.DeleteVolumeResponse
-	(*ExportVolumeRequest)(nil),   // 6: fairlead.v1.ExportVolumeRequest
-	(*ExportVolumeResponse)(nil),  // 7: fairlead.v1.ExportVolumeResponse
-	(*ImportVolumeRequest)(nil),   // 8: fairlead.v1.ImportVolumeRequest
-	(*ImportVolumeResponse)(nil),  // 9: fairlead.v1.ImportVolumeResponse
-	(*VolumeCopy)(nil),            // 10: fairlead.v1.VolumeCopy
-	(*timestamppb.Timestamp)(nil), // 11: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 12: google.protobuf.Duration
+	(VolumeCopy_Method)(0),         // 0: fairlead.v1.VolumeCopy.Method
+	(*ListVolumesRequest)(nil),     // 1: fairlead.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),    // 2: fairlead.v1.ListVolumesResponse
+	(*VolumeStatus)(nil),           // 3: fairlead.v1.VolumeStatus
+	(*SetVolumeLimitRequest)(nil),  // 4: fairlead.v1.SetVolumeLimitRequest
+	(*SetVolumeLimitResponse)(nil), // 5: fairlead.v1.SetVolumeLimitResponse
+	(*DeleteVolumeRequest)(nil),    // 6: fairlead.v1.DeleteVolumeRequest
+	(*DeleteVolumeResponse)(nil),   // 7: fairlead.v1.DeleteVolumeResponse
+	(*ExportVolumeRequest)(nil),    // 8: fairlead.v1.ExportVolumeRequest
+	(*ExportVolumeResponse)(nil),   // 9: fairlead.v1.ExportVolumeResponse
+	(*ImportVolumeRequest)(nil),    // 10: fairlead.v1.ImportVolumeRequest
+	(*ImportVolumeResponse)(nil),   // 11: fairlead.v1.ImportVolumeResponse
+	(*VolumeCopy)(nil),             // 12: fairlead.v1.VolumeCopy
+	(*timestamppb.Timestamp)(nil),  // 13: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),    // 14: google.protobuf.Duration
 }
 var file_fairlead_v1_volume_proto_depIdxs = []int32{
 	3,  // 0: fairlead.v1.ListVolumesResponse.volumes:type_name -> fairlead.v1.VolumeStatus
-	11, // 1: fairlead.v1.VolumeStatus.created_at:type_name -> google.protobuf.Timestamp
+	13, // 1: fairlead.v1.VolumeStatus.created_at:type_name -> google.protobuf.Timestamp
 	0,  // 2: fairlead.v1.VolumeCopy.method:type_name -> fairlead.v1.VolumeCopy.Method
-	12, // 3: fairlead.v1.VolumeCopy.pause:type_name -> google.protobuf.Duration
+	14, // 3: fairlead.v1.VolumeCopy.pause:type_name -> google.protobuf.Duration
 	1,  // 4: fairlead.v1.VolumeAPIService.ListVolumes:input_type -> fairlead.v1.ListVolumesRequest
-	4,  // 5: fairlead.v1.VolumeAPIService.DeleteVolume:input_type -> fairlead.v1.DeleteVolumeRequest
-	6,  // 6: fairlead.v1.VolumeAPIService.ExportVolume:input_type -> fairlead.v1.ExportVolumeRequest
-	8,  // 7: fairlead.v1.VolumeAPIService.ImportVolume:input_type -> fairlead.v1.ImportVolumeRequest
-	2,  // 8: fairlead.v1.VolumeAPIService.ListVolumes:output_type -> fairlead.v1.ListVolumesResponse
-	5,  // 9: fairlead.v1.VolumeAPIService.DeleteVolume:output_type -> fairlead.v1.DeleteVolumeResponse
-	7,  // 10: fairlead.v1.VolumeAPIService.ExportVolume:output_type -> fairlead.v1.ExportVolumeResponse
-	9,  // 11: fairlead.v1.VolumeAPIService.ImportVolume:output_type -> fairlead.v1.ImportVolumeResponse
-	8,  // [8:12] is the sub-list for method output_type
-	4,  // [4:8] is the sub-list for method input_type
+	6,  // 5: fairlead.v1.VolumeAPIService.DeleteVolume:input_type -> fairlead.v1.DeleteVolumeRequest
+	4,  // 6: fairlead.v1.VolumeAPIService.SetVolumeLimit:input_type -> fairlead.v1.SetVolumeLimitRequest
+	8,  // 7: fairlead.v1.VolumeAPIService.ExportVolume:input_type -> fairlead.v1.ExportVolumeRequest
+	10, // 8: fairlead.v1.VolumeAPIService.ImportVolume:input_type -> fairlead.v1.ImportVolumeRequest
+	2,  // 9: fairlead.v1.VolumeAPIService.ListVolumes:output_type -> fairlead.v1.ListVolumesResponse
+	7,  // 10: fairlead.v1.VolumeAPIService.DeleteVolume:output_type -> fairlead.v1.DeleteVolumeResponse
+	5,  // 11: fairlead.v1.VolumeAPIService.SetVolumeLimit:output_type -> fairlead.v1.SetVolumeLimitResponse
+	9,  // 12: fairlead.v1.VolumeAPIService.ExportVolume:output_type -> fairlead.v1.ExportVolumeResponse
+	11, // 13: fairlead.v1.VolumeAPIService.ImportVolume:output_type -> fairlead.v1.ImportVolumeResponse
+	9,  // [9:14] is the sub-list for method output_type
+	4,  // [4:9] is the sub-list for method input_type
 	4,  // [4:4] is the sub-list for extension type_name
 	4,  // [4:4] is the sub-list for extension extendee
 	0,  // [0:4] is the sub-list for field type_name
@@ -798,7 +909,7 @@ func file_fairlead_v1_volume_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_volume_proto_rawDesc), len(file_fairlead_v1_volume_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   10,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

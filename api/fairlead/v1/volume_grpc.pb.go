@@ -19,10 +19,11 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	VolumeAPIService_ListVolumes_FullMethodName  = "/fairlead.v1.VolumeAPIService/ListVolumes"
-	VolumeAPIService_DeleteVolume_FullMethodName = "/fairlead.v1.VolumeAPIService/DeleteVolume"
-	VolumeAPIService_ExportVolume_FullMethodName = "/fairlead.v1.VolumeAPIService/ExportVolume"
-	VolumeAPIService_ImportVolume_FullMethodName = "/fairlead.v1.VolumeAPIService/ImportVolume"
+	VolumeAPIService_ListVolumes_FullMethodName    = "/fairlead.v1.VolumeAPIService/ListVolumes"
+	VolumeAPIService_DeleteVolume_FullMethodName   = "/fairlead.v1.VolumeAPIService/DeleteVolume"
+	VolumeAPIService_SetVolumeLimit_FullMethodName = "/fairlead.v1.VolumeAPIService/SetVolumeLimit"
+	VolumeAPIService_ExportVolume_FullMethodName   = "/fairlead.v1.VolumeAPIService/ExportVolume"
+	VolumeAPIService_ImportVolume_FullMethodName   = "/fairlead.v1.VolumeAPIService/ImportVolume"
 )
 
 // VolumeAPIServiceClient is the client API for VolumeAPIService service.
@@ -34,6 +35,8 @@ type VolumeAPIServiceClient interface {
 	ListVolumes(ctx context.Context, in *ListVolumesRequest, opts ...grpc.CallOption) (*ListVolumesResponse, error)
 	// DeleteVolume deletes a managed volume and its data. It fails while a workload mounts the volume.
 	DeleteVolume(ctx context.Context, in *DeleteVolumeRequest, opts ...grpc.CallOption) (*DeleteVolumeResponse, error)
+	// SetVolumeLimit limits the size of a managed volume. It fails if the volume's host cannot enforce that.
+	SetVolumeLimit(ctx context.Context, in *SetVolumeLimitRequest, opts ...grpc.CallOption) (*SetVolumeLimitResponse, error)
 	// ExportVolume streams a volume's contents as a tar archive.
 	ExportVolume(ctx context.Context, in *ExportVolumeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportVolumeResponse], error)
 	// ImportVolume fills a managed volume from a tar archive, and creates it if necessary. It changes nothing
@@ -63,6 +66,16 @@ func (c *volumeAPIServiceClient) DeleteVolume(ctx context.Context, in *DeleteVol
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteVolumeResponse)
 	err := c.cc.Invoke(ctx, VolumeAPIService_DeleteVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *volumeAPIServiceClient) SetVolumeLimit(ctx context.Context, in *SetVolumeLimitRequest, opts ...grpc.CallOption) (*SetVolumeLimitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetVolumeLimitResponse)
+	err := c.cc.Invoke(ctx, VolumeAPIService_SetVolumeLimit_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -110,6 +123,8 @@ type VolumeAPIServiceServer interface {
 	ListVolumes(context.Context, *ListVolumesRequest) (*ListVolumesResponse, error)
 	// DeleteVolume deletes a managed volume and its data. It fails while a workload mounts the volume.
 	DeleteVolume(context.Context, *DeleteVolumeRequest) (*DeleteVolumeResponse, error)
+	// SetVolumeLimit limits the size of a managed volume. It fails if the volume's host cannot enforce that.
+	SetVolumeLimit(context.Context, *SetVolumeLimitRequest) (*SetVolumeLimitResponse, error)
 	// ExportVolume streams a volume's contents as a tar archive.
 	ExportVolume(*ExportVolumeRequest, grpc.ServerStreamingServer[ExportVolumeResponse]) error
 	// ImportVolume fills a managed volume from a tar archive, and creates it if necessary. It changes nothing
@@ -130,6 +145,9 @@ func (UnimplementedVolumeAPIServiceServer) ListVolumes(context.Context, *ListVol
 }
 func (UnimplementedVolumeAPIServiceServer) DeleteVolume(context.Context, *DeleteVolumeRequest) (*DeleteVolumeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteVolume not implemented")
+}
+func (UnimplementedVolumeAPIServiceServer) SetVolumeLimit(context.Context, *SetVolumeLimitRequest) (*SetVolumeLimitResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetVolumeLimit not implemented")
 }
 func (UnimplementedVolumeAPIServiceServer) ExportVolume(*ExportVolumeRequest, grpc.ServerStreamingServer[ExportVolumeResponse]) error {
 	return status.Error(codes.Unimplemented, "method ExportVolume not implemented")
@@ -194,6 +212,24 @@ func _VolumeAPIService_DeleteVolume_Handler(srv interface{}, ctx context.Context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _VolumeAPIService_SetVolumeLimit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetVolumeLimitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(VolumeAPIServiceServer).SetVolumeLimit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: VolumeAPIService_SetVolumeLimit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(VolumeAPIServiceServer).SetVolumeLimit(ctx, req.(*SetVolumeLimitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _VolumeAPIService_ExportVolume_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(ExportVolumeRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -226,6 +262,10 @@ var VolumeAPIService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DeleteVolume",
 			Handler:    _VolumeAPIService_DeleteVolume_Handler,
+		},
+		{
+			MethodName: "SetVolumeLimit",
+			Handler:    _VolumeAPIService_SetVolumeLimit_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

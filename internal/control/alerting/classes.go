@@ -38,6 +38,7 @@ var needPerson = []alert.Reason{
 	"InstanceQuarantined", "SourceFailing", "CertificateExpiring", "CAExpiring", "VolumeDataLost", ReasonReceiverFailing,
 	"TokenExpiring", "NoStandby", "StandbyClockSkew", "DuplicateHost", "NoInstances",
 	"BackupFailed", "BackupMissed", "BackupDrillFailed", "VolumeNotRestored",
+	"VolumeNearlyFull", "LogsNotMaintained", "LogsNotExported",
 }
 
 // allReasons is the element of a receiver's reasons that selects every warning.
@@ -113,6 +114,7 @@ var classes = map[alert.Reason]class{
 	"LogsNotMaintained":     {Warning, time.Minute, "host", "host-problem"},
 	"LogsNotConverted":      {Warning, time.Minute, "host", "host-problem"},
 	"LogsNotExported":       {Warning, time.Minute, "host", "host-problem"},
+	"VolumeNearlyFull":      {Warning, 30 * time.Second, "volume", "host-problem"},
 	"NamespaceDenied":       {Warning, time.Minute, "host", "kubernetes-runtime-problem"},
 	"PodsPending":           {Warning, 2 * time.Minute, "revision", "kubernetes-runtime-problem"},
 	"InvalidAssignment":     {Warning, time.Minute, "host", "host-problem"},

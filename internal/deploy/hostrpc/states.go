@@ -370,7 +370,7 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 
 func hostProblems(capacity *pb.HostCapacity) (out []fleet.HostProblem) {
 	for _, p := range capacity.GetProblems() {
-		out = append(out, fleet.HostProblem{Reason: fleet.ProblemReason(p.GetReason()), Cause: p.GetDetail()})
+		out = append(out, fleet.HostProblem{Reason: fleet.ProblemReason(p.GetReason()), Cause: p.GetDetail(), Volume: p.GetVolume()})
 	}
 	return out
 }

@@ -21,6 +21,9 @@ func problemAlerts(h fleet.HostState) (out alert.List) {
 		case fleet.ProblemLogsNotExported:
 			out.Add("LogsNotExported", "Host {host} cannot export logs: {cause}. Lines stay on its disk until they expire, and rejected ones "+
 				"are not sent again. Check the collector, and the host's --otlp-logs-endpoint.", h.Name, p.Cause)
+		case fleet.ProblemVolumeNearlyFull:
+			out.Add("VolumeNearlyFull", "Volume {volume} on host {host} takes {cause}, beyond which writes fail. "+
+				"Delete files, or run `fairlead volume limit {volume} SIZE`.", p.Volume, h.Name, p.Cause)
 		}
 	}
 	return out

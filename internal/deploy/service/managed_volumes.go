@@ -34,6 +34,7 @@ const (
 	VolumeExport  = "export"
 	VolumeImport  = "import"
 	VolumeDelete  = "delete"
+	VolumeLimit   = "limit"
 	VolumeMeasure = "measure" // its output is the size in bytes, in decimal
 	// VolumeBackUp sends a consistent archive of each of several volumes, while their writers run.
 	VolumeBackUp = "back-up"

@@ -27,6 +27,9 @@ var (
 	KindGateway  = kind.New[Gateway]("gateway")        // by name
 	KindHost     = kind.New[fleet.Host]("host")        // by name
 	KindVolume   = kind.New[Volume]("volume")          // by name
+
+	// KindVolumeLimit has the size limits of managed volumes in bytes, by name.
+	KindVolumeLimit = kind.New[int64]("volume-limit")
 )
 
 // Desired is the requested state of a service. Every change increments Generation. AbortedGeneration,

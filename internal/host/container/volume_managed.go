@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/host/quota"
 )
 
 // Entries of a managed volume's directory.
@@ -89,6 +90,9 @@ func (m ManagedVolumes) newDetached() (DetachedVolume, error) {
 		return "", err
 	}
 	dir, err := os.MkdirTemp(string(m), detachedPrefix)
+	if err == nil {
+		_ = quota.Assign(dir) // the volume works without it, and SetLimit reports the lack
+	}
 	return DetachedVolume(dir), err
 }
 
@@ -166,9 +170,9 @@ func (m ManagedVolumes) Export(ctx context.Context, name string, w io.Writer, ac
 	return err
 }
 
-// Size returns the total size of the volume's files in bytes.
-func (m ManagedVolumes) Size(ctx context.Context, name string) (int64, error) {
-	size, err := treeTask{Tree: volumeTree{Dir: m.Path(name)}, Action: measureTree}.start(ctx, nil, nil)
+// DirectorySize returns the total size of the files in a volume's directory, in bytes.
+func DirectorySize(ctx context.Context, dir string) (int64, error) {
+	size, err := treeTask{Tree: volumeTree{Dir: dir}, Action: measureTree}.start(ctx, nil, nil)
 	return size.Bytes, err
 }
 

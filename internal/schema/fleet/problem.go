@@ -8,10 +8,12 @@ const (
 	ProblemLogsNotMaintained ProblemReason = "LogsNotMaintained" // they cannot be compressed or deleted
 	ProblemLogsNotConverted  ProblemReason = "LogsNotConverted"  // those of an earlier release
 	ProblemLogsNotExported   ProblemReason = "LogsNotExported"
+	ProblemVolumeNearlyFull  ProblemReason = "VolumeNearlyFull" // it is about to reach its limit
 )
 
 // HostProblem is a failure of a host's background work.
 type HostProblem struct {
 	Reason ProblemReason
 	Cause  string
+	Volume string // if it concerns one
 }

@@ -39,6 +39,9 @@ const (
 	// VolumeAPIServiceDeleteVolumeProcedure is the fully-qualified name of the VolumeAPIService's
 	// DeleteVolume RPC.
 	VolumeAPIServiceDeleteVolumeProcedure = "/fairlead.v1.VolumeAPIService/DeleteVolume"
+	// VolumeAPIServiceSetVolumeLimitProcedure is the fully-qualified name of the VolumeAPIService's
+	// SetVolumeLimit RPC.
+	VolumeAPIServiceSetVolumeLimitProcedure = "/fairlead.v1.VolumeAPIService/SetVolumeLimit"
 	// VolumeAPIServiceExportVolumeProcedure is the fully-qualified name of the VolumeAPIService's
 	// ExportVolume RPC.
 	VolumeAPIServiceExportVolumeProcedure = "/fairlead.v1.VolumeAPIService/ExportVolume"
@@ -52,6 +55,8 @@ type VolumeAPIServiceClient interface {
 	ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error)
 	// DeleteVolume deletes a managed volume and its data. It fails while a workload mounts the volume.
 	DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.DeleteVolumeResponse, error)
+	// SetVolumeLimit limits the size of a managed volume. It fails if the volume's host cannot enforce that.
+	SetVolumeLimit(context.Context, *v1.SetVolumeLimitRequest) (*v1.SetVolumeLimitResponse, error)
 	// ExportVolume streams a volume's contents as a tar archive.
 	ExportVolume(context.Context, *v1.ExportVolumeRequest) (*connect.ServerStreamForClient[v1.ExportVolumeResponse], error)
 	// ImportVolume fills a managed volume from a tar archive, and creates it if necessary. It changes nothing
@@ -82,6 +87,12 @@ func NewVolumeAPIServiceClient(httpClient connect.HTTPClient, baseURL string, op
 			connect.WithSchema(volumeAPIServiceMethods.ByName("DeleteVolume")),
 			connect.WithClientOptions(opts...),
 		),
+		setVolumeLimit: connect.NewClient[v1.SetVolumeLimitRequest, v1.SetVolumeLimitResponse](
+			httpClient,
+			baseURL+VolumeAPIServiceSetVolumeLimitProcedure,
+			connect.WithSchema(volumeAPIServiceMethods.ByName("SetVolumeLimit")),
+			connect.WithClientOptions(opts...),
+		),
 		exportVolume: connect.NewClient[v1.ExportVolumeRequest, v1.ExportVolumeResponse](
 			httpClient,
 			baseURL+VolumeAPIServiceExportVolumeProcedure,
@@ -99,10 +110,11 @@ func NewVolumeAPIServiceClient(httpClient connect.HTTPClient, baseURL string, op
 
 // volumeAPIServiceClient implements VolumeAPIServiceClient.
 type volumeAPIServiceClient struct {
-	listVolumes  *connect.Client[v1.ListVolumesRequest, v1.ListVolumesResponse]
-	deleteVolume *connect.Client[v1.DeleteVolumeRequest, v1.DeleteVolumeResponse]
-	exportVolume *connect.Client[v1.ExportVolumeRequest, v1.ExportVolumeResponse]
-	importVolume *connect.Client[v1.ImportVolumeRequest, v1.ImportVolumeResponse]
+	listVolumes    *connect.Client[v1.ListVolumesRequest, v1.ListVolumesResponse]
+	deleteVolume   *connect.Client[v1.DeleteVolumeRequest, v1.DeleteVolumeResponse]
+	setVolumeLimit *connect.Client[v1.SetVolumeLimitRequest, v1.SetVolumeLimitResponse]
+	exportVolume   *connect.Client[v1.ExportVolumeRequest, v1.ExportVolumeResponse]
+	importVolume   *connect.Client[v1.ImportVolumeRequest, v1.ImportVolumeResponse]
 }
 
 // ListVolumes calls fairlead.v1.VolumeAPIService.ListVolumes.
@@ -117,6 +129,15 @@ func (c *volumeAPIServiceClient) ListVolumes(ctx context.Context, req *v1.ListVo
 // DeleteVolume calls fairlead.v1.VolumeAPIService.DeleteVolume.
 func (c *volumeAPIServiceClient) DeleteVolume(ctx context.Context, req *v1.DeleteVolumeRequest) (*v1.DeleteVolumeResponse, error) {
 	response, err := c.deleteVolume.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// SetVolumeLimit calls fairlead.v1.VolumeAPIService.SetVolumeLimit.
+func (c *volumeAPIServiceClient) SetVolumeLimit(ctx context.Context, req *v1.SetVolumeLimitRequest) (*v1.SetVolumeLimitResponse, error) {
+	response, err := c.setVolumeLimit.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -138,6 +159,8 @@ type VolumeAPIServiceHandler interface {
 	ListVolumes(context.Context, *v1.ListVolumesRequest) (*v1.ListVolumesResponse, error)
 	// DeleteVolume deletes a managed volume and its data. It fails while a workload mounts the volume.
 	DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.DeleteVolumeResponse, error)
+	// SetVolumeLimit limits the size of a managed volume. It fails if the volume's host cannot enforce that.
+	SetVolumeLimit(context.Context, *v1.SetVolumeLimitRequest) (*v1.SetVolumeLimitResponse, error)
 	// ExportVolume streams a volume's contents as a tar archive.
 	ExportVolume(context.Context, *v1.ExportVolumeRequest, *connect.ServerStream[v1.ExportVolumeResponse]) error
 	// ImportVolume fills a managed volume from a tar archive, and creates it if necessary. It changes nothing
@@ -164,6 +187,12 @@ func NewVolumeAPIServiceHandler(svc VolumeAPIServiceHandler, opts ...connect.Han
 		connect.WithSchema(volumeAPIServiceMethods.ByName("DeleteVolume")),
 		connect.WithHandlerOptions(opts...),
 	)
+	volumeAPIServiceSetVolumeLimitHandler := connect.NewUnaryHandlerSimple(
+		VolumeAPIServiceSetVolumeLimitProcedure,
+		svc.SetVolumeLimit,
+		connect.WithSchema(volumeAPIServiceMethods.ByName("SetVolumeLimit")),
+		connect.WithHandlerOptions(opts...),
+	)
 	volumeAPIServiceExportVolumeHandler := connect.NewServerStreamHandlerSimple(
 		VolumeAPIServiceExportVolumeProcedure,
 		svc.ExportVolume,
@@ -182,6 +211,8 @@ func NewVolumeAPIServiceHandler(svc VolumeAPIServiceHandler, opts ...connect.Han
 			volumeAPIServiceListVolumesHandler.ServeHTTP(w, r)
 		case VolumeAPIServiceDeleteVolumeProcedure:
 			volumeAPIServiceDeleteVolumeHandler.ServeHTTP(w, r)
+		case VolumeAPIServiceSetVolumeLimitProcedure:
+			volumeAPIServiceSetVolumeLimitHandler.ServeHTTP(w, r)
 		case VolumeAPIServiceExportVolumeProcedure:
 			volumeAPIServiceExportVolumeHandler.ServeHTTP(w, r)
 		case VolumeAPIServiceImportVolumeProcedure:
@@ -201,6 +232,10 @@ func (UnimplementedVolumeAPIServiceHandler) ListVolumes(context.Context, *v1.Lis
 
 func (UnimplementedVolumeAPIServiceHandler) DeleteVolume(context.Context, *v1.DeleteVolumeRequest) (*v1.DeleteVolumeResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.VolumeAPIService.DeleteVolume is not implemented"))
+}
+
+func (UnimplementedVolumeAPIServiceHandler) SetVolumeLimit(context.Context, *v1.SetVolumeLimitRequest) (*v1.SetVolumeLimitResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.VolumeAPIService.SetVolumeLimit is not implemented"))
 }
 
 func (UnimplementedVolumeAPIServiceHandler) ExportVolume(context.Context, *v1.ExportVolumeRequest, *connect.ServerStream[v1.ExportVolumeResponse]) error {

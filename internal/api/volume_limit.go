@@ -1,0 +1,57 @@
+package api
+
+import (
+	"context"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+)
+
+// minVolumeLimit keeps a size without a unit from becoming a limit.
+const minVolumeLimit = 1 << 20
+
+// SetVolumeLimit has a volume's host enforce a limit, and stores that for later imports.
+func (a volumeAPI) SetVolumeLimit(ctx context.Context, req *pb.SetVolumeLimitRequest) (*pb.SetVolumeLimitResponse, error) {
+	name, limit := req.GetVolume(), req.GetLimitBytes()
+	if limit != 0 && limit < minVolumeLimit {
+		return nil, errcode.New(errcode.Invalid, "use a size such as 10Gi, or none", "the limit of a volume must be at least 1Mi")
+	}
+	s, err := a.load(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.checkManaged(name); err != nil {
+		return nil, err
+	}
+	v, problem := s.Volume(name), s.VolumeProblem(name)
+	dataIsLost := problem == service.VolumeHostRetired || problem == service.VolumeDataMissing
+	switch {
+	case v.Host == "" && len(s.users[name]) == 0:
+		return nil, errNoVolume(name)
+	case dataIsLost: // the limit applies to the import that replaces it
+	case problem != "":
+		return nil, s.checkAvailable(name)
+	case !s.hasData(name):
+		return nil, errcode.New(errcode.Conflict, "first start a workload that mounts it, or import it", "volume %s has not been created yet", name)
+	default:
+		command := &pb.VolumeCommand{Volume: name, Action: service.VolumeLimit, LimitBytes: limit}
+		if err := a.perform(ctx, v.Host, command, nil, nil); err != nil {
+			return nil, err
+		}
+	}
+	var tx records.Tx
+	if limit == 0 {
+		tx.Add(records.Removal(service.KindVolumeLimit, name))
+	} else {
+		records.Overwrite(&tx, service.KindVolumeLimit, name, limit)
+	}
+	return &pb.SetVolumeLimitResponse{}, tx.Commit(context.WithoutCancel(ctx), a.Store) // the host has committed
+}
+
+// limitOf returns the size limit of a volume, or zero.
+func (a volumeAPI) limitOf(ctx context.Context, name string) (int64, error) {
+	limit, _, _, err := records.Get(ctx, a.Store, service.KindVolumeLimit, name)
+	return limit, records.IgnoreCorrupt(err)
+}
