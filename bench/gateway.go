@@ -13,13 +13,14 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Targets for the gateway's throughput and p99 latency, each divided by that of every target peer.
-const (
-	minThroughputRatio = 1.0
-	maxP99Ratio        = 1.0
-)
+// gatewayTarget is what the gateway's results must be, divided by a peer's. Zero means that there is no target.
+type gatewayTarget struct{ minRate, maxP99 float64 }
 
-var targetPeers = []string{"caddy", "traefik"}
+// gatewayTargets is keyed by protocol and peer.
+var gatewayTargets = map[[2]string]gatewayTarget{
+	{"http1", "envoy"}: {minRate: 2}, {"http2", "envoy"}: {minRate: 1.3}, {"grpc", "envoy"}: {minRate: 1.3},
+	{"download", "haproxy"}: {minRate: 1}, {"upload", "haproxy"}: {minRate: 1}, {"paced", "envoy"}: {maxP99: 1},
+}
 
 // A sample is retried if unrelated processes used more than maxNoise of the machine's CPU.
 const (
@@ -31,18 +32,23 @@ const profileDuration = 10 * time.Second
 
 // gatewayLoads lists the loads of each protocol, the heaviest last.
 var gatewayLoads = map[string][]load{
-	"http1": {{"http1", 1, 1}, {"http1", 32, 1}, {"http1", 256, 1}},
-	"http2": {{"http2", 4, 8}, {"http2", 16, 16}},
-	"grpc":  {{"grpc", 4, 8}, {"grpc", 16, 16}},
+	"http1":    {{"http1", 1, 1, 0}, {"http1", 32, 1, 0}, {"http1", 256, 1, 0}},
+	"http2":    {{"http2", 4, 8, 0}, {"http2", 16, 16, 0}},
+	"grpc":     {{"grpc", 4, 8, 0}, {"grpc", 16, 16, 0}},
+	"download": {{"download", 8, 1, 100_000}, {"download", 4, 1, 10_000_000}},
+	"upload":   {{"upload", 8, 1, 100_000}, {"upload", 4, 1, 10_000_000}},
+	"paced":    {{"paced", 50, 1, 0}},
 }
 
 // proxyComparison holds the proxies that the gateway benchmark compares, and their measurements.
 type proxyComparison struct {
-	bench   *bench
-	proxies []*proxy
-	loads   []load
-	samples map[series][]sample // one per round
-	retries int                 // remaining for the whole benchmark
+	bench    *bench
+	proxies  []*proxy
+	loads    []load
+	samples  map[series][]sample      // one per round
+	idle     map[string]float64       // bytes for each idle connection, by proxy
+	recovery map[string]time.Duration // see measureRecovery; by proxy, for those that limit the backend
+	retries  int                      // remaining for the whole benchmark
 }
 
 // series identifies the samples of one proxy under one load.
@@ -64,7 +70,7 @@ func benchGateway(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	defer bed.close()
-	c := &proxyComparison{bench: b, samples: map[series][]sample{}}
+	c := &proxyComparison{bench: b, samples: map[series][]sample{}, idle: map[string]float64{}, recovery: map[string]time.Duration{}}
 	for _, protocol := range b.protocols {
 		c.loads = append(c.loads, gatewayLoads[protocol]...)
 	}
@@ -72,6 +78,9 @@ func benchGateway(ctx context.Context, b *bench) (*section, error) {
 		p, err := bed.startProxy(ctx, name)
 		if err != nil {
 			return nil, fmt.Errorf("cannot start %s: %w", name, err)
+		}
+		if err := c.measureProtection(ctx, p); err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 		if err := c.warmUp(ctx, p); err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)

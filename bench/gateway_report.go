@@ -11,10 +11,14 @@ func (c *proxyComparison) report() *section {
 	for key := range c.samples {
 		noise = append(noise, c.values(key, sample.noisePercent)...)
 	}
-	s := &section{tables: []table{c.measurementTable()}, notes: []string{
+	s := &section{tables: []table{c.measurementTable(), c.clientTable()}, notes: []string{
 		"A load is connections x concurrent requests on each. http1 is HTTP/1.1 without TLS, from wrk. " +
 			"http2 is HTTP/2 over TLS to the same HTTP/1.1 backend, and grpc is unary calls over TLS " +
-			"to a grpc-go server, both from h2load. The load generator, proxy and backend share the CPUs.",
+			"to a grpc-go server, both from h2load. download, upload and paced are HTTP/1.1 too; paced is " + fmt.Sprint(pacedRate) + " requests/s " +
+			"from h2load. Requests other than gRPC's have a browser's headers. The load generator, proxy and backend share the CPUs.",
+		fmt.Sprintf("Idle memory is the growth of resident memory for %d connections after one request each. In the overload, a backend that "+
+			"serves %d requests at a time, in %s each, gets %d times its capacity for %s, from clients that give up after %s. Each is measured once.",
+			idleClients, limitedConcurrency, workTime, overloadFactor, overloadTime, clientPatience),
 		fmt.Sprintf("%d interleaved rounds, %s per sample. Parentheses show the range across rounds. "+
 			"Failed requests do not count toward throughput. "+
 			"Unrelated processes used a median of %.0f%% of CPU time (maximum %.0f%%).",
@@ -49,11 +53,7 @@ func (c *proxyComparison) measurementTable() table {
 
 // ratioTable divides Fairlead's results by each peer's from the same round.
 func (c *proxyComparison) ratioTable() table {
-	t := table{labels: 2, head: []string{
-		"load", "fairlead relative to",
-		fmt.Sprintf("requests/s (≥ %.1f)", minThroughputRatio), fmt.Sprintf("p99 (≤ %.1f)", maxP99Ratio),
-		"met",
-	}}
+	t := table{labels: 2, head: []string{"load", "fairlead relative to", "requests/s", "p99", "target", "met"}}
 	for _, l := range c.loads {
 		for _, p := range c.proxies {
 			ours, theirs := series{"fairlead", l}, series{p.name, l}
@@ -62,11 +62,14 @@ func (c *proxyComparison) ratioTable() table {
 			}
 			rate := ratios(c.values(ours, sample.rate), c.values(theirs, sample.rate))
 			p99 := ratios(c.values(ours, sample.p99Millis), c.values(theirs, sample.p99Millis))
-			met := "no target"
-			if slices.Contains(targetPeers, p.name) {
-				met = formatMet(median(rate) >= minThroughputRatio && median(p99) <= maxP99Ratio)
+			target, met := "", ""
+			switch want := gatewayTargets[[2]string{l.protocol, p.name}]; {
+			case want.minRate > 0:
+				target, met = fmt.Sprintf("requests/s ≥ %.1f", want.minRate), formatMet(median(rate) >= want.minRate)
+			case want.maxP99 > 0:
+				target, met = fmt.Sprintf("p99 ≤ %.1f", want.maxP99), formatMet(median(p99) <= want.maxP99)
 			}
-			t.addRow(l.String(), p.name, formatMedianRange(rate, "%.2f"), formatMedianRange(p99, "%.2f"), met)
+			t.addRow(l.String(), p.name, formatMedianRange(rate, "%.2f"), formatMedianRange(p99, "%.2f"), target, met)
 		}
 	}
 	return t

@@ -15,12 +15,29 @@ import (
 
 // load is a protocol and a level of concurrency.
 type load struct {
-	protocol    string // http1, http2 or grpc
+	protocol    string // http1, http2 or grpc; or download, upload or paced, over HTTP/1.1
 	connections int
 	streams     int // concurrent requests on each connection
+	size        int // of the body of a download or an upload, in bytes
 }
 
-func (l load) String() string { return fmt.Sprintf("%s %dx%d", l.protocol, l.connections, l.streams) }
+func (l load) String() string {
+	name := fmt.Sprintf("%s %dx%d", l.protocol, l.connections, l.streams)
+	if l.size > 0 {
+		name += fmt.Sprintf(", %d KB", l.size/1000)
+	}
+	return name
+}
+
+// pacedRate is the total of a paced load, in requests per second.
+const pacedRate = 5000
+
+// browserHeaders are the flags with which wrk and h2load send what a browser does.
+var browserHeaders = []string{
+	"-H", "User-Agent: Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36 (KHTML, like Gecko) Chrome/140.0.0.0 Safari/537.36",
+	"-H", "Accept: text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8", "-H", "Accept-Language: en-US,en;q=0.9",
+	"-H", "Accept-Encoding: gzip, deflate, br", "-H", "Cookie: session=4f2a9c1e8b7d6a5f; theme=dark",
+}
 
 // loadResult is the result of one run of a load generator.
 type loadResult struct {
@@ -39,10 +56,13 @@ const (
 // run applies the load to p for d, which is a whole number of seconds. It writes temporary files to dir.
 func (l load) run(ctx context.Context, dir string, p *proxy, d time.Duration) (loadResult, error) {
 	switch l.protocol {
-	case "http1":
+	case "http1", "download", "upload":
 		return l.wrk(ctx, dir, p, d)
+	case "paced":
+		pace := []string{"--h1", "--rps", fmt.Sprint(pacedRate / l.connections), "http://" + httpHost + "/"}
+		return l.h2load(ctx, dir, p, d, httpResponseSize, slices.Concat(browserHeaders, pace)...)
 	case "http2":
-		return l.h2load(ctx, dir, p, d, httpResponseSize, "https://"+httpHost+"/")
+		return l.h2load(ctx, dir, p, d, httpResponseSize, slices.Concat(browserHeaders, []string{"https://" + httpHost + "/"})...)
 	default:
 		emptyMessage := make([]byte, 5)
 		if err := os.WriteFile(filepath.Join(dir, "request"), emptyMessage, 0o644); err != nil {
@@ -65,13 +85,20 @@ end
 `
 
 func (l load) wrk(ctx context.Context, dir string, p *proxy, d time.Duration) (r loadResult, err error) {
-	script := filepath.Join(dir, "summary.lua")
-	if err := os.WriteFile(script, []byte(summaryScript), 0o644); err != nil {
+	script, text, path := filepath.Join(dir, "summary.lua"), summaryScript, p.path
+	switch l.protocol {
+	case "download":
+		path = fmt.Sprint("size/", l.size)
+	case "upload":
+		text += fmt.Sprintf("wrk.method = 'POST'\nwrk.body = string.rep('x', %d)\n", l.size)
+	}
+	if err := os.WriteFile(script, []byte(text), 0o644); err != nil {
 		return r, err
 	}
-	out, err := runCommand(ctx, dir, "wrk", "-t", fmt.Sprint(min(2, l.connections)),
-		"-c", fmt.Sprint(l.connections), "-d", fmt.Sprint(d.Seconds()), "-s", script,
-		"-H", "Host: "+httpHost, "http://"+p.http+"/"+p.path)
+	out, err := runCommand(ctx, dir, "wrk", slices.Concat(browserHeaders, []string{
+		"-t", fmt.Sprint(min(2, l.connections)), "-c", fmt.Sprint(l.connections), "-d", fmt.Sprint(d.Seconds()), "-s", script,
+		"-H", "Host: " + httpHost, "http://" + p.http + "/" + path,
+	})...)
 	if err != nil {
 		return r, err
 	}
@@ -82,32 +109,36 @@ func (l load) wrk(ctx context.Context, dir string, p *proxy, d time.Duration) (r
 	return r, nil
 }
 
-// h2loadSummary matches the output of an HTTP/2 run, and captures the total size of the response bodies.
-var h2loadSummary = regexp.MustCompile(`(?s)Application protocol: h2\n.*\((\d+)\) data`)
+// h2loadSummary matches the output of a run, and captures the protocol and the total size of the response bodies.
+var h2loadSummary = regexp.MustCompile(`(?s)Application protocol: (\S+)\n.*\((\d+)\) data`)
 
 func (l load) h2load(
 	ctx context.Context, dir string, p *proxy, d time.Duration, responseSize int64, request ...string,
 ) (loadResult, error) {
 	log := filepath.Join(dir, "h2load.log")
 	defer os.Remove(log) // h2load appends to an existing file
+	address, protocol := p.https, "h2"
+	if l.protocol == "paced" {
+		address, protocol = p.http, "http/1.1"
+	}
 	args := []string{
 		"-c", fmt.Sprint(l.connections), "-m", fmt.Sprint(l.streams), "-D", fmt.Sprint(d.Seconds()),
-		"--connect-to", p.https, "--tls13-ciphers", "TLS_AES_128_GCM_SHA256", "--log-file", log,
+		"--connect-to", address, "--tls13-ciphers", "TLS_AES_128_GCM_SHA256", "--log-file", log,
 	}
 	out, err := runCommand(ctx, dir, "h2load", append(args, request...)...)
 	if err != nil {
 		return loadResult{}, err
 	}
 	summary := h2loadSummary.FindStringSubmatch(out)
-	if summary == nil {
-		return loadResult{}, fmt.Errorf("h2load did not use HTTP/2:\n%s", out)
+	if summary == nil || summary[1] != protocol {
+		return loadResult{}, fmt.Errorf("h2load did not use %s:\n%s", protocol, out)
 	}
 	r, err := readRequestLog(log)
 	if err != nil {
 		return r, fmt.Errorf("cannot read h2load's log: %w\n%s", err, out)
 	}
 	// A failed gRPC call has status 200, but no body.
-	received, err := strconv.ParseInt(summary[1], 10, 64)
+	received, err := strconv.ParseInt(summary[2], 10, 64)
 	r.errors = max(r.errors, r.requests-received/responseSize)
 	r.elapsed = d
 	return r, err

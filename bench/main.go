@@ -35,7 +35,7 @@ var benchmarks = []benchmark{
 	{"fault", "a region under faults", benchFault},
 	{"soak", "consecutive deploys while processes are killed", benchSoak},
 	{"platforms", "deploys and failures compared with Nomad and Consul, and with Kubernetes", benchPlatforms},
-	{"gateway", "gateway compared with Caddy, Traefik and HAProxy", benchGateway},
+	{"gateway", "gateway compared with Envoy, HAProxy, Caddy and Traefik", benchGateway},
 	{"names", "calls by name compared with Envoy and HAProxy", benchNames},
 	{"network", "traffic into, between and out of instances", benchNetwork},
 	{"h2spec", "HTTP/2 conformance compared with Caddy", benchH2spec},
@@ -125,8 +125,8 @@ func run(ctx context.Context) error {
 	flag.StringVar(&b.profileDir, "profile", "", "agent, gateway, region: save Fairlead's profiles in `DIR`")
 	sizesFlag(&b.regionSizes)
 	b.fault.defineFlags()
-	subsetFlag(&b.protocols, "protocols", "http1", "http2", "grpc")
-	subsetFlag(&b.proxies, "proxies", "fairlead", "caddy", "traefik", "haproxy")
+	subsetFlag(&b.protocols, "protocols", "http1", "http2", "grpc", "download", "upload", "paced")
+	subsetFlag(&b.proxies, "proxies", "fairlead", "envoy", "haproxy", "caddy", "traefik")
 	flag.Usage = usage
 	flag.Parse()
 	b.quick = *quick

@@ -23,6 +23,8 @@ import (
 const (
 	httpHost = "bench.localhost"
 	grpcHost = "grpc.localhost"
+	// limitedHost also leads to the HTTP/1.1 backend, in the limitingProxies.
+	limitedHost = "limited.localhost"
 )
 
 // peerArguments holds each peer's command-line arguments, up to the path of its configuration. The
@@ -31,6 +33,7 @@ var peerArguments = map[string][]string{
 	"caddy":   {"run", "--adapter", "caddyfile", "--config"},
 	"traefik": {"--configFile"},
 	"haproxy": {"-db", "-f"},
+	"envoy":   {"--disable-hot-restart", "--log-level", "warn", "-c"},
 }
 
 // peerConfig is the input of the templates in peers/.
@@ -109,6 +112,9 @@ func (t *testbed) startFairlead(ctx context.Context) (*proxy, error) {
 	if _, err := c.deploy(ctx, t.httpBackend, 1); err != nil {
 		return nil, err
 	}
+	if _, err := c.runCLI(ctx, "deploy", "limited", "--concurrency", fmt.Sprint(limitedConcurrency), "--", t.httpBackend); err != nil {
+		return nil, err
+	}
 	_, err = c.runCLI(ctx,
 		"deploy", "grpc", "--protocol", "grpc", "--concurrency", "1024", "--", t.grpcBackend)
 	return &proxy{process: c.process, name: "fairlead", http: c.gateway, https: https, ops: c.ops}, err
@@ -120,7 +126,7 @@ func (t *testbed) startPeer(ctx context.Context, name string) (*proxy, error) {
 		return nil, err
 	}
 	config := peerConfig{
-		File:        filepath.Join(t.bench.dir, name+".yml"), // only Traefik checks the extension
+		File:        filepath.Join(t.bench.dir, name+".yaml"), // Traefik and Envoy check the extension
 		Certificate: t.certificate,
 		HTTP:        free[0], HTTPS: free[1], HTTPBackend: free[2], GRPCBackend: free[3],
 	}

@@ -86,7 +86,7 @@ func (r *routesBench) measureRuleThroughput(ctx context.Context, b *bench, t *ta
 			if err := r.applyRules(ctx, "r0", n, n); err != nil {
 				return err
 			}
-			result, err := load{"http1", 64, 1}.wrk(ctx, b.dir, &proxy{http: r.gateway, path: "r0/0/items/7"}, b.sampleDuration)
+			result, err := load{"http1", 64, 1, 0}.wrk(ctx, b.dir, &proxy{http: r.gateway, path: "r0/0/items/7"}, b.sampleDuration)
 			if err != nil || result.errors > 0 {
 				return errors.Join(err, fmt.Errorf("%d requests failed", result.errors))
 			}

@@ -1,17 +1,21 @@
 // Command backend is a minimal HTTP server that returns the same 200 bytes for every request. It listens
-// on $PORT at $LISTEN_IP, by default 127.0.0.1. It only scans for the end of the headers, so request
-// bodies are not supported. $DELAY, such as 100ms, delays each response. $SIZE changes its length.
+// on $PORT at $LISTEN_IP, by default 127.0.0.1. It only scans for the end of the headers, and discards
+// the body of a POST, which must have a length. $DELAY, such as 100ms, delays each response. $SIZE changes its length.
+//
+// GET /size/N returns N bytes. GET /work/DURATION/N takes that long, in one of N workers, even if its client leaves.
 package main
 
 import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"io"
 	"log"
 	"net"
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -25,11 +29,12 @@ func main() {
 	if err != nil {
 		log.Fatalf("cannot listen: %v", err)
 	}
+	size, _ := strconv.Atoi(os.Getenv("SIZE"))
 	var response atomic.Pointer[[]byte]
-	response.Store(buildResponse(time.Now()))
+	response.Store(buildResponse(time.Now(), size))
 	go func() { // keep the Date header current, like a real server
 		for now := range time.Tick(time.Second) {
-			response.Store(buildResponse(now))
+			response.Store(buildResponse(now, size))
 		}
 	}()
 	for {
@@ -41,8 +46,7 @@ func main() {
 	}
 }
 
-func buildResponse(now time.Time) *[]byte {
-	size, _ := strconv.Atoi(os.Getenv("SIZE"))
+func buildResponse(now time.Time, size int) *[]byte {
 	body := strings.Repeat("0123456789abcdefghi\n", cmp.Or(size, 200)/20)
 	b := fmt.Appendf(nil, "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nDate: %s\r\n\r\n%s",
 		len(body), now.UTC().Format("Mon, 02 Jan 2006 15:04:05 GMT"), body)
@@ -65,15 +69,69 @@ func serve(c net.Conn, response *atomic.Pointer[[]byte]) {
 				break
 			}
 			last := bytes.Contains(buf[:i], []byte("Connection: close"))
-			have = copy(buf, buf[i+len(endOfHeaders):have])
-			time.Sleep(delay)
-			if last {
-				c.Write(bytes.Replace(*response.Load(), []byte("\r\n"), []byte("\r\nConnection: close\r\n"), 1))
+			answer, length := respond(buf[:i], response.Load()), bodyLength(buf[:i])
+			rest := buf[i+len(endOfHeaders) : have]
+			have = copy(buf, rest[min(length, len(rest)):])
+			if discard(c, length-len(rest)) != nil {
 				return
 			}
-			if _, err := c.Write(*response.Load()); err != nil {
+			time.Sleep(delay)
+			if last {
+				c.Write(bytes.Replace(*answer, []byte("\r\n"), []byte("\r\nConnection: close\r\n"), 1))
+				return
+			}
+			if _, err := c.Write(*answer); err != nil {
 				return
 			}
 		}
 	}
+}
+
+// shared holds the response for each /size/ path, and the workers for each /work/ path.
+var shared sync.Map
+
+// respond returns the response to a head, once any work for it is done.
+func respond(head []byte, usual *[]byte) *[]byte {
+	if !bytes.HasPrefix(head, []byte("GET /size/")) && !bytes.HasPrefix(head, []byte("GET /work/")) {
+		return usual
+	}
+	path := string(bytes.Fields(head)[1])
+	parts := strings.Split(path, "/")
+	n, _ := strconv.Atoi(parts[len(parts)-1])
+	if parts[1] == "size" {
+		response, built := shared.Load(path)
+		if !built {
+			response, _ = shared.LoadOrStore(path, buildResponse(time.Now(), n))
+		}
+		return response.(*[]byte)
+	}
+	entry, _ := shared.LoadOrStore(path, make(chan struct{}, n))
+	workers := entry.(chan struct{})
+	duration, _ := time.ParseDuration(parts[2])
+	workers <- struct{}{}
+	time.Sleep(duration)
+	<-workers
+	return usual
+}
+
+func bodyLength(head []byte) (n int) {
+	if bytes.HasPrefix(head, []byte("POST ")) {
+		_, value, _ := strings.Cut(strings.ToLower(string(head)), "\r\ncontent-length:")
+		fmt.Sscan(value, &n)
+	}
+	return n
+}
+
+var sink [256 << 10]byte // nothing reads it
+
+// discard reads n bytes, if that is positive.
+func discard(r io.Reader, n int) error {
+	for n > 0 {
+		read, err := r.Read(sink[:min(n, len(sink))])
+		if err != nil {
+			return err
+		}
+		n -= read
+	}
+	return nil
 }
