@@ -29,10 +29,10 @@ var longAgo = time.Unix(1, 0)
 // every read and write but rarely expire, so they share one timer, which is reset only to fire
 // sooner. It is safe for concurrent use.
 type watchdog struct {
-	w      http.ResponseWriter
-	r      *http.Request
-	began  time.Time
-	cancel context.CancelCauseFunc
+	w     http.ResponseWriter
+	r     *http.Request
+	began time.Time
+	ctx   requestContext
 
 	mu        sync.Mutex
 	deadlines [numTimeouts]time.Time // zero means none
@@ -42,14 +42,16 @@ type watchdog struct {
 }
 
 // start returns the context that the watchdog cancels. Call stop before the handler returns.
-func (d *watchdog) start(w http.ResponseWriter, r *http.Request, now time.Time) (ctx context.Context) {
+func (d *watchdog) start(w http.ResponseWriter, r *http.Request, now time.Time) context.Context {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	ctx, d.cancel = context.WithCancelCause(r.Context())
+	d.ctx.init(r.Context())
 	d.w, d.r, d.began = w, r, now
 	d.timer, d.nextCheck = time.AfterFunc(minDisconnectInterval, d.check), now.Add(minDisconnectInterval)
-	return ctx
+	return &d.ctx
 }
+
+func (d *watchdog) cancel(cause error) { d.ctx.cancel(cause) }
 
 func (d *watchdog) stop() {
 	d.mu.Lock()

@@ -2,6 +2,7 @@ package http1
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"net/http"
@@ -148,22 +149,33 @@ func (r *Response) Read(from *bufio.Reader, method string, limit int) error {
 	if err != nil {
 		return err
 	}
-	if r.Proto, r.ProtoMinor, err = parseVersion(line[:min(len(line), len("HTTP/1.1"))]); err != nil {
+	if err := r.parseStatus(p, line); err != nil {
 		return err
 	}
-	r.ProtoMajor = 1
-	p.text = append(p.text, "\r\n"...)
-	if err := p.status.Read(p.collected()); err != nil {
-		return err
-	}
-	if strings.HasPrefix(strings.TrimLeft(string(line[len(r.Proto):min(len(line), 32)]), " "), "0") {
-		return errors.New("malformed status code") // fasthttp would take 000 for 200
-	}
-	r.StatusCode = p.status.StatusCode()
 	if r.Header, r.Spelling, err = p.readFields(from); err != nil {
 		return err
 	}
 	return r.frame(from, method)
+}
+
+// parseStatus parses the first line, which is all that p has read.
+func (r *Response) parseStatus(p *parser, line []byte) (err error) {
+	if r.Proto, r.ProtoMinor, err = parseVersion(line[:min(len(line), len("HTTP/1.1"))]); err != nil {
+		return err
+	}
+	r.ProtoMajor = 1
+	rest := bytes.TrimLeft(line[len(r.Proto):], " ")
+	switch {
+	case string(line[len(r.Proto):]) == " 200 OK":
+		r.StatusCode = http.StatusOK
+		return nil
+	case bytes.HasPrefix(rest, []byte("0")): // fasthttp would take 000 for 200
+		return errors.New("malformed status code")
+	}
+	p.text = append(p.text, "\r\n"...)
+	err = p.status.Read(p.collected())
+	r.StatusCode = p.status.StatusCode()
+	return err
 }
 
 func (r *Response) frame(from *bufio.Reader, method string) error {

@@ -52,6 +52,7 @@ func newHTTP2Server(cfg Config) *http2Server {
 // limitHeader returns a handler that applies the limits of HTTP/1.x to the header of an HTTP/2 request.
 func limitHeader(cfg Config) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		growStack(r.ProtoMinor)
 		size := len(r.RequestURI) + len(r.Host) + http1.HeaderSize(r.Header)
 		fields := 0
 		for _, values := range r.Header {
@@ -66,6 +67,15 @@ func limitHeader(cfg Config) http.Handler {
 			http.Error(w, describeHeaderLimit(cfg), http.StatusRequestHeaderFieldsTooLarge)
 		}
 	})
+}
+
+// growStack gives a request's new goroutine all the stack that it will need, while there are few frames to copy.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [10 << 10]byte
+	frame[i] = 1
+	return frame[len(frame)-1-i]
 }
 
 func describeHeaderLimit(cfg Config) string {

@@ -59,7 +59,7 @@ type http1Call struct {
 func (c *Call) doHTTP1(ctx context.Context, req *http.Request) (*http.Response, error) {
 	conn := c.conn
 	sent, received := conn.sent.Load(), conn.received.Load()
-	c.http1.stopInterrupt = context.AfterFunc(ctx, conn.interrupt)
+	c.http1.stopInterrupt = afterFunc(ctx, conn.interrupt)
 	writeErr := c.writeRequest(req)
 	if errors.Is(writeErr, http1.ErrUnsendable) {
 		c.delivery = Declined
@@ -83,6 +83,14 @@ func (c *Call) doHTTP1(ctx context.Context, req *http.Request) (*http.Response, 
 		return nil, fmt.Errorf("%w: %.200v", ErrMalformed, err)
 	}
 	return nil, cmp.Or(writeErr, err)
+}
+
+// afterFunc is [context.AfterFunc], unless ctx has a cheaper one.
+func afterFunc(ctx context.Context, f func()) (stop func() bool) {
+	if own, ok := ctx.(interface{ AfterFunc(func()) func() bool }); ok {
+		return own.AfterFunc(f)
+	}
+	return context.AfterFunc(ctx, f)
 }
 
 // writeRequest writes the head, and writes or begins to write the body.
@@ -206,12 +214,15 @@ func (c *Call) awaitHTTP1(ctx context.Context) {
 // ResponseSpelling returns the field names of the response as they were sent.
 func (c *Call) ResponseSpelling() http1.Spelling { return c.http1.response.Spelling }
 
-// BodyArrived reports whether a response's chunks seem to have arrived with its head, up to the last one.
+// BodyArrived reports whether the first read of a response's body will not wait. Chunks must seem to be complete.
 func (c *Call) BodyArrived() bool {
 	if c.HTTP2 {
 		return false
 	}
 	arrived, _ := c.conn.in.Peek(c.conn.in.Buffered())
+	if c.http1.response.ContentLength > 0 {
+		return len(arrived) > 0
+	}
 	return bytes.HasSuffix(arrived, []byte("\r\n0\r\n\r\n"))
 }
 
