@@ -43,7 +43,7 @@ func benchBackup(ctx context.Context, b *bench) (*section, error) {
 	if err := x.startDatabase(ctx, scale); err != nil {
 		return nil, err
 	}
-	var first, toFile, toPipe, share, scattered, paused, waited []float64
+	var first, toFile, toPipe, share, alone, scattered, paused, waited []float64
 	var size int64
 	for range b.runs {
 		r, err := x.round(ctx)
@@ -53,7 +53,12 @@ func benchBackup(ctx context.Context, b *bench) (*section, error) {
 		size = r.size
 		first, toFile, toPipe = append(first, r.first), append(toFile, r.toFile), append(toPipe, r.toPipe)
 		share, scattered = append(share, 100*r.share), append(scattered, 100*r.scattered)
+		alone = append(alone, 100*r.alone)
 		paused, waited = append(paused, millis(r.paused)), append(waited, millis(r.waited))
+	}
+	files, err := x.changeOneFile(ctx, size)
+	if err != nil {
+		return nil, err
 	}
 	t := newTargetTable()
 	addRatio := func(label string, values []float64) {
@@ -62,14 +67,19 @@ func benchBackup(ctx context.Context, b *bench) (*section, error) {
 	addRatio("first backup, relative to restic alone", first)
 	addRatio("`volume export` to a file, relative to tar", toFile)
 	addRatio("`volume export` to a pipe, relative to tar", toPipe)
-	t.addResult("stored after 1% of the rows, adjacent, have changed", formatMedianRange(share, "%.1f%%"), "< 3%", median(share) < 100*maxUploadShare)
-	t.addResult("stored after 1% of the pages, at random, have changed", formatMedianRange(scattered, "%.0f%%"), "< 3%", median(scattered) < 100*maxUploadShare)
+	addShare := func(label string, percents []float64) {
+		t.addResult("stored again after a change of "+label, formatMedianRange(percents, "%.1f%%"), "< 3%", median(percents) < 100*maxUploadShare)
+	}
+	addShare("one of 100 files", []float64{100 * files})
+	addShare("1% of the rows, adjacent", share)
+	t.addRow("the same with restic alone", formatMedianRange(alone, "%.1f%%"), "", "")
+	addShare("1% of the pages, at random", scattered)
 	t.addResult("the database's pause", formatMedianRange(paused, "%.0f ms"), "< 1000 ms", median(paused) < millis(maxBackupPause))
 	t.addResult("the longest wait of a client", formatMedianRange(waited, "%.0f ms"), "< 1000 ms", median(waited) < millis(maxBackupPause))
 	return &section{tables: []table{t}, notes: []string{fmt.Sprintf(
 		"PostgreSQL runs on a volume of %d MiB that pgbench has filled, in the page cache, on a file system without clones. The repository is a directory on the "+
 			"same disk. restic alone is `restic init` and `restic backup` of the live files; tar to a file includes a `sync` of it, as the export does. "+
-			"What is stored is measured before compression, and includes the write-ahead log. restic's chunks average 1 MiB, so scattered changes touch most of them. "+
+			"What is stored is measured before compression, and includes the write-ahead log. The files are random, and as large in total. restic's chunks average 1 MiB, so scattered changes touch most of them. "+
 			"During the last backup of a round, four clients update random rows, so all of the table's files are read again in the pause.", size>>20)}}, nil
 }
 
@@ -115,10 +125,10 @@ type backupSummary struct {
 func (s backupSummary) share() float64 { return float64(s.WrittenBytes) / float64(s.SizeBytes) }
 
 type backupRound struct {
-	size                  int64
-	first, toFile, toPipe float64 // relative to the other program's time
-	share, scattered      float64
-	paused, waited        time.Duration
+	size                    int64
+	first, toFile, toPipe   float64 // relative to the other program's time
+	share, alone, scattered float64
+	paused, waited          time.Duration
 }
 
 func (x *backupBench) round(ctx context.Context) (r backupRound, err error) {
@@ -159,6 +169,14 @@ func (x *backupBench) round(ctx context.Context) (r backupRound, err error) {
 	execute(fmt.Sprintf("UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid > %d AND aid <= %d", start, start+x.accounts/100))
 	second := backUp()
 	r.size, r.share = second.SizeBytes, second.share()
+	seconds(`restic backup --no-cache --quiet --json "$V" | tail -n 1 >alone.json`)
+	var alone struct {
+		Added float64 `json:"data_added"`
+	}
+	if text, readErr := os.ReadFile(filepath.Join(scratch, "alone.json")); err == nil {
+		err = errors.Join(readErr, json.Unmarshal(text, &alone))
+	}
+	r.alone = alone.Added / float64(r.size)
 	const rowsInPage = 61
 	execute(fmt.Sprintf("UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = ANY (ARRAY(SELECT (random() * %d)::int FROM generate_series(1, %d)))",
 		x.accounts, x.accounts/rowsInPage/100))
@@ -175,6 +193,32 @@ func (x *backupBench) round(ctx context.Context) (r backupRound, err error) {
 	r.waited = waited
 	r.paused, err = time.ParseDuration(underLoad.Volumes[0].Pause)
 	return r, err
+}
+
+// changeOneFile returns the share of a volume of random files that a backup stores again after one has been replaced.
+func (x *backupBench) changeOneFile(ctx context.Context, size int64) (float64, error) {
+	const count = 100
+	empty, err := os.MkdirTemp(x.dir, "empty")
+	if err != nil {
+		return 0, err
+	}
+	if _, err := x.runCLI(ctx, "volume", "import", "files", empty); err != nil {
+		return 0, err
+	}
+	random, content := rand.NewChaCha8([32]byte{}), make([]byte, size/count)
+	var last backupSummary
+	for _, files := range [][2]int{{0, count}, {count / 2, count/2 + 1}} {
+		for i := files[0]; i < files[1]; i++ {
+			_, _ = random.Read(content) // it cannot fail
+			if err := os.WriteFile(filepath.Join(x.data, "host/host-default/volumes/files/data", fmt.Sprint(i)), content, 0o600); err != nil {
+				return 0, err
+			}
+		}
+		if err := x.runJSON(ctx, &last, "cluster", "backup", empty, "--passphrase-file", x.key, "--exclude", "rows"); err != nil {
+			return 0, err
+		}
+	}
+	return last.share(), nil
 }
 
 func (x *backupBench) execute(ctx context.Context, statements ...string) error {

@@ -3,9 +3,14 @@
 package e2e
 
 import (
+	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 )
 
 func TestBackup_FullDisk(t *testing.T) {
@@ -38,4 +43,30 @@ func TestBackup_FullDisk(t *testing.T) {
 	if out := w.must("cluster", "backup", roomy, "--passphrase-file", key).stdout; !strings.Contains(out, "no writer") {
 		t.Errorf("the backup does not name its method:\n%s", out)
 	}
+}
+
+// Without root, the files and the processes of a container's user belong to a subordinate ID.
+func TestBackup_RootlessContainer(t *testing.T) {
+	t.Parallel()
+	w := newFixtureIn(t, hosttest.InstanceDir(t))
+	w.dropRoot()
+	up := w.up("--min-ready", "100ms")
+	defer func() { // killing the host would leave its containers behind
+		up.signal(syscall.SIGTERM)
+		_ = up.wait()
+	}()
+	config := imagetest.Config{Cmd: []string{"sh", "-c", "exec httpd -f -p $PORT -h /data"}, User: "app"}
+	image := imagetest.StartRegistry(t).Push(t, "files:1", imagetest.Image(t, config, imagetest.Busybox(t))).Image
+	w.must("deploy", "notes", "--image", image, "--volume", "notes:/data")
+	w.must("exec", "notes", "--", "sh", "-c", "umask 077; printf private >/data/note")
+	key, file := filepath.Join(w.data, "key"), filepath.Join(w.data, "backup")
+	if err := os.WriteFile(key, []byte(backupSecret), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if out := w.must("cluster", "backup", file, "--passphrase-file", key).stdout; !strings.Contains(out, "writer paused") {
+		t.Errorf("the writer was not paused:\n%s", out)
+	}
+	w.must("exec", "notes", "--", "sh", "-c", "printf mistake >/data/note")
+	w.must("volume", "restore", "notes", "--from", file, "--passphrase-file", key, "--no-undo")
+	w.awaitNote("notes", "private")
 }

@@ -142,6 +142,39 @@ func TestBackup_ScheduleRestoresOneVolume(t *testing.T) {
 	}
 }
 
+// Only the control plane and one host are lost. A fleet does not guess that the host is gone.
+func TestBackup_RestoreKeepsVolumesThatSurvived(t *testing.T) {
+	t.Parallel()
+	c, b := newCluster(t, clusterOptions{}), newBackupFiles(t)
+	for name, host := range map[string]string{"kept": "h1", "lost": "h2"} {
+		c.must("volume", "import", name, t.TempDir(), "--host", host)
+		c.serveFiles(name)
+		c.writeNote(name, "backed up")
+	}
+	c.must("cluster", "backup", b.file, "--recipient", b.recipient)
+	c.writeNote("kept", "newer")
+	c.stopHost("h2")
+	c.destroyControlPlane()
+
+	// The hosts share the data directory, and the restore must not see their volumes, which would be on other machines.
+	restored := t.TempDir()
+	c.must("cluster", "restore", b.file, "--identity-file", b.identity, "--confirm", "--host-wait", "1ms", "--data", restored)
+	for _, name := range []string{"control", "ca", "bucket"} {
+		if err := os.Rename(filepath.Join(restored, name), filepath.Join(c.data, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.control.start()
+	eventually(t, "only the lost volume waits", func() bool {
+		out := c.run("alerts").stdout
+		return strings.Contains(out, "Connect h2") && !strings.Contains(out, "Volume kept has yet")
+	})
+	eventually(t, "the host can be retired", func() bool { return c.run("cluster", "hosts", "retire", "h2").code == 0 })
+	c.awaitNote("lost", "backed up")
+	c.awaitNote("kept", "newer")
+	c.awaitNoAlerts("VolumeNotRestored")
+}
+
 func TestBackup_UsesTheWorkloadsCommand(t *testing.T) {
 	t.Parallel()
 	w, b := newFixture(t), newBackupFiles(t)

@@ -85,6 +85,10 @@ func TestRuntime_Volumes(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.awaitVolume(listedVolume{Name: "db_data", Host: runtimeName, Managed: true})
+	backup := c.must("cluster", "backup", filepath.Join(t.TempDir(), "backup"), "--passphrase-file", writeProgram(t, "key", "a long passphrase"))
+	if !strings.Contains(backup.stdout, "db_data is not in the backup: it is a claim") {
+		t.Errorf("the backup does not list the claim:\n%s", backup.stdout)
+	}
 	claim := strings.TrimSpace(c.kubectl("get", "persistentvolumeclaims", "-o", "name"))
 	starts := 0
 	awaitStart := func() {

@@ -50,6 +50,9 @@ func (a backupAPI) ConfirmBackup(ctx context.Context, req *fairleadv1.ConfirmBac
 
 // CopyVolumes streams the volumes of a backup.
 func (a backupAPI) CopyVolumes(ctx context.Context, req *fairleadv1.CopyVolumesRequest, stream *connect.ServerStream[fairleadv1.CopyVolumesResponse]) error {
+	if err := stream.Send(&fairleadv1.CopyVolumesResponse{}); err != nil { // the first volume may take long
+		return err
+	}
 	include := func(name string) bool { return !slices.Contains(req.GetExclude(), name) }
 	return Volumes{volumeAPI{a.deps}}.Copy(ctx, include, stream.Send)
 }

@@ -68,6 +68,10 @@ func (cmd *volumeRestoreCmd) fromLocation(c *invocation, cl *client, progress ba
 		return nil, errcode.New(errcode.Invalid, "make another backup first if you may need that data, and add --no-undo",
 			"this replaces the present data of volume %s, and only a schedule can keep that", cmd.Name)
 	}
+	// The server closes a new connection that stays unused, and opening the backup may take long.
+	if _, err := cl.admin.GetInfo(c.ctx, &pb.GetInfoRequest{}); err != nil {
+		return nil, apiError(err)
+	}
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	b, err := cmd.open(ctx, cmd.From, cmd.Name)

@@ -135,6 +135,7 @@ func (j Job) copyVolumes(ctx context.Context, record *pb.BackupRecord, sink volu
 			record.Omitted = append(record.Omitted, m.GetOmitted())
 		case m.GetNextVolume() != nil:
 			err = begin(m.GetNextVolume())
+		case len(m.GetData()) == 0:
 		case current == nil:
 			err = errors.New("received data before the name of a volume")
 		default:

@@ -171,19 +171,21 @@ func (r *Returner) giveUp(ctx context.Context, hosts []string, left time.Duratio
 	if err != nil {
 		return err
 	}
-	if hold.AwaitsConfirmation() || left > 0 {
-		when := "in " + left.Round(time.Second).String()
-		if hold.AwaitsConfirmation() {
-			when = "after `fairlead cluster confirm`"
-		}
+	wait := func(why string) error {
 		for _, name := range r.Dir.Volumes() {
-			r.explain(name, "host "+hosts[0]+" has not connected, and will be retired "+when)
+			r.explain(name, why)
 		}
 		return nil
 	}
+	switch absent := "host " + hosts[0] + " has not connected, and will be retired "; {
+	case hold.AwaitsConfirmation():
+		return wait(absent + "after `fairlead cluster confirm`")
+	case left > 0:
+		return wait(absent + "in " + left.Round(time.Second).String())
+	}
 	for _, host := range hosts {
-		if err := r.Cluster.RetireHost(ctx, host); err != nil {
-			return err
+		if err := r.Cluster.RetireHost(ctx, host); err != nil { // as long as its instances may be serving
+			return wait(err.Error())
 		}
 		r.Log.Warn("retired a host that has not connected since the restore; its volumes return from the backup", "host", host)
 	}

@@ -33,7 +33,7 @@ func checkBackups(ctx context.Context, r *report, api API, alerts []*pb.Alert) {
 	case len(list.GetBackups()) == 0:
 		r.skip("backups", "NoBackup", "The cluster has no backup, and no volume with data.", scheduleHint)
 	default:
-		age := time.Since(list.GetBackups()[0].GetTime().AsTime()).Round(time.Minute)
+		age := time.Since(list.GetBackups()[0].GetTime().AsTime()).Round(time.Second)
 		r.ok("backups", "BackedUp", fmt.Sprintf("No volume lacks a recent backup. The last one began %s ago.", age))
 	}
 }

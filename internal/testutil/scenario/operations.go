@@ -588,7 +588,7 @@ func (w *world) backUp() (restore func()) {
 	key, err := age.GenerateX25519Identity() // a passphrase takes seconds of CPU time
 	w.check(err)
 	w.check(os.WriteFile(w.path("backup.key"), []byte(key.String()), 0o600))
-	w.must("cluster", "backup", w.path("backup"), "--recipient", key.Recipient().String())
+	w.must("cluster", "backup", w.path("backup"), "--recipient", key.Recipient().String(), "--no-volumes") // a fault may hide a host
 	saved, routings := map[*service]service{}, []routing{}
 	for _, s := range w.services {
 		saved[s], routings = *s, append(routings, *w.routingOf(s.name))
