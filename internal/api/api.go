@@ -337,6 +337,7 @@ func newDeps(c Config) *deps {
 		},
 	}
 	d.writer = &desired.Writer{Store: c.Store, State: d.state, Artifacts: d.artifacts, MinReady: c.MinReady, Secrets: c.Secrets, Registry: c.ImageRegistry}
+	d.writer.Diff = settingsDiff
 	d.health = &healthReader{state: d.state, leader: c.Leader, discovery: c.Discovery, tables: c.Store, sources: c.Sources}
 	d.access = &accessReader{state: d.state, gateways: c.Gateways}
 	d.settings = &settingsStore{Records: c.Store, Bucket: c.Bucket}

@@ -138,12 +138,6 @@ func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposu
 	return out
 }
 
-// ListRevisions returns a service's revisions, ordered by name.
-func (a *serviceAPI) ListRevisions(ctx context.Context, req *fairleadv1.ListRevisionsRequest) (*fairleadv1.ListRevisionsResponse, error) {
-	_, catalog, all, err := a.readService(ctx, req.GetService())
-	return &fairleadv1.ListRevisionsResponse{Revisions: revisionsProto(all, catalog)}, err
-}
-
 // ListEvents returns a service's most recent events, oldest first.
 func (a *serviceAPI) ListEvents(ctx context.Context, req *fairleadv1.ListEventsRequest) (*fairleadv1.ListEventsResponse, error) {
 	name := req.GetService()

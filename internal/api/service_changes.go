@@ -85,7 +85,7 @@ func (a *serviceAPI) storeDeployment(ctx context.Context, request desired.Reques
 	url, access := a.access.lookup(ctx, req.GetService())
 	return &fairleadv1.DeployResponse{
 		Generation: r.Generation, Unchanged: r.Unchanged, InProgress: r.InProgress, Message: r.Message,
-		Url: url, Access: access,
+		Url: url, Access: access, Operations: conditionsProto(r.Operations),
 	}, err
 }
 

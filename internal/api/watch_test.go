@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"errors"
 	"strings"
 	"testing"
@@ -181,8 +182,8 @@ func TestWatch_FinishedDeployIsNotSuperseded(t *testing.T) {
 		w.erase(service.KindSaga.Name, "hello.s1")
 		p := w.watch(1)
 		p.readUntil("")
-		if p.result.Outcome != "superseded" {
-			t.Errorf("result = %v", p.result)
+		if p.result.Outcome != "done" {
+			t.Errorf("result = %v without the saga", p.result)
 		}
 	})
 }
@@ -344,7 +345,11 @@ func TestWatch_FollowsAnEarlierDeployThatContinues(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newFixture(t, memory.Open(memory.Options{}))
-			d := service.Desired{Service: "hello", Generation: 2, RequestedGeneration: 1, Template: service.Template{Command: []string{""}}}
+			second := service.ChangeKind(cmp.Or(tc.kind, string(service.ChangeResume)))
+			if tc.command != "" {
+				second = service.ChangeDeploy
+			}
+			d := service.Desired{Service: "hello"}.Next(service.ChangeDeploy, service.Author{}).Next(second, service.Author{})
 			c := service.Catalog{Service: "hello", Latest: "hello-00009", Traffic: []service.TrafficShare{{Revision: "hello-00009", Percent: 100}}}
 			r := sagaRecord(1, saga.Running, step("queue", "done", ""), step(tc.step, "running", "waiting"))
 			r.ID = "hello.s1"

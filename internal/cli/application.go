@@ -174,8 +174,7 @@ func (inv *invocation) withSiblings(cl *client, req *pb.DeployRequest) (_ *pb.Ap
 // deployTogether submits req with the workloads that share its program, and waits for all of them. handled is false
 // if there are none.
 func (cmd *deployCmd) deployTogether(c *invocation, cl *client, req *pb.DeployRequest, notice *strings.Builder) (handled bool, _ error) {
-	t := workloadpb.TemplateFromProto(req.GetTemplate())
-	if t.Application == "" || cmd.Only || cmd.NoTraffic || t.IsContainer() && cmd.Program.Image == nil {
+	if !cmd.includesSiblings(req) {
 		return false, nil
 	}
 	apply, note, err := c.withSiblings(cl, req)
@@ -199,6 +198,13 @@ func (cmd *deployCmd) deployTogether(c *invocation, cl *client, req *pb.DeployRe
 		}
 	}
 	return true, c.applyExitError(true, c.followRelease(cl, cmd.operation("", "deploy", 0), appliedMembers(apply, resp)))
+}
+
+// includesSiblings reports whether req also gives its program to the application's workloads that run the same one.
+func (cmd *deployCmd) includesSiblings(req *pb.DeployRequest) bool {
+	t := workloadpb.TemplateFromProto(req.GetTemplate())
+	keepsImage := t.IsContainer() && cmd.Program.Image == nil
+	return t.Application != "" && !cmd.Only && !cmd.NoTraffic && !keepsImage
 }
 
 // mentionSiblings points to `rollback --app` if other workloads run the program that a service leaves for target.

@@ -108,7 +108,7 @@ type commands struct {
 
 type rolloutCmd struct {
 	Status  rolloutStatusCmd  `cmd:"" help:"Follow a rollout until it finishes or waits; exit 1 if it fails."`
-	History rolloutHistoryCmd `cmd:"" help:"List a service's revisions."`
+	History rolloutHistoryCmd `cmd:"" help:"List a service's revisions, and who changed what."`
 	Pause   rolloutPauseCmd   `cmd:"" help:"Pause a rollout before its next step. A regression still rolls it back."`
 	Resume  rolloutResumeCmd  `cmd:"" help:"Resume a paused rollout."`
 }

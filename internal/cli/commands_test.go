@@ -340,7 +340,7 @@ func TestOutput_KeysAreStable(t *testing.T) {
 		{"deploy hello --env A=1 -- python3", resultKeys}, // the second run is a no-op
 		{"get hello", "annotations autoscaling clusterLocal deleted dependsOn generation hostNames instances labels paused previousAutoscaling restartGeneration service strategy template traffic updatedAt updatedBy"},
 		{"status hello", "access alerts autoscaling certificates deleting denied deployment desiredTraffic failedRelease generation health hostNames instances kind missingCredits namedBy notes observedGeneration paused pinned queue regions revisions rollout routes scaling service sourceTraffic stops subscribers traffic url usage view warm warmUntil"},
-		{"rollout history hello", "revisions"},
+		{"rollout history hello", "changes revisions"},
 		{"explain hello", "callees callers health sections service summary"},
 		{"events hello", "events"},
 		{"discovery routes hello", "callers omitted plan routers routes service stops unreachableRelays view"},

@@ -55,6 +55,7 @@ type deployCmd struct {
 	RunRelease  bool   `group:"Rollout" help:"With --no-traffic, run the release command now."`
 	Tag         string `group:"Rollout" placeholder:"TAG" help:"Route the host name TAG---NAME to this revision, which runs until the tag is moved or removed."`
 	Force       bool   `group:"Rollout" help:"Create a new revision even if nothing has changed. Also overrides the checks of mTLS clients, removed attachments and lost secret variables."`
+	DryRun      bool   `group:"Rollout" help:"List the operations that would run. Nothing is built, uploaded or changed."`
 	followFlags `group:"Rollout"`
 
 	Pool  bool    `group:"Worker pool" help:"Deploy a worker pool, whose instances have no port and lease tasks from a queue. Optional for an existing pool."`
@@ -96,7 +97,11 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	}
 	cmd.Limits.Runtime = cmp.Or(cmd.Limits.Runtime, c.inheritedRuntime(cl, liveTemplate(base)))
 	var req *fairleadv1.DeployRequest
-	err = c.buildAndUpload(cl, &cmd.Program, func(source string) (_ *fairleadv1.Template, executable *artifact, err error) {
+	prepare := c.buildAndUpload
+	if cmd.DryRun {
+		prepare = c.buildOnly
+	}
+	err = prepare(cl, &cmd.Program, func(source string) (_ *fairleadv1.Template, executable *artifact, err error) {
 		req, executable, err = cmd.buildRequest(base, source)
 		return req.GetTemplate(), executable, err
 	})
@@ -109,6 +114,9 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	c.warnOfRuntime(cmd.Name, req.GetTemplate(), liveTemplate(base))
 	if err := c.useImages(cl, nil, serviceImageUser(req, base)); err != nil {
 		return err
+	}
+	if cmd.DryRun {
+		return cmd.preview(c, cl, req, notice.String())
 	}
 	if handled, err := cmd.deployTogether(c, cl, req, &notice); handled {
 		return err

@@ -70,6 +70,9 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 		return nil, true, nil
 	}
 	set.printDeployedAccess(c, resp)
+	for i, d := range resp.GetDeploys() {
+		printOperations(&printer{Writer: c.env.Stderr}, set.services[i].Name, d)
+	}
 	for _, r := range resp.GetResults() {
 		name := resultName(r)
 		if set.deploys(r) {
@@ -167,13 +170,16 @@ func printDifferences(p *printer, diffs []manifest.Difference) error {
 			last = d.Service
 			p.line("%s", d.Service)
 		}
-		d.Current, d.Desired = sanitize(d.Current), sanitize(d.Desired)
-		if d.Current != "" {
-			p.line("%s", p.colorize(red, fmt.Sprintf("- %-16s %s", d.Field, d.Current)))
-		}
-		if d.Desired != "" {
-			p.line("%s", p.colorize(green, fmt.Sprintf("+ %-16s %s", d.Field, d.Desired)))
-		}
+		printSettingChange(p, d.Field, d.Current, d.Desired)
 	}
 	return nil
+}
+
+func printSettingChange(p *printer, field, before, after string) {
+	if before != "" {
+		p.line("%s", p.colorize(red, fmt.Sprintf("- %-16s %s", sanitize(field), sanitize(before))))
+	}
+	if after != "" {
+		p.line("%s", p.colorize(green, fmt.Sprintf("+ %-16s %s", sanitize(field), sanitize(after))))
+	}
 }

@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"cmp"
+
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
 
@@ -103,7 +105,20 @@ func (cmd *rolloutHistoryCmd) Run(c *invocation, cl *client) error {
 	req := &fairleadv1.ListRevisionsRequest{Service: cmd.Name}
 	return callAndPrint(c, cl.ListRevisions, req, func(m *fairleadv1.ListRevisionsResponse) {
 		printRevisions(c.out, m.GetRevisions())
+		for _, change := range m.GetChanges() {
+			printChange(c.out, change)
+		}
 	})
+}
+
+// printChange prints who changed what, and how that ended.
+func printChange(p *printer, c *fairleadv1.ServiceChange) {
+	p.line("")
+	p.line("generation %d, %s, by %s: %s", c.GetGeneration(), formatTime(c.GetAt()), sanitize(orDash(c.GetBy())), sanitize(cmp.Or(c.GetSummary(), c.GetKind())))
+	for _, d := range c.GetDiff() {
+		printSettingChange(p, d.GetField(), d.GetBefore(), d.GetAfter())
+	}
+	p.line("  %s%s%s", c.GetState(), formatIfSet(" (%s)", c.GetRevision()), formatIfSet(": %s", sanitize(c.GetReason())))
 }
 
 type retryCmd struct {

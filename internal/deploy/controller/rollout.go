@@ -205,9 +205,7 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 		if d := records.Deploy; d.Exists() {
 			staged = append(staged, put(service.KindSaga, d.Value.ID, d.Version, d.Value))
 		}
-		if d := records.Desired; d.Exists() {
-			desired = put(service.KindDesired, s.Service, d.Version, d.Value)
-		}
+		desired = put(service.KindDesired, s.Service, records.Desired.Version, records.Desired.Value)
 	}
 	// A saga that has published since the snapshot freezes the rollout.
 	staged = append(staged, requireUnchanged(service.KindRoutes, s.Service, s.Routes))
@@ -224,7 +222,7 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 // withdrawFailedCommand discards an operator's failed rollback or traffic command, so that the rollout can move traffic.
 func (w *rolloutWriter) withdrawFailedCommand(ctx context.Context, s *service.Snapshot) error {
 	d := s.WithoutFailedCommand().Desired.Value
-	d.By, d.At = "automatic rollback", time.Now()
+	d.SetAuthor(service.Author{By: service.AutomaticAuthor, At: time.Now()})
 	event := w.writer.eventWrite(s.Service, saga.Record{Generation: d.Generation}, "rollout",
 		alert.New("TrafficChangeWithdrawn", "the failed traffic change is withdrawn, because the serving revision must be checked or rolled back"))
 	return w.writer.commit(ctx, event, put(service.KindDesired, s.Service, s.Desired.Version, d),

@@ -164,3 +164,40 @@ func TestWatch_FollowsACommandThatIsOvertaken(t *testing.T) {
 		}
 	}
 }
+
+func TestChanges_RecordAnAutomaticRollback(t *testing.T) {
+	withRollout(t, 2, nil, func(r *rolloutFixture) {
+		r.release("two", service.Strategy{})
+		r.awaitStatus(time.Minute, service.PhaseWatching, service.ReasonWatching)
+		r.set(rolloutHealth{bad: rev2})
+		r.awaitStatus(time.Minute, service.PhaseRolledBack, "ErrorRateRegression")
+		changes := r.desired("hello").Changes
+		if len(changes) != 2 || changes[1].Kind != service.ChangeAutoRollback {
+			t.Fatalf("changes = %+v, want the deploy and its rollback", changes)
+		}
+		if o := changes[0].Outcome; o.State != service.ChangeFailed || o.Revision != rev2 || o.Code != service.FailureErrorRate {
+			t.Errorf("the deploy's outcome = %+v, want the failure of %s", o, rev2)
+		}
+	})
+}
+
+func TestWatch_AbortOfACanaryEndsWithItsRollback(t *testing.T) {
+	withRollout(t, 4, nil, func(r *rolloutFixture) {
+		r.release("two", service.Strategy{Canary: []int{75}, StepDuration: time.Hour, MaxSurge: "1"})
+		r.awaitShare(time.Minute, rev2, 75)
+		if err := r.abort("hello"); err != nil {
+			t.Fatal(err)
+		}
+		target := state.Target{Service: "hello", Generation: r.desired("hello").Generation, Kind: "abort"}
+		early, late := r.watch(r.leader, target), r.watch(r.leader, target)
+		r.scaleTo(5)
+		r.within(time.Minute, "the traffic begins to move back", func() bool { return r.share(rev2) < 75 })
+		if got := early(); got != nil {
+			t.Errorf("result = %+v while the canary still has traffic", got)
+		}
+		time.Sleep(time.Minute)
+		if got := late(); got == nil || got.Outcome != "done" || got.Revision != rev2 {
+			t.Errorf("result = %+v, want done for %s", got, rev2)
+		}
+	})
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -65,6 +66,7 @@ type Result struct {
 	Unchanged  bool // the service already matched, and nothing was written
 	InProgress bool // Unchanged, but Generation is still being rolled out
 	Message    string
+	Operations alert.List // what the deploy would do; set only in a dry run
 }
 
 // Deploy creates or updates a service.
@@ -124,7 +126,8 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		}
 	}
 	if current != nil {
-		current = new(current.WithoutFailedSplit(catalog, revisions, sagas))
+		settled := service.ChangeLog{Desired: current, Catalog: &catalog, Sagas: sagas}.Settled()
+		current = new(settled.WithoutFailedSplit(catalog, revisions, sagas))
 	}
 	c.action = "deploy"
 	if c.newState, err = service.Deploy(current, r.Service, d.DeployEdit, catalog, revisions); err != nil {
@@ -176,7 +179,11 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 			notes = append(notes, "warning: "+a.Kind+" "+a.Name+", which an earlier deploy removed, is attached again")
 		}
 	}
-	return Result{Generation: c.newState.Generation, Message: strings.Join(notes, "\n")}, nil
+	result := Result{Generation: c.newState.Generation, Message: strings.Join(notes, "\n")}
+	if r.DryRun {
+		result.Operations, err = w.preview(ctx, c.newState)
+	}
+	return result, err
 }
 
 // resolveUploads adds the lists of t's artifacts, except in a dry run, which precedes the upload.

@@ -38,6 +38,8 @@ func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.
 		switch err = cmp.Or(err, sagasErr); {
 		case err != nil:
 			return service.Desired{}, err
+		case repeatsOpenScale(*c.oldState, instances, a):
+			return *c.oldState, nil
 		case !a.Enabled() && isScalingTo(*c.oldState, sagas, instances):
 			return *c.oldState, nil // a new generation would count as applied, because its instances are assigned
 		case !a.Enabled():
@@ -47,6 +49,14 @@ func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.
 		}
 		return c.oldState.Autoscale(a, r.Author)
 	})
+}
+
+// repeatsOpenScale reports whether the last change asks for the same size, and has not ended. A new one would
+// supersede it.
+func repeatsOpenScale(d service.Desired, instances int, a service.Autoscaling) bool {
+	last := d.LastChange()
+	open := last != nil && last.Kind == service.ChangeScale && last.Outcome.State == ""
+	return open && d.Autoscaling == a && (a.Enabled() && instances == 0 || !a.Enabled() && d.Instances == instances)
 }
 
 // isScalingTo reports whether the latest change is an unfinished scale to a fixed count.
@@ -250,11 +260,12 @@ func (w *Writer) update(ctx context.Context, r Request, action string, modify fu
 		case r.ExpectedGeneration != 0 && r.ExpectedGeneration != old.Generation:
 			return 0, generationConflictError(old, fmt.Sprintf("check `fairlead status %s`, then retry", r.Service))
 		}
+		old = w.settled(ctx, old)
 		c := &change{oldState: &old, version: version, action: action, tenant: r.Author.Tenant}
 		if c.newState, err = modify(c); err != nil || c.newState.Generation == old.Generation {
 			return old.Generation, err
 		}
-		c.newState.By, c.newState.At = r.Author.By, r.Author.At
+		c.newState.SetAuthor(r.Author)
 		kept := c.newState.Template.Attachments()
 		c.newState.Attachments = slices.DeleteFunc(slices.Clone(old.Attachments), func(a service.Attachment) bool { return !slices.Contains(kept, a) })
 		err = w.commitWithQueue(ctx, c)

@@ -41,6 +41,9 @@ type Writer struct {
 	// It may be nil.
 	IsShared func(ctx context.Context, workload, tenant string, a service.Attachment) (bool, error)
 
+	// Diff returns the settings that differ, without credentials. It may be nil.
+	Diff func(before, after service.Desired) []service.FieldChange
+
 	queueUse sync.RWMutex // orders the deletion of queues and the changes that make pools use them
 }
 
@@ -114,6 +117,7 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 	if c.needsIsolation {
 		c.newState.UserNumber.NeedsIsolation = true
 	}
+	w.describe(c)
 	records.Put(&c.Tx, service.KindDesired, name, c.version, c.newState) // first, so that its conflict is the one reported
 	c.Add(allocation.Writes...)
 	if created && c.oldState == nil {

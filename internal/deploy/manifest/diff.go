@@ -325,3 +325,24 @@ func trafficText(targets []*fairleadv1.TrafficTarget) string {
 	}
 	return strings.Join(out, ", ")
 }
+
+// Changes returns the stored settings that differ between two states of a service, sorted by field. Environment
+// values and other credentials are hidden for good.
+func Changes(before, after *fairleadv1.Service) []service.FieldChange {
+	var out []service.FieldChange
+	for _, d := range compare(after.GetService(), sideOf(before, Fields), sideOf(after, Fields), false) {
+		if envField.MatchString(d.Field) {
+			d.Current, d.Desired = emptyIf(service.HiddenText, d.Current == ""), emptyIf(service.HiddenText, d.Desired == "")
+		}
+		out = append(out, service.FieldChange{Field: d.Field, Before: d.Current, After: d.Desired})
+	}
+	deployed := maps.Collect(workloadpb.TemplateFromProto(before.GetTemplate()).Containers())
+	for container, c := range workloadpb.TemplateFromProto(after.GetTemplate()).Containers() {
+		from, to := deployed[container].Container, c.Container
+		if from.Image == to.Image && to.Digest != "" && from.Digest != to.Digest {
+			out = append(out, service.FieldChange{Field: containerField(container, "image digest"), Before: from.Digest, After: to.Digest})
+		}
+	}
+	slices.SortFunc(out, func(a, b service.FieldChange) int { return cmp.Compare(a.Field, b.Field) })
+	return out
+}

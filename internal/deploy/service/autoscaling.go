@@ -96,7 +96,7 @@ func (d Desired) Autoscale(a Autoscaling, author Author) (Desired, error) {
 // withScaling returns the next generation of d with the given count and autoscaling settings. They
 // apply at once, even while a deploy is pending.
 func (d Desired) withScaling(instances int, a Autoscaling, author Author) (Desired, error) {
-	next := d.nextGenerationSameRollout(author)
+	next := d.Next(ChangeScale, author)
 	next.resize(instances, a)
 	if d.PreviousSettings != nil {
 		before := *d.PreviousSettings

@@ -33,8 +33,8 @@ func SetTraffic(d Desired, split []Target, tags map[string]string, revs []Revisi
 	if err != nil {
 		return Desired{}, err
 	}
-	next := d.nextGenerationSameRollout(Author{})
-	next.Traffic, next.TrafficGeneration = list, next.Generation
+	next := d.Next(ChangeTraffic, Author{})
+	next.Traffic = list
 	if len(split) > 0 {
 		next.withdrawAbort(revs)
 		if next.Release.Rollback {
@@ -391,10 +391,10 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 	if d = d.WithRollbackPinMarked().withPinnedTag(target.Template, revs); d.rolloutPending(c, revs) {
 		d = d.withSettings(d.PreviousSettings)
 	}
-	next := d.nextGeneration(Author{})
-	next.Paused, next.AbortedGeneration, next.PreviousSettings = false, 0, d.settings()
+	next := d.Next(ChangeRollback, Author{})
+	next.PreviousSettings = d.settings()
 	next.Traffic = []Target{{Revision: choice.Revision, Percent: 100, UntilNextRelease: true}}
-	next.TrafficGeneration, next.AbortedRollout, next.Release = next.Generation, "", Release{}
+	next.AbortedRollout, next.Release = "", Release{}
 	for _, t := range pinAliases(d.Traffic, revs) {
 		if t.Tag != "" {
 			next.Traffic = addTag(next.Traffic, t.Tag, t.Revision)
@@ -475,8 +475,7 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 		return Desired{}, naming.Invalidf("set the instance count explicitly: "+d.Template.Kind.Command("scale")+" "+d.Service+" N",
 			"cannot abort scaling service %s to %d instances: there is no previous count to restore", d.Service, d.Instances)
 	}
-	next := d.nextGeneration(Author{})
-	next.AbortedGeneration, next.Paused = d.Generation, false
+	next := d.Next(ChangeAbort, Author{})
 	if kinds[WorkDeploy] || d.rolloutPending(c, revs) {
 		next.Release.Aborted = !d.Release.withdrawn()
 	}
@@ -518,7 +517,7 @@ func Pause(d Desired) (Desired, error) {
 	if d.Paused {
 		return Desired{}, naming.Invalidf("to continue, run: fairlead rollout resume "+d.Service, "service %s is already paused", d.Service)
 	}
-	next := d.nextGenerationSameRollout(Author{})
+	next := d.Next(ChangePause, Author{})
 	next.Paused = true
 	return next, nil
 }
@@ -531,7 +530,7 @@ func Resume(d Desired) (Desired, error) {
 	if !d.Paused {
 		return Desired{}, naming.Invalidf("", "service %s is not paused", d.Service)
 	}
-	next := d.nextGenerationSameRollout(Author{})
+	next := d.Next(ChangeResume, Author{})
 	next.Paused = false
 	return next, nil
 }

@@ -49,18 +49,22 @@ type DeployEdit struct {
 // Deploy validates a deploy request and returns the resulting desired state. If current is nil or
 // marked as deleted, it creates the named service.
 func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, revs []Revision) (Desired, error) {
-	next := Desired{Service: name, Generation: 1, Instances: 1}
+	blank := Desired{Service: name, Instances: 1}
+	if current != nil {
+		blank.Generation = current.Generation
+	}
+	next := blank.Next(ChangeDeploy, request.Author)
 	var err error
 	if current != nil {
 		if err := current.CheckKind(request.Template.Kind, "deploy"); err != nil {
 			return Desired{}, err
 		}
-		if next.Generation = current.Generation + 1; !current.Deleted {
+		if !current.Deleted {
 			current = new(current.WithRollbackPinMarked())
 			if request.Force != "" || !request.Template.Equal(current.Template) || request.Tag != "" && request.Tag != current.DeployTag {
 				current = new(current.withPinnedTag(request.Template, revs))
 			}
-			next = current.LastSuccessful(catalog, revs).nextGeneration(request.Author)
+			next = current.LastSuccessful(catalog, revs).Next(ChangeDeploy, request.Author)
 			next.PreviousSettings = current.servingSettings(catalog, revs)
 			if request.Template, err = request.bindAlias(next.Template, current.Template, revs); err != nil {
 				return Desired{}, err
@@ -68,8 +72,6 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 		}
 		next.RestartGeneration = current.RestartGeneration
 	}
-	next.By, next.At = request.By, request.At
-	next.Paused, next.AbortedGeneration = false, 0 // these applied to the previous rollout
 	if request.Template.Metadata.Name != next.Template.Metadata.Name {
 		next.Traffic = pinAliases(next.Traffic, revs)
 	}
@@ -93,6 +95,7 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 	next.RunRelease = request.RunRelease
 	next.endTemporaryPins(request, catalog, revs)
 	next.leaveRelease(current)
+	next.LastChange().SameRelease = current != nil && !current.Deleted && current.requests(Revision{Force: next.Force, Template: next.Template})
 	if next.HostNames, err = NormalizeHostNames(name, request.HostNames); err != nil {
 		return Desired{}, err
 	}
@@ -273,37 +276,16 @@ func (d Desired) Scale(n int, author Author) (Desired, error) {
 
 // Restart returns the next generation of d, in which every instance is replaced.
 func (d Desired) Restart(author Author) Desired {
-	next := d.nextGenerationSameRollout(author)
+	next := d.Next(ChangeRestart, author)
 	next.RestartGeneration = max(next.Generation, d.RestartGeneration+1) // never that of an aborted restart
 	return next
 }
 
 // Delete returns the next generation of d, marked as deleted. Its settings remain for display.
 func (d Desired) Delete(author Author) Desired {
-	next := d.nextGeneration(author)
+	next := d.Next(ChangeDelete, author)
 	next.Deleted = true
 	return next
-}
-
-// nextGeneration returns a copy of d with the generation incremented. It counts as a new rollout
-// request, which allows a failed deploy to run again.
-func (d Desired) nextGeneration(author Author) Desired {
-	n := d
-	n.Generation++
-	n.RequestedGeneration = 0
-	n.By, n.At = author.By, author.At
-	n.Template = d.Template.clone()
-	n.HostNames = slices.Clone(d.HostNames)
-	n.Traffic = slices.Clone(d.Traffic)
-	return n
-}
-
-// nextGenerationSameRollout increments the generation for a change, such as scaling, that must not
-// retry a failed deploy.
-func (d Desired) nextGenerationSameRollout(author Author) Desired {
-	n := d.nextGeneration(author)
-	n.RequestedGeneration = d.RolloutGeneration()
-	return n
 }
 
 // RolloutGeneration returns the generation of the last deploy, rollback, retry or abort.

@@ -127,6 +127,7 @@ func TestDeploy_IgnoresDeletedServiceSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := Desired{Service: "hello", Generation: 5, Instances: 1, RestartGeneration: 2, Template: validTemplate()}
+	want.Changes = []Change{{Generation: 5, Kind: ChangeDeploy}}
 	if d := cmp.Diff(want, next); d != "" {
 		t.Error(d)
 	}
@@ -194,8 +195,8 @@ func TestDeploy_ChangesTrafficOnlyOnRequest(t *testing.T) {
 
 func TestDesired_EditsReturnNextGeneration(t *testing.T) {
 	old := Desired{Service: "hello", Generation: 7, Instances: 2, Template: validTemplate(), HostNames: []string{"a.example"}}
-	before := old.nextGeneration(Author{})
-	before.Generation = 7
+	before := old.Next(ChangeDeploy, Author{})
+	before.Generation, before.Changes = 7, nil
 	at := Author{By: "ann", At: time.Unix(1, 0)}
 	scaled, err := old.Scale(5, at)
 	if err != nil || scaled.Instances != 5 || scaled.Generation != 8 || scaled.By != "ann" {

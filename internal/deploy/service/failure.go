@@ -139,7 +139,8 @@ func (s *Snapshot) WithoutFailedCommand() *Snapshot {
 		return s
 	}
 	out, c := *s, s.Catalog.Value
-	d := s.Desired.Value.nextGenerationSameRollout(Author{})
+	d := s.ChangeLog().Settled().Next(ChangeAutoRollback, Author{})
+	d.LastChange().Summary = "withdrawal of the failed traffic change"
 	if latest := s.Revision(c.Latest).Value; s.EffectiveLatestRevision() != c.Latest {
 		d = d.LastSuccessful(c, []Revision{latest})
 		d.RequestedGeneration, d.TrafficGeneration, out.DesiredDigest = 0, 0, latest.Digest
@@ -192,9 +193,7 @@ func Retry(d Desired, sagas []saga.Record) (Desired, error) {
 		return Desired{}, naming.Invalidf("run `fairlead status "+d.Service+"` to see its rollout",
 			"service %s has no failed deploy to retry", d.Service)
 	}
-	next := d.nextGeneration(Author{})
-	next.Paused, next.AbortedGeneration = false, 0
-	return next, nil
+	return d.Next(ChangeRetry, Author{}), nil
 }
 
 // LastSuccessful returns d without the changes of a deploy or rollback that has not succeeded. A

@@ -32,8 +32,8 @@ var (
 	KindVolumeLimit = kind.New[int64]("volume-limit")
 )
 
-// Desired is the requested state of a service. Every change increments Generation. AbortedGeneration,
-// RequestedGeneration and TrafficGeneration each remember one value of Generation.
+// Desired is the requested state of a service. Every [Change] increments Generation. AbortedGeneration,
+// RequestedGeneration and TrafficGeneration each point to one of them; see [Desired.Next].
 type Desired struct {
 	Service    string `json:"service"`
 	Generation int32  `json:"generation"`
@@ -104,6 +104,8 @@ type Desired struct {
 	// PreviousSettings holds the [Settings] as they were before the requested deploy.
 	// The old values apply until the deploy finishes, and an abort restores them. Nil means unchanged.
 	PreviousSettings *Settings `json:"previousSettings,omitempty"`
+	// Changes lists the last commands, oldest first. The slice is shared between copies.
+	Changes []Change `json:"changes,omitempty"`
 	// By and At are the author and time of this generation, for display only.
 	By string    `json:"by,omitempty"`
 	At time.Time `json:"at"`

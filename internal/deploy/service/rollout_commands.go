@@ -88,8 +88,8 @@ func Promote(d Desired, c Catalog, revs []Revision, sagas []saga.Record, full bo
 	if r.Phase == PhaseRollingBack && r.Latest == "" && c.Serves(r.Revision) && slices.ContainsFunc(sagas, func(s saga.Record) bool {
 		return s.Kind == WorkTraffic && d.BlockedBy(s) || s.Open() && RolloutView{Rollout: r}.awaitsBaseline(s)
 	}) {
-		next := d.nextGenerationSameRollout(Author{})
-		next.Paused, next.Promotion, next.TrafficGeneration = false, Promotion{r.Revision, 100}, next.Generation
+		next := d.Next(ChangeTraffic, Author{})
+		next.Paused, next.Promotion = false, Promotion{r.Revision, 100}
 		next.Traffic = unpinned(next.Traffic, r.Baseline)
 		next.withdrawAbort(revs)
 		next.AbortedRollout = ""
@@ -104,7 +104,7 @@ func Promote(d Desired, c Catalog, revs []Revision, sagas []saga.Record, full bo
 			"%s has no steps left, and is being rolled out to 100%%", r.Revision)
 	}
 	// Repeating the command before the controller has acted approves the same step again.
-	next := d.nextGenerationSameRollout(Author{})
+	next := d.Next(ChangePromote, Author{})
 	next.Paused, next.Promotion = false, Promotion{Revision: r.Revision, Percent: r.Target()}
 	if full || d.Promotion == (Promotion{r.Revision, 100}) {
 		next.Promotion.Percent = 100
@@ -116,9 +116,7 @@ func Promote(d Desired, c Catalog, revs []Revision, sagas []saga.Record, full bo
 
 // EndCheck returns a desired state that requests d's traffic split again, which ends [PhaseConfirming].
 func EndCheck(d Desired) Desired {
-	next := d.nextGenerationSameRollout(Author{})
-	next.TrafficGeneration = next.Generation
-	return next
+	return d.Next(ChangeTraffic, Author{})
 }
 
 // abortRollout returns a desired state that rolls back an unfinished canary, slow start or surge-limited
@@ -134,9 +132,9 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 	case d.rolloutPending(c, revs):
 		return Desired{}, false, nil
 	}
-	next := d.nextGeneration(Author{}).revertedTo(baseline)
+	next := d.Next(ChangeAbort, Author{}).revertedTo(baseline)
 	next.Traffic, next.Release.Aborted = slices.Clone(d.Traffic), !d.Release.withdrawn()
-	next.AbortedGeneration, next.AbortedRollout, next.Paused = d.Generation, r.Revision, false
+	next.AbortedRollout = r.Revision
 	return next, true, next.Validate()
 }
 
@@ -161,7 +159,7 @@ type RollbackRecords struct {
 	Catalog  Catalog
 	Revision Doc[Revision]
 	Deploy   Doc[saga.Record] // the saga that deployed Revision, if it is still stored
-	Desired  Doc[Desired]     // zero if it needs no change
+	Desired  Doc[Desired]
 }
 
 // FinishRollback returns the records for r, a rollout that has reached [PhaseRolledBack].
@@ -192,23 +190,20 @@ func (s Releases) FinishRollback(r Rollout, now time.Time) RollbackRecords {
 			out.Deploy = doc
 		}
 	}
-	next := d.nextGenerationSameRollout(Author{By: "automatic rollback", At: now})
+	next := s.ChangeLog().withRollbackRecorded(r, code, Author{By: AutomaticAuthor, At: now})
 	pending := !s.matchesDesired(out.Revision.Value) && d.AbortedRollout != r.Revision
 	next.Traffic, next.Paused = r.withoutRevision(d.Traffic, !pending), false
-	changed := d.Paused || !slices.Equal(next.Traffic, d.Traffic)
 	if d.PreviousSettings != nil {
 		before := *d.PreviousSettings
 		before.Traffic, next.PreviousSettings = r.withoutRevision(before.Traffic, r.Latest == ""), &before
-		changed = changed || !slices.Equal(before.Traffic, d.PreviousSettings.Traffic)
 	}
-	if pending {
-		// A newer deploy keeps its own pause and pins.
+	if pending { // a newer deploy keeps its own pause and pins
 		next.Paused = d.Paused
-		changed = d.TargetsRevision(r.Revision)
+		if !d.TargetsRevision(r.Revision) {
+			next.Traffic, next.PreviousSettings = d.Traffic, d.PreviousSettings
+		}
 	}
-	if changed {
-		out.Desired = Doc[Desired]{Value: next, Version: s.Desired.Version}
-	}
+	out.Desired = Doc[Desired]{Value: next, Version: s.Desired.Version}
 	return out
 }
 

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,7 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
-// This file derives the progress and result of a change from the controller's records.
+// This file follows the records from which [service.ChangeLog] tells the progress and result of a change.
 
 // Target identifies the change to watch by the generation of the desired state that requested it.
 type Target struct {
@@ -55,9 +56,6 @@ func Watch(ctx context.Context, st store.Store, retries RetrySchedule, t Target,
 		store: st, retries: retries, service: t.Service, generation: t.Generation, kind: t.Kind,
 		isPool: d.IsPool(), sentSteps: map[string]saga.Step{},
 	}
-	if d.Generation == t.Generation {
-		f.asked = d
-	}
 	return f.run(ctx, send)
 }
 
@@ -72,14 +70,10 @@ type watcher struct {
 	isPool bool
 
 	desired service.Doc[service.Desired]
-	// asked is the desired state of the watched generation, unless that was replaced before the watch began.
-	asked   service.Desired
 	catalog service.Doc[service.Catalog]
 	sagas   map[string]saga.Record // keyed by saga ID
-	// continued is the ID of an earlier generation's deploy that the watched one did not replace, and must wait for.
-	continued string
-	// lastFailed is the newest failed saga up to the watched generation.
-	lastFailed saga.Record
+	// shown is the ID of the saga whose steps were sent last.
+	shown string
 	// sentSteps has the last reported state of each step, keyed by saga, attempt and step name.
 	sentSteps map[string]saga.Step
 }
@@ -136,9 +130,6 @@ func (wt *watcher) loadSnapshot(ctx context.Context) (uint64, error) {
 		}
 		wt.sagas = map[string]saga.Record{}
 		for _, d := range docs {
-			if err := wt.noteContinued(ctx, d); err != nil {
-				return 0, err
-			}
 			wt.applySaga(d)
 		}
 		wt.catalog.Value, wt.catalog.Version, _, err = records.Get(ctx, wt.store, service.KindCatalog, wt.service)
@@ -146,21 +137,6 @@ func (wt *watcher) loadSnapshot(ctx context.Context) (uint64, error) {
 			return sequence, err
 		}
 	}
-}
-
-// noteContinued sets wt.continued if d is such a deploy. None can begin once the watched generation exists.
-func (wt *watcher) noteContinued(ctx context.Context, doc store.Document) error {
-	var r saga.Record
-	d := wt.desired.Value
-	if json.Unmarshal(doc.Body, &r) != nil || r.Owner != wt.service || r.Kind != service.WorkDeploy || r.State != saga.Running ||
-		r.Generation >= wt.generation || r.Generation <= d.AbortedGeneration || d.Deleted {
-		return nil
-	}
-	rev, _, found, err := records.Get(ctx, wt.store, service.KindRevision, r.Subject)
-	if found && rev.Force == d.Force && rev.Template.Equal(d.Template) {
-		wt.continued = r.ID
-	}
-	return records.IgnoreCorrupt(err)
 }
 
 // applyCommit applies a store commit and reports whether it changed any watched record.
@@ -199,134 +175,60 @@ func applyChange[T any](record *service.Doc[T], ch store.Change) bool {
 	return true
 }
 
-// applySaga updates the watcher from a stored saga record, if it concerns the watched change.
+// applySaga updates the watcher from a stored saga record, if that is one of the service's.
 func (wt *watcher) applySaga(d store.Document) (changed bool) {
 	var r saga.Record
-	if saga.OwnerOf(d.Name) != wt.service || json.Unmarshal(d.Body, &r) != nil {
+	if saga.OwnerOf(d.Name) != wt.service || json.Unmarshal(d.Body, &r) != nil || r.Owner != wt.service {
 		return false
 	}
-	if r.State == saga.Failed && wt.lastFailed.Generation < r.Generation && r.Generation <= wt.generation {
-		wt.lastFailed, changed = r, true
-	}
-	if r.Owner != wt.service || r.Kind == service.WorkCollect {
-		return false
-	}
-	_, tracked := wt.sagas[d.Name]
-	if !wt.applies(r) && r.ID != wt.continued && !wt.affectsSaga(r, tracked) && (!tracked || wt.kind != "") {
-		return changed
-	}
+	r.ID = d.Name
 	wt.sagas[d.Name] = r
 	return true
 }
 
-// stillRequested reports whether later changes, such as scaling, have left the watched one in place.
-func (wt *watcher) stillRequested() bool {
-	d := &wt.desired.Value
-	if !wt.desired.Exists() || d.Deleted || d.RolloutGeneration() > wt.generation {
-		return false
-	}
-	switch wt.kind {
-	case service.WorkRestart:
-		return d.RestartGeneration >= wt.generation
-	case service.WorkTraffic:
-		return d.TrafficGeneration == wt.generation && wt.catalog.Value.Rollout.RollbackGeneration < wt.generation
-	case service.WorkScale:
-		return wt.asked.Generation != 0 && d.Instances == wt.asked.Instances && d.Autoscaling == wt.asked.Autoscaling
-	}
-	return wt.kind == "" && d.RolloutGeneration() == wt.generation
-}
-
-// applies reports whether saga r applies the watched change. A saga has the generation that was current when it
-// began, which is a later one if the change had to wait.
-func (wt *watcher) applies(r saga.Record) bool {
-	rollsOut := r.Kind == service.WorkDeploy || r.Kind == service.WorkTraffic && wt.desired.Value.TrafficGeneration <= wt.generation
-	if wt.runsBesideDeploy() {
-		rollsOut = r.Kind == wt.kind
-	}
-	return r.Generation == wt.generation || r.Generation > wt.generation && rollsOut && wt.stillRequested()
-}
-
-// Kinds of change that act on a rollout started by an earlier generation.
-const (
-	kindPause  = "pause"
-	kindResume = "resume"
-	kindAbort  = "abort"
-)
-
-func (wt *watcher) watchesPauseResumeOrAbort() bool {
-	return wt.kind == kindPause || wt.kind == kindResume || wt.kind == kindAbort
-}
-
-// affectsSaga reports whether the watched change pauses, resumes or aborts saga r. It ignores a
-// finished saga unless alreadyTracked is true.
-func (wt *watcher) affectsSaga(r saga.Record, alreadyTracked bool) bool {
-	if !wt.watchesPauseResumeOrAbort() || r.Generation > wt.generation || !alreadyTracked && !r.Open() {
-		return false
-	}
-	switch r.Kind {
-	case service.WorkDeploy, service.WorkTraffic:
-		return true
-	case service.WorkScale, service.WorkRestart:
-		return wt.kind == kindAbort
-	}
-	return false
-}
-
-// currentSaga returns the newest saga that applies the watched change, if any.
-func (wt *watcher) currentSaga() (saga.Record, bool) {
-	all := slices.Collect(maps.Values(wt.sagas))
-	if wt.runsBesideDeploy() {
-		all = slices.DeleteFunc(all, func(r saga.Record) bool { return r.ID == wt.continued && r.Generation != wt.generation })
-	}
-	candidates := slices.DeleteFunc(slices.Clone(all), func(r saga.Record) bool { return r.Kind != wt.kind })
-	// A service without traffic must finish its first deploy before any other kind of change.
-	if wt.kind == "" || wt.watchesPauseResumeOrAbort() || len(candidates) == 0 && len(wt.catalog.Value.Traffic) == 0 {
-		candidates = all
-	}
-	if len(candidates) == 0 {
-		return saga.Record{}, false
-	}
-	newest := slices.MaxFunc(candidates, saga.Record.Compare)
-	for _, r := range candidates { // other sagas come and go while a deploy is suspended
-		failed := r.State == saga.Waiting || r.State == saga.Parked || wt.desired.Value.BlockedBy(r)
-		if wt.kind == "" && r.Kind == service.WorkDeploy && newest.Kind != service.WorkDeploy && failed {
-			return r, true // a later repair does not apply the generation
-		}
-		if wt.kind != "" || r.Kind != service.WorkDeploy || newest.Kind == service.WorkDeploy ||
-			r.ID != wt.continued && r.Step(service.StepRelease).Name+r.Step(service.StepDepends).Name == "" {
-			continue
-		}
-		if r.State == saga.Running || r.State == saga.Compensating || r.Ended.After(newest.Started) && (r.State != saga.Done || newest.State == saga.Done) {
-			return r, true
-		}
-	}
-	return newest, true
-}
-
-// runsBesideDeploy reports whether the watched change applies to the serving revisions, whatever becomes of a deploy.
-func (wt *watcher) runsBesideDeploy() bool {
-	return wt.kind == service.WorkScale || wt.kind == service.WorkRestart || wt.kind == service.WorkTraffic
-}
-
 // sendProgress sends any new progress and reports whether the change has finished.
 func (wt *watcher) sendProgress(send func(Progress) error) (bool, error) {
-	r, hasSaga := wt.currentSaga()
-	msg := Progress{Revision: r.Subject, Attempt: r.Attempt, Result: wt.result(r, hasSaga)}
-	if hasSaga {
-		msg.Steps = wt.changedSteps(r)
-	} else if deploy, ok := wt.sagas[wt.continued]; ok {
-		// A change that needs no saga of its own is applied after the deploy, so say what that waits for.
-		deploy.Steps = slices.DeleteFunc(slices.Clone(deploy.Steps), func(s saga.Step) bool {
-			sent := wt.sentSteps[stepKey(deploy, s)].Name != ""
-			return !sent && s.State != "running" || s.Name != service.StepRelease && s.Name != service.StepDepends
-		})
-		deploy.PauseReason = ""
-		msg.Revision, msg.Attempt, msg.Steps = deploy.Subject, deploy.Attempt, wt.changedSteps(deploy)
+	if !wt.desired.Exists() {
+		return true, send(wt.deletionProgress())
 	}
+	log := service.ChangeLog{Desired: &wt.desired.Value, Catalog: &wt.catalog.Value, Sagas: slices.Collect(maps.Values(wt.sagas))}
+	change := log.Desired.ChangeAt(wt.generation, service.ChangeKind(wt.kind))
+	outcome, r := log.Outcome(change)
+	msg := Progress{Result: wt.result(change, outcome, r)}
+	if r.ID == "" || outcome.State == service.ChangeBlocked {
+		r = wt.awaitedDeploy(change)
+	}
+	msg.Revision, msg.Attempt, msg.Steps = r.Subject, r.Attempt, wt.changedSteps(r)
+	wt.shown = cmp.Or(r.ID, wt.shown)
 	if len(msg.Steps) == 0 && msg.Result == nil {
 		return false, nil
 	}
 	return msg.Result != nil, send(msg)
+}
+
+// deletionProgress returns the last update for a service whose desired state is gone.
+func (wt *watcher) deletionProgress() Progress {
+	r := wt.sagas[wt.shown]
+	if r.State == saga.Superseded {
+		return Progress{Result: wt.deletedServiceResult("superseded", r, "superseded by the deletion of "+wt.service)}
+	}
+	return Progress{Result: wt.deletedServiceResult("deleted", r, wt.service+" has been deleted")}
+}
+
+// awaitedDeploy returns the open-ended steps of the earlier deploy after which a change without a saga of its own is applied.
+func (wt *watcher) awaitedDeploy(c service.Change) (deploy saga.Record) {
+	for _, r := range wt.sagas {
+		goesOn := r.Generation < c.Generation && r.Generation >= wt.desired.Value.RolloutGeneration()
+		if r.Kind == service.WorkDeploy && goesOn && r.Compare(deploy) > 0 {
+			deploy = r
+		}
+	}
+	deploy.Steps = slices.DeleteFunc(slices.Clone(deploy.Steps), func(s saga.Step) bool {
+		sent := wt.sentSteps[stepKey(deploy, s)].Name != ""
+		return !sent && s.State != "running" || s.Name != service.StepRelease && s.Name != service.StepDepends
+	})
+	deploy.PauseReason = ""
+	return deploy
 }
 
 // routeSteps are the saga steps that do nothing for a pool.
