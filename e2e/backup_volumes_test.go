@@ -186,6 +186,7 @@ func TestBackup_UsesTheWorkloadsCommand(t *testing.T) {
 	for script, want := range map[string]string{
 		dump + "; echo no room >&2; exit 3": "exited with status 3: no room",
 		dump + " | head -c 1024":            "is invalid",
+		"tar -ch data":                      "below the volume's root",
 		"seq 1000000":                       "is invalid",
 		"true":                              "is invalid",
 		"tar -cP /etc/passwd":               "not relative",

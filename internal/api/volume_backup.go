@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -140,6 +142,33 @@ func (v Volumes) Restore(ctx context.Context, name string, archive io.Reader, re
 	}
 	lostWithHost := s.VolumeProblem(name) == service.VolumeHostRetired
 	return v.api.importVolume(ctx, &pb.ImportVolumeRequest{Volume: name, Force: replace || lostWithHost, Restart: replace}, inputOf(archive))
+}
+
+// Swap is like Restore with replace, for a volume whose host has its data. It then passes the data that it has replaced to send,
+// as Copy does. Once it has called send, the archive is the volume's data, even if it fails.
+func (v Volumes) Swap(ctx context.Context, name string, archive io.Reader, send func(*pb.CopyVolumesResponse) error) (host string, _ error) {
+	s, err := v.api.load(ctx)
+	if err != nil {
+		return "", err
+	}
+	host = s.HostOfVolume(name)
+	if err := cmp.Or(s.checkAvailable(name), s.checkImport(name, host, true)); err != nil {
+		return "", err
+	}
+	limit, err := v.api.limitOf(ctx, name)
+	if err != nil {
+		return "", err
+	}
+	begin := sync.OnceValue(func() error {
+		return send(&pb.CopyVolumesResponse{NextVolume: &pb.VolumeCopy{Volume: name, Host: host, Method: pb.VolumeCopy_METHOD_IDLE}})
+	})
+	command := &pb.VolumeCommand{Volume: name, Action: service.VolumeSwap, LimitBytes: limit}
+	return host, v.api.perform(ctx, host, command, inputOf(archive), func(out *pb.SessionOutput) error {
+		if err := begin(); err != nil {
+			return err
+		}
+		return send(&pb.CopyVolumesResponse{Data: out.GetData()})
+	})
 }
 
 // Rehearse makes a host unpack an archive as if to import it, and then delete it.

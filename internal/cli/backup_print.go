@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -24,7 +25,12 @@ func receiveEach[M any](stream *connect.ServerStreamForClient[M], err error, rec
 			return err
 		}
 	}
-	return apiError(stream.Err())
+	err = apiError(stream.Err())
+	if isUnreachable(err) {
+		return &unreachableError{errors.New("the control plane stopped answering before the command finished. Earlier backups are unharmed, " +
+			"and `fairlead get backups` lists a new one only if it is complete")}
+	}
+	return err
 }
 
 // backupProgress rewrites one line on a terminal, and otherwise prints one now and then.

@@ -197,7 +197,8 @@ func (c *controlRole) wireComponents() {
 		Analyzer:    c.discovery, RecompileRoute: api.RecompileRoute,
 		Tracer:     controller.NewTracer(c.p.traces.Tracer),
 		Federation: &c.federation, HasSink: sinkManager.HasSink,
-		MinReady: c.opts.MinReady, RollbackWindow: c.opts.RollbackWindow, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
+		IsVolumeReturning: restoredVolumesDir(c.p.Data).Has,
+		MinReady:          c.opts.MinReady, RollbackWindow: c.opts.RollbackWindow, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
 	})
 	c.elector = leader.New(leader.Config{
 		Store: deploy.Store, Tables: c.db, Name: processName(), Address: advertiseAddr(c.opts.Advertise, c.listenAddr),

@@ -143,7 +143,9 @@ func (m *managedVolumes) perform(ctx context.Context, cmd *pb.VolumeCommand, str
 		return errcode.New(errcode.Invalid, "use a snapshot of its claim, or "+service.VolumeCopyHint,
 			"cannot %s volume %s on a Kubernetes runtime", action, name)
 	case action == service.VolumeImport && cmd.GetRestart() && cmd.GetForce():
-		return m.replaceInUse(ctx, name, cmd.GetLimitBytes(), stream)
+		return m.replaceInUse(ctx, name, cmd.GetLimitBytes(), stream, nil)
+	case action == service.VolumeSwap && m.store.Has(name):
+		return m.replaceInUse(ctx, name, cmd.GetLimitBytes(), stream, stream)
 	case action == service.VolumeRehearseImport:
 		return m.rehearseImport(ctx, stream)
 	case action == service.VolumeImport:

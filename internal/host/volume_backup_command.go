@@ -46,7 +46,7 @@ func (b volumeBackup) copyWithCommand(ctx context.Context, volume string, c *bac
 		out.CloseWithError(err)
 	}()
 	header := &pb.VolumeCopy{Volume: volume, Method: pb.VolumeCopy_METHOD_COMMAND}
-	err := b.send(header, func(w io.Writer) error { return b.store.Repack(volume, output, w) })
+	err := b.send(header, func(w io.Writer) error { return b.store.Repack(volume, c.mountPath(volume), output, w) })
 	select {
 	case cause := <-failure: // it explains an invalid archive
 		return cmp.Or(cause, err)
@@ -56,6 +56,15 @@ func (b volumeBackup) copyWithCommand(ctx context.Context, volume string, c *bac
 		<-failure
 		return err
 	}
+}
+
+func (c *backupCommand) mountPath(volume string) string {
+	for _, v := range c.inst.rec.Assignment.Template.AllVolumes() {
+		if v.Name == volume {
+			return v.Path
+		}
+	}
+	return ""
 }
 
 func (c *backupCommand) run(ctx context.Context, out io.Writer) error {

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"bufio"
 	"context"
 	"io"
 	"slices"
@@ -8,13 +9,15 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/host/container"
 )
 
 const stopCheckInterval = 50 * time.Millisecond
 
 // replaceInUse makes an archive the contents of a volume that instances may mount. They keep running until the archive
-// is unpacked. They are then stopped, and their slots start new ones on the new data.
-func (m *managedVolumes) replaceInUse(ctx context.Context, name string, limit int64, archive io.Reader) error {
+// is unpacked. They are then stopped, and their slots start new ones on the new data. If previous is not nil, it
+// gets an archive of the old data, with everything that they wrote.
+func (m *managedVolumes) replaceInUse(ctx context.Context, name string, limit int64, archive io.Reader, previous io.Writer) error {
 	if err := m.table.checkRestartable(name); err != nil {
 		return err
 	}
@@ -23,6 +26,17 @@ func (m *managedVolumes) replaceInUse(ctx context.Context, name string, limit in
 	if err != nil {
 		return err
 	}
+	if err := m.exchangeInUse(ctx, name, detached); err != nil || previous == nil {
+		return err
+	}
+	bulk := bufio.NewWriterSize(previous, bulkChunkBytes)
+	if err := detached.Export(ctx, bulk); err != nil {
+		return err
+	}
+	return bulk.Flush()
+}
+
+func (m *managedVolumes) exchangeInUse(ctx context.Context, name string, detached container.DetachedVolume) error {
 	release, err := m.table.holdLaunches(name)
 	if err != nil {
 		return err

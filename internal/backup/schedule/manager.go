@@ -39,6 +39,7 @@ type Volumes interface {
 	WithData(ctx context.Context) ([]string, error)
 	Copy(ctx context.Context, include func(name string) bool, send func(*pb.CopyVolumesResponse) error) error
 	Restore(ctx context.Context, name string, archive io.Reader, replace bool) (host string, _ error)
+	Swap(ctx context.Context, name string, archive io.Reader, send func(*pb.CopyVolumesResponse) error) (host string, _ error)
 	Rehearse(ctx context.Context, host, name string, archive io.Reader) error
 }
 

@@ -128,8 +128,12 @@ func (m *Manager) RestoreVolume(ctx context.Context, req *pb.RestoreVolumeReques
 		}
 	}
 	_, err = b.Volumes(ctx, progress, func(volume string, archive io.Reader) (err error) {
-		if volume == name {
+		switch {
+		case volume != name:
+		case result.GetUndoId() == "":
 			result.Host, err = m.Volumes.Restore(ctx, name, archive, true)
+		default:
+			err = m.restoreWithUndo(ctx, repository, name, archive, result)
 		}
 		return err
 	})
@@ -137,6 +141,32 @@ func (m *Manager) RestoreVolume(ctx context.Context, req *pb.RestoreVolumeReques
 		return fmt.Errorf("cannot restore volume %s: %w", name, err)
 	}
 	return stream.Send(result)
+}
+
+// restoreWithUndo replaces a volume's data. Its writers have run on since the backup that result.UndoId names, so that
+// gives way to one of the data that they leave behind.
+func (m *Manager) restoreWithUndo(ctx context.Context, repository *backupset.Repository, name string, archive io.Reader, result *pb.RestoreVolumeResponse) error {
+	replaced := false
+	record, err := repository.SaveUndo(ctx, backupset.Job{
+		Schedule: result.GetSchedule(), Progress: func(*pb.BackupProgress) {},
+		Volumes: func(ctx context.Context, receive func(*pb.CopyVolumesResponse) error) (err error) {
+			result.Host, err = m.Volumes.Swap(ctx, name, archive, func(r *pb.CopyVolumesResponse) error {
+				replaced = true
+				return receive(r)
+			})
+			return err
+		},
+	})
+	if err != nil && replaced {
+		return errcode.New(errcode.NeedsOperator, "backup "+result.GetUndoId()+" has the data from when this command began",
+			"its data was replaced, but the last writes to the old data could not be saved: %w", err)
+	}
+	if err != nil {
+		return err
+	}
+	earlier := result.GetUndoId()
+	result.UndoId = record.GetId()
+	return m.Source.AddToHistory(ctx, record, []string{earlier})
 }
 
 // saveUndo adds a volume's data to the repository, and returns the ID of that backup, or "" if there is no data.

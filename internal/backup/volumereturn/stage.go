@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -105,3 +106,6 @@ func (d Dir) read(volume string, consume func(io.Reader) error) error {
 	defer archive.Close()
 	return consume(archive)
 }
+
+// Has reports whether the volume has yet to return.
+func (d Dir) Has(volume string) bool { return slices.Contains(d.Volumes(), volume) }

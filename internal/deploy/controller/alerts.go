@@ -46,7 +46,7 @@ func (c *Controller) Alerts() alert.List {
 	if t := c.term.Load(); t != nil {
 		out = slices.Concat(out, t.members.alerts.list(), t.recovery.alerts.list(), t.hostMonitor.alerts.list())
 		cs := t.cluster.clusterState()
-		out = slices.Concat(out, unschedulableAlerts(cs), t.cache.volumeAlerts(cs), loopbackAlerts(cs))
+		out = slices.Concat(out, unschedulableAlerts(cs), t.cache.volumeAlerts(cs, c.cfg.IsVolumeReturning), loopbackAlerts(cs))
 		out = t.recovery.addOrphanAlerts(out)
 		unhealthy := t.cluster.unhealthyHosts()
 		out = append(out, slices.DeleteFunc(t.cluster.failures.Alerts(""), func(a alert.Alert) bool { return unhealthy[a.Details["host"]] != "" })...)

@@ -39,6 +39,8 @@ type Config struct {
 	Requests Requests
 	// Analyzer compares revisions during rollouts.
 	Analyzer Analyzer
+	// IsVolumeReturning, if set, reports whether a volume's data is waiting to be imported from a backup.
+	IsVolumeReturning func(volume string) bool
 	// Backlog returns the number of unfinished tasks in a queue, by which worker pools scale. It must not
 	// block. ok is false if the number is unknown.
 	Backlog func(queue string) (unfinished int, ok bool)

@@ -45,9 +45,13 @@ func (sc *storeCache) volumeProblems(state func() *service.ClusterState) map[str
 	return out
 }
 
-// volumeAlerts returns an alert for each managed volume whose data is gone or in doubt. An unreachable host has its own.
-func (sc *storeCache) volumeAlerts(cs *service.ClusterState) (out alert.List) {
+// volumeAlerts returns an alert for each managed volume whose data is gone or in doubt. An unreachable host has its own,
+// and so has a volume that is returning from a backup.
+func (sc *storeCache) volumeAlerts(cs *service.ClusterState, isReturning func(volume string) bool) (out alert.List) {
 	for name, problem := range sc.volumeProblems(func() *service.ClusterState { return cs }) {
+		if isReturning != nil && isReturning(name) {
+			continue
+		}
 		v := cs.Volume(name)
 		if problem == service.VolumeHostUnreachable && v.Missing {
 			problem = service.VolumeDataMissing

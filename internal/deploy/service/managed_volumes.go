@@ -38,6 +38,8 @@ const (
 	VolumeMeasure = "measure" // its output is the size in bytes, in decimal
 	// VolumeBackUp sends a consistent archive of each of several volumes, while their writers run.
 	VolumeBackUp = "back-up"
+	// VolumeSwap imports an archive while instances mount the volume, and then sends an archive of the data that it has replaced.
+	VolumeSwap = "swap"
 	// VolumeRehearseImport unpacks an archive, and deletes the result.
 	VolumeRehearseImport = "rehearse-import"
 )

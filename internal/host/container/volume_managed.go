@@ -170,6 +170,16 @@ func (m ManagedVolumes) Export(ctx context.Context, name string, w io.Writer, ac
 	return err
 }
 
+// Export writes a tar archive of d.
+func (d DetachedVolume) Export(ctx context.Context, w io.Writer) error {
+	task := treeTask{Tree: volumeTree{Dir: filepath.Join(string(d), volumeData)}, Action: packTree}
+	if _, err := task.start(ctx, nil, w); err != nil {
+		return err
+	}
+	_, err := w.Write(endOfArchive)
+	return err
+}
+
 // DirectorySize returns the total size of the files in a volume's directory, in bytes.
 func DirectorySize(ctx context.Context, dir string) (int64, error) {
 	size, err := treeTask{Tree: volumeTree{Dir: dir}, Action: measureTree}.start(ctx, nil, nil)

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -16,7 +17,7 @@ import (
 
 // Repack copies a tar archive that a workload has made of a volume, and refuses one that could not be imported. It
 // completes the copy only once r has ended without an error.
-func (m ManagedVolumes) Repack(name string, r io.Reader, w io.Writer) error {
+func (m ManagedVolumes) Repack(name, mountPath string, r io.Reader, w io.Writer) error {
 	top, err := os.Stat(m.Path(name))
 	if err != nil {
 		return err
@@ -34,6 +35,9 @@ func (m ManagedVolumes) Repack(name string, r io.Reader, w io.Writer) error {
 			break
 		} else if err != nil {
 			return invalid(err)
+		}
+		if m.includesMountPoint(name, mountPath, h.Name) {
+			return invalid(fmt.Errorf("%.200q would be restored below the volume's root; with tar, use `-C %s .`", h.Name, mountPath))
 		}
 		entry, err := importableHeader(h)
 		if err != nil {
@@ -59,6 +63,16 @@ func (m ManagedVolumes) Repack(name string, r io.Reader, w io.Writer) error {
 		return err
 	}
 	return out.Close()
+}
+
+// includesMountPoint reports whether an entry of an archive is named from outside the volume, as by `tar -c /data`.
+func (m ManagedVolumes) includesMountPoint(name, mountPath, entry string) bool {
+	for _, dir := range []string{strings.TrimPrefix(path.Clean(mountPath), "/"), path.Base(mountPath)} {
+		if strings.HasPrefix(path.Clean(entry)+"/", dir+"/") && !exists(filepath.Join(m.Path(name), dir)) {
+			return true
+		}
+	}
+	return false
 }
 
 // importableHeader returns the part of h that an export would have, or nil if an import ignores the entry.
