@@ -38,8 +38,8 @@ func alerts(tables *table.Snapshot, now time.Time) (out alert.List) {
 	}
 	for r := range table.All(tables, rules.Kind, "") {
 		if r.Value.Lost != "" {
-			out.Add("OrphanedService", "The restored backup lacks the route {route}, or its latest protection. "+
-				"The gateways that had it still apply it, and others refuse the requests that it protects. "+
+			out.Add("OrphanedService", "The restored backup lacks the route {route}, or its latest restrictions. "+
+				"The gateways that had it still apply it, and others do not serve it. "+
 				"Apply it again, or run `fairlead delete {route}`.", routeRef(r.Name))
 		}
 	}

@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -156,7 +157,7 @@ func (a *amendment) followGateway(w witness, routes []routing.Route) {
 		case len(decoded) == 1 && decoded[0].Name == r.Service && (holder{name: r.Service}).isRoute():
 			sets = append(sets, decoded[0])
 			if w.standing == ahead {
-				a.keepProtection(w, r, decoded[0])
+				a.keepStricterRules(w, r, decoded[0])
 			}
 		}
 	}
@@ -171,6 +172,7 @@ func (a *amendment) followGateway(w witness, routes []routing.Route) {
 	}
 	if w.standing == ahead {
 		a.narrowServices(reachOfServices(a.docs), services, holders, unchanged)
+		a.removeDeletedRoutes(w, sets, services)
 		a.reserve(holders)
 	}
 	now := reachOfServices(a.docs)
@@ -184,16 +186,33 @@ func (a *amendment) followGateway(w witness, routes []routing.Route) {
 	}
 }
 
-// keepProtection sets [rules.Set.Lost] if the store lacks protection that a gateway applies, unless an operator has
-// written the route since, or another gateway had a later version.
-func (a *amendment) keepProtection(w witness, r routing.Route, served *rules.Set) {
+// removeDeletedRoutes removes the restored routes that a gateway no longer serves, if that is stricter.
+func (a *amendment) removeDeletedRoutes(w witness, served []*rules.Set, services map[string]reach) {
+	deleted := &rules.Set{}
+	for _, restored := range storedRules(a.docs) {
+		isServed := slices.ContainsFunc(served, func(s *rules.Set) bool { return s.Name == restored.Name && len(s.Rules) > 0 })
+		if isServed || restored.Lost != "" || a.docs.version(rules.Kind, restored.Name) > w.commit {
+			continue
+		}
+		if laterRouteWins(restored, deleted) && !deletedWithItsServices(restored, deleted, services) {
+			a.takeRoute(documents{}, restored.Name)
+		}
+	}
+}
+
+// keepStricterRules sets [rules.Set.Lost] if a gateway's version of a route is stricter than the store's, unless an
+// operator has written the route since, or another gateway had a later version.
+func (a *amendment) keepStricterRules(w witness, r routing.Route, served *rules.Set) {
 	stored, _ := get(a.docs, rules.Kind, r.Service)
-	answered := a.docs.version(rules.Kind, r.Service) > w.commit && stored.Written >= w.since.UnixNano()
+	written := a.docs.version(rules.Kind, r.Service) > w.commit
+	answered := written && stored.Written >= w.since.UnixNano()
 	outdated := stored.Lost != "" && r.Sequence <= rules.KeptSequence(stored.Lost)
-	if answered || outdated || keepsProtection(served, &stored) {
+	narrower := !written && len(served.Rules) > 0 && laterRouteWins(&stored, served)
+	if answered || outdated || keepsProtection(served, &stored) && !narrower {
 		return
 	}
 	served.Kept = r.Sequence
-	stored.Name, stored.Lost = r.Service, rules.DenyProtected(rules.Encode(served))
+	withoutProtection := rules.Encode(&rules.Set{Name: r.Service, Kept: r.Sequence})
+	stored.Name, stored.Lost = r.Service, cmp.Or(rules.DenyProtected(rules.Encode(served)), withoutProtection)
 	put(a.docs, rules.Kind, r.Service, stored)
 }

@@ -62,11 +62,12 @@ var (
 	reachKinds = []kind.Any{
 		service.KindDesired, service.KindCatalog, service.KindRoutes, service.KindRevision, service.KindHostName, service.KindReservation,
 		policy.Kind, policy.KindExposure, policy.KindSources, policy.KindHold, authz.KindMode, rules.Kind, kindSurvey,
+		recordOf("httproute"), recordOf("grpcroute"), service.KindRouteTenant,
 	}
 	// comparedKinds are read from both the backup and the replaced store.
 	comparedKinds = slices.Concat(reachKinds, []kind.Any{
 		users.KindAccount, users.KindOIDC, recordOf("user"), enrollment.KindToken, identity.KindRevocation,
-		recordOf("httproute"), recordOf("grpcroute"), service.KindRouteTenant, sinks.Kind, sinks.KindClaims,
+		sinks.Kind, sinks.KindClaims,
 		peering.KindPeer, peering.KindState, peering.KindView, peering.KindToken, peering.KindRemoval, peering.KindExport,
 		service.KindHost, service.KindGateway, service.KindUserNumber, service.KindRestore, job.KindJob,
 	})

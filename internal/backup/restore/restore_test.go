@@ -335,6 +335,30 @@ func TestGateway_KeepsLaterProtection(t *testing.T) {
 	}
 }
 
+func TestGateway_KeepsNarrowerAndDeletedRoutes(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		served        *rules.Set
+		lost, deleted bool
+	}{
+		"the same":       {served: shop("a.test", "/a", "/b")},
+		"wider":          {served: shop("a.test", "/")},
+		"a path removed": {served: shop("a.test", "/a"), lost: true},
+		"deleted":        {deleted: true},
+	} {
+		docs := parse(deployed("web", ""), ruleSet(shop("a.test", "/a", "/b")), "httproute shop {}")
+		routes := []routing.Route{{Service: "web"}}
+		if c.served != nil {
+			routes = append(routes, routing.Route{Service: c.served.Name, Sequence: 20, Rules: rules.Encode(c.served)})
+		}
+		follow(docs, ahead, routes...)
+		stored, exists := get(docs, rules.Kind, "httproute.shop")
+		if (rules.KeptSequence(stored.Lost) == 20) != c.lost || exists == c.deleted || docs.has(recordOf("httproute"), "shop") == c.deleted {
+			t.Errorf("%s: the route is %+v", name, stored)
+		}
+	}
+}
+
 func TestAlerts_NameWhatTheRestoreLost(t *testing.T) {
 	t.Parallel()
 	backup := parse(deployed("web", `, "hostNames": ["a.test"]`), `hostname a.test {"service": "web"}`)

@@ -199,21 +199,32 @@ func (a *amendment) narrowRoutes(later documents, services map[string]reach) {
 			a.hold.Services = append(a.hold.Services, restored.References()...)
 			continue
 		}
-		survives := func(backend string) bool { _, found := services[backend]; return found }
-		deletedWithItsServices := len(current.Rules) == 0 && !slices.ContainsFunc(restored.References(), survives)
-		if current.Lost == "" && (deletedWithItsServices || !laterRouteWins(&restored, &current)) {
-			continue
+		if current.Lost != "" || laterRouteWins(&restored, &current) && !deletedWithItsServices(&restored, &current, services) {
+			a.takeRoute(later, name)
 		}
-		kindName, routeName, _ := strings.Cut(name, ".")
-		a.docs.copyFrom(later, recordOf(kindName), routeName)
-		for _, k := range []kind.Any{rules.Kind, service.KindRouteTenant} {
-			a.docs.copyFrom(later, k, name)
-		}
-		if len(current.Rules) == 0 && current.Lost == "" {
-			a.keep(routeRef(name), "stays deleted")
-		} else {
-			a.keep(routeRef(name), "keeps its later rules")
-		}
+	}
+}
+
+// deletedWithItsServices reports whether a route is gone along with all that it leads to. It then returns with those.
+func deletedWithItsServices(restored, later *rules.Set, services map[string]reach) bool {
+	survives := func(backend string) bool {
+		_, found := services[backend]
+		return found
+	}
+	return len(later.Rules) == 0 && !slices.ContainsFunc(restored.References(), survives)
+}
+
+// takeRoute makes the records of a route the same as in later, where they may be absent.
+func (a *amendment) takeRoute(later documents, name string) {
+	kindName, routeName, _ := strings.Cut(name, ".")
+	a.docs.copyFrom(later, recordOf(kindName), routeName)
+	for _, k := range []kind.Any{rules.Kind, service.KindRouteTenant} {
+		a.docs.copyFrom(later, k, name)
+	}
+	if s, _ := get(later, rules.Kind, name); len(s.Rules) == 0 && s.Lost == "" {
+		a.keep(routeRef(name), "stays deleted")
+	} else {
+		a.keep(routeRef(name), "keeps its later rules")
 	}
 }
 

@@ -64,6 +64,7 @@ func TestLostRules_StayOnlyOnTheGatewaysThatHadThem(t *testing.T) {
 	closed := `[{"name": "httproute.a", "rules": [{"matches": [{}], "protection": {"users": {"u": "p"}}}]}]`
 	denials := rules.DenyProtected(`[{"kept": 1,` + closed[2:])
 	lost := `[{"` + rules.LostMarker + `":true,` + denials[2:]
+	narrowed := `[{"` + rules.LostMarker + `":true, "name": "httproute.a", "kept": 1}]`
 	type table struct {
 		epoch uint64
 		rules string
@@ -74,6 +75,8 @@ func TestLostRules_StayOnlyOnTheGatewaysThatHadThem(t *testing.T) {
 	}{
 		"joined after the restore": {[]table{{1001, open}, {1001, lost}, {1001, lost}}, denials},
 		"had another password":     {[]table{{1001, open}, {1001, closed}, {1001, lost}, {1001, lost}}, denials},
+		"had narrower rules":       {[]table{{1, open}, {1001, narrowed}, {1001, narrowed}}, open},
+		"had the wider rules":      {[]table{{1001, closed}, {1001, open}, {1001, narrowed}}, ""},
 		"had the rules":            {[]table{{1, closed}, {1001, lost}, {1001, lost}}, closed},
 	} {
 		var c *TableCache

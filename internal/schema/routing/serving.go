@@ -56,6 +56,8 @@ func (s *servingBuilder) restrict(rejected Route) {
 	if rejected.Rules != "" && (hasOnlyDenials || !rules.MayKeep(old.Rules, old.Sequence, rejected.Rules)) {
 		if r := (Route{Service: rejected.Service, Rules: rules.DenyProtected(rejected.Rules)}); r.Rules != "" {
 			s.put(&entry{route: r, digest: DigestOf(r)})
+		} else if !hasOnlyDenials {
+			s.drop(rejected.Service)
 		}
 	}
 	if r, served := s.t.Route(rejected.Service); served && (r.Visibility < rejected.Visibility || r.TCP != rejected.TCP) {

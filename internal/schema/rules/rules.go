@@ -48,8 +48,8 @@ type Set struct {
 	// Services lists the services whose callers apply the set to their first port. Calls to a tag do not.
 	Services []string `json:"services,omitempty"`
 	Rules    []Rule   `json:"rules"`
-	// Lost is set only in the store, if a restore has lost the route or a change to its protection. It has
-	// the result of [DenyProtected] for the lost rules.
+	// Lost is set only in the store, if a restore has lost the route or a stricter version of it. It has
+	// the result of [DenyProtected] for the lost rules, or else a set without rules.
 	Lost string `json:"lost,omitempty"`
 	// Kept is set only within Lost. It is the sequence number of the lost rules' entry in the route table.
 	Kept uint64 `json:"kept,omitempty"`
@@ -75,8 +75,10 @@ func MayKeep(served string, sequence uint64, rejected string) bool {
 	if !strings.HasPrefix(rejected, `[{"`+LostMarker) {
 		return true
 	}
-	kept := KeptSequence(rejected)
-	return (kept == 0 || kept == sequence) && DenyProtected(served) != ""
+	if kept := KeptSequence(rejected); kept != 0 {
+		return kept == sequence && (DenyProtected(served) != "") == (DenyProtected(rejected) != "")
+	}
+	return DenyProtected(served) != ""
 }
 
 // Listener is a kind of gateway listener.
