@@ -314,7 +314,7 @@ func newDeps(c Config) *deps {
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations, Leader: c.Leader,
 		Standby: func() bool { return !c.Leader.Leading() },
 	}
-	d.authorizer.state, d.authorizer.leader = d.state, c.Leader
+	d.authorizer.state = d.state
 	d.artifacts = &artifact.Store{
 		Records: c.Store, Bucket: c.Bucket, Now: time.Now,
 		MaxSize: cmp.Or(c.MaxArtifactSize, 4<<30), MaxTotalSize: c.MaxArtifactsTotal,

@@ -38,9 +38,7 @@ type authorizer struct {
 	store     *table.DB
 	registry  image.Client
 	artifacts *artifact.Store
-	// Both or neither are set.
-	state  *state.Reader
-	leader Leader
+	state     *state.Reader // may be nil
 }
 
 func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
