@@ -10,9 +10,12 @@ func TestMTLS_ClosesThePortOfThePreviousRevision(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	w.up("--min-ready", "100ms")
-	w.must("deploy", "web", "--", testapp)
-	plaintext := w.status("web").Instances[0].Address
-	w.must("deploy", "web", "--mtls", "--visibility", "cluster-local")
+	w.must("deploy", "shop-web", "--app", "shop", "--", testapp)
+	plaintext := w.status("shop-web").Instances[0].Address
+	w.must("deploy", "shop-web", "--mtls", "--visibility", "cluster-local")
+	if r := w.run("rollback", "--app", "shop"); r.code == 0 || !strings.Contains(r.stdout, "has no mutual TLS") {
+		t.Errorf("a rollback of the application exited with %d: %s", r.code, r.all())
+	}
 	eventually(t, "the plaintext port is closed", func() bool {
 		conn, err := net.Dial("tcp", plaintext)
 		if err == nil {

@@ -143,7 +143,7 @@ func TestMTLS(t *testing.T) {
 	defer stop()
 	for _, step := range []struct{ command, want []string }{
 		{[]string{"deploy", "web", "--mtls"}, []string{"web-00002"}},
-		{[]string{"rollback", "web"}, []string{"web-00001"}},
+		{[]string{"rollback", "web", "--to", "web-00001"}, []string{"web-00001"}},
 		{[]string{"traffic", "web", "web-00001=50", "web-00002=50"}, []string{"web-00001", "web-00002"}},
 		{[]string{"traffic", "web", "web-00002=100"}, []string{"web-00002"}},
 		{[]string{"traffic", "web", "LATEST=100"}, nil},
@@ -341,7 +341,7 @@ func TestMTLS_WholeRegionWithEnvoy(t *testing.T) {
 	if out := c.run("deploy", "web", "--no-mtls"); out.code != 2 {
 		t.Errorf("--no-mtls: exit status %d:\n%s", out.code, out.all())
 	}
-	c.must("rollback", "web")
+	c.must("rollback", "web", "--to", "web-00001")
 	awaitAll("web-00001")
 	explains("RedeployNeeded")
 	c.must("traffic", "web", "web-00001=50", "web-00002=50")

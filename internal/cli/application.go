@@ -278,6 +278,8 @@ func rollbackText(w *pb.WorkloadRollback) string {
 		return "already runs " + cmp.Or(w.GetRevision(), "its previous template")
 	case string(service.KeptCanceled):
 		return "keeps " + cmp.Or(w.GetRevision(), "its previous template") + ", and its deploy is canceled"
+	case string(service.KeptMTLS):
+		return "is left as it is, because its earlier version has no mutual TLS. To roll it back anyway: fairlead rollback " + w.GetName() + " --to REVISION"
 	case string(service.KeptHoldsData):
 		text := "is left as it is, because an earlier version may not be able to read its volume"
 		if w.GetKind() != string(service.JobWorkload) {

@@ -296,6 +296,7 @@ const (
 	KeptHoldsData   alert.Reason = "HoldsData"
 	KeptNoEarlier   alert.Reason = "NoEarlierRevision"
 	KeptSecretsOnly alert.Reason = "OnlySecretsChanged"
+	KeptMTLS        alert.Reason = "EarlierRevisionLacksMTLS"
 	// With these two, the workload keeps its revision, and its request for a newer one is withdrawn. Only
 	// [Undo.Outcome] returns them.
 	KeptReturned alert.Reason = "AlreadyReturned" // its deploy has failed
@@ -361,6 +362,8 @@ func (a Application) PlanRollback(name string) (plan []Undo, _ error) {
 			u.KeptReason = KeptNoEarlier
 		case a.holdsData(m) && (u.Back > 0 || m.State != MemberFailed):
 			u.KeptReason = KeptHoldsData
+		case m.History[u.Back].Template.LacksMTLSOf(*m.History[0].Template):
+			u.KeptReason = KeptMTLS
 		default:
 			u.Next = m.History[u.Back].Release
 			u.Next.Rollback = true
