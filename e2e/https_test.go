@@ -66,6 +66,34 @@ func TestHTTPS_RedirectsToThePortOfALoadBalancer(t *testing.T) {
 	}
 }
 
+func TestHTTPS_TagWithoutACertificateAsksForNoPassword(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	cert, key := tlstest.Files(t, time.Hour, "shop.example.test")
+	w.up("--min-ready", "100ms", "--https", porttest.Free(t), "--tls-cert", cert, "--tls-key", key)
+	w.must("deploy", "shop", "--host-name", "shop.example.test", "--tag", "pr1", "--", testapp)
+	w.must("apply", "-f", writeProgram(t, "route.yaml", `apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: admin}
+spec:
+  hostnames: [shop.example.test]
+  protection: {basicAuth: [{user: ann, password: plumtree}]}
+  rules: [{matches: [{path: {value: /admin}}], backendRefs: [{name: shop}]}]
+`))
+	for path, want := range map[string]int{"/": http.StatusOK, "/admin": http.StatusForbidden} {
+		request, _ := http.NewRequest(http.MethodGet, "http://"+w.gateway+path, nil)
+		request.Host = "pr1---shop.example.test"
+		response, err := http.DefaultTransport.RoundTrip(request)
+		if err != nil {
+			t.Fatal(err)
+		}
+		response.Body.Close()
+		if response.StatusCode != want {
+			t.Errorf("%s got %s, want %d", path, response.Status, want)
+		}
+	}
+}
+
 // awaitReason waits until a command's JSON output about a service contains a reason code.
 func (w *fixture) awaitReason(command, service, reason string) {
 	w.t.Helper()

@@ -88,6 +88,9 @@ func (c *passwordChecker) check(ctx context.Context, p *protection, client netip
 
 // checkPassword performs basic authentication. If that fails, it responds and returns false.
 func (x *exchange) checkPassword(r *http.Request, client netip.Addr) bool {
+	if r.Context().Value(downgradedKey{}) != nil { // a challenge would make the browser send the site's password in the clear
+		return x.refuse(http.StatusForbidden, "denied", "requires a password, so this tag needs HTTPS; give the gateway a wildcard certificate")
+	}
 	// The instance could take the user's name from a second field.
 	if user, text, ok := r.BasicAuth(); ok && len(r.Header["Authorization"]) == 1 {
 		if ok, err := x.g.passwords.check(x.ctx, x.protection, client, user, text); err != nil {

@@ -203,17 +203,32 @@ func (s *Listeners) Intercept(next http.Handler) http.Handler {
 		if listenerOf(r).kind == HTTPListener && (s.cfg.Certificates.ServeChallenge(w, r) || s.redirect(w, r, httpsPort)) {
 			return
 		}
+		if listenerOf(r).kind == HTTPListener && s.isTagOfSecureSite(r) {
+			r = r.WithContext(context.WithValue(r.Context(), downgradedKey{}, true))
+		}
 		next.ServeHTTP(w, r)
 	})
 }
 
+// downgradedKey marks the context of a plain HTTP request for a site whose clients are otherwise sent to HTTPS.
+type downgradedKey struct{}
+
+// wantsHTTPS reports whether r would be redirected if its host name had a certificate.
+func (s *Listeners) wantsHTTPS(r *http.Request) bool {
+	terminatedByProxy := r.Header.Get("X-Forwarded-Proto") == "https" && s.trusted.ContainsPeer(r.RemoteAddr) // a redirect would loop
+	return s.cfg.Redirect && !terminatedByProxy
+}
+
+// isTagOfSecureSite reports whether r names a tag that has no certificate, although its site has one.
+func (s *Listeners) isTagOfSecureSite(r *http.Request) bool {
+	_, site, tagged := naming.CutTag(normalizeHostname(r.Host))
+	return tagged && s.wantsHTTPS(r) && !naming.IsInternalHost(site) && s.cfg.Certificates.Covers(site)
+}
+
 // redirect responds with r's HTTPS URL and returns true, unless r should be served as it is.
 func (s *Listeners) redirect(w http.ResponseWriter, r *http.Request, port int) bool {
-	if !s.cfg.Redirect {
+	if !s.wantsHTTPS(r) {
 		return false
-	}
-	if r.Header.Get("X-Forwarded-Proto") == "https" && s.trusted.ContainsPeer(r.RemoteAddr) {
-		return false // the proxy terminated TLS, so a redirect would loop
 	}
 	host, target := (&url.URL{Host: r.Host}).Hostname(), r.URL.RequestURI()
 	if !strings.HasPrefix(target, "/") || !s.cfg.Certificates.Covers(host) {
