@@ -118,6 +118,29 @@ func TestRescue_BreakerMovesAllTraffic(t *testing.T) {
 	}
 }
 
+func TestRescue_EndsWhenTheBaselineStops(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t)
+	h := r.host("h1")
+	h.offer(instance{ID: "old", Service: "hello", Revision: revision("hello", 1), Address: r.backend(named("old"))}, 4)
+	h.offer(instance{ID: "new", Service: "hello", Revision: revision("hello", 2), Address: r.backend(&side{name: "new"})}, 4)
+	trial := canary("hello", 100)
+	trial.Splits[0].SessionsOnly, trial.Splits[1].Baseline = true, revision("hello", 1)
+	r.tables.publish(1, trial)
+	h.synced()
+	until(t, "the breaker opens", func() bool {
+		r.get("hello.localhost", "/?new=500")
+		return len(r.g.Convictions()) > 0
+	})
+	h.terminating("old") // while the gateway's route still names it
+	h.barrier()
+	for _, path := range []string{"/", "/?new=500"} {
+		if _, body := r.get("hello.localhost", path); body != "new" {
+			t.Errorf("%s was answered with %q", path, body)
+		}
+	}
+}
+
 func TestRescue_DoesNotWaitForABusyBaseline(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t)

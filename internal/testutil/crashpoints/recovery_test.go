@@ -362,6 +362,9 @@ func (r *recovery) checkRoutesOnlyTo(release string) string {
 		}
 		wrong := len(route.Splits) == 0 && release != "" || route.Held()
 		for _, s := range route.Splits {
+			if s.SessionsOnly { // it has no share, and gets rescued requests only while it is healthy
+				continue
+			}
 			serves := func(i fleet.Instance) bool { return i.Revision == s.Revision && i.State == fleet.InstanceLive }
 			wrong = wrong || f.release(s.Revision) != release || !slices.ContainsFunc(r.hosts.Running(), serves)
 		}
