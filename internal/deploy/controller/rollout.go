@@ -176,8 +176,7 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 	addEvent := func(revision string, a alert.Alert) {
 		staged = append(staged, w.writer.eventWrite(s.Service, saga.Record{Generation: s.Desired.Value.Generation, Subject: revision}, "rollout", a))
 	}
-	newStage := r.Phase != old.Phase || r.Revision != old.Revision || r.Baseline != old.Baseline
-	moved := newStage || r.Step != old.Step || r.Percent != old.Percent || r.Phase == service.PhaseComplete && r.Reason != old.Reason
+	moved := rollout.Moved(old, r)
 	if moved {
 		r.Since = time.Now()
 		if !r.Active() && r.Reason != service.ReasonInconclusive {

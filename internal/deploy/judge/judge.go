@@ -1,0 +1,81 @@
+// Package judge decides whether a release is good. A release is a new revision of a service or a pool, or a source
+// that gains traffic, and its baseline is what it replaces.
+//
+// [Judge] turns [Evidence] into a [Verdict], [ChangeFor] turns that into a [Change], and [StandingOf] says whether a
+// later release may fall back to this one. All three are pure functions. Package rollout gathers the evidence and
+// makes the changes.
+package judge
+
+// Stage is the part of a rollout in which a release is judged.
+type Stage string
+
+const (
+	// While the release gains traffic in steps:
+	Canary        Stage = "canary"         // a step must show that it is no worse than the baseline
+	Ramp          Stage = "ramp"           // the steps of a slow start or surge limit only take time
+	UnguardedRamp Stage = "unguarded ramp" // the same, without automatic rollback
+
+	// Once it has the share that was requested:
+	Watching Stage = "watching" // the rollback window is open
+	Checking Stage = "checking" // the baseline has a small share, to confirm a suspicion
+	Closing  Stage = "closing"  // the window has just ended
+	Overtime Stage = "overtime" // it ended without a result, so the next requests still count
+	Expired  Stage = "expired"  // it is too late for a rollback
+
+	// A pool has tasks instead of requests, and only one of its revisions runs.
+	PoolWatching Stage = "pool watching"
+	PoolClosing  Stage = "pool closing"
+)
+
+// A rule returns a verdict, or abstains.
+type rule func(Evidence) Verdict
+
+var abstain Verdict
+
+// rules lists the rules of each stage in order of precedence. The last one never abstains.
+var rules = map[Stage][]rule{
+	Canary: {
+		convicted, crashing, regressed,
+		sharedCrashes, awaitingInstances, stepRunning, sharedErrors, stepNotReady,
+		stepInDoubt, stepLacksRequests, stepHadExit, stepPassed,
+	},
+	Ramp:          {convicted, crashing, regressed, stepRunning, stepPassed},
+	UnguardedRamp: {stepRunning, stepPassed},
+	Watching: {
+		dependencyDown, convicted, noTraffic, crashing, regressed, awaitingInstances,
+		checkDue, bothFailing, uncheckable, disputed,
+		slower, windowOpen,
+	},
+	Checking: {
+		checkInterrupted, convicted, crashing, regressed,
+		predecessorFailsToo, baselineDoesNotStart, baselineUnfit, errorsHavePassed, checkRunning,
+		predecessorNoBetter, checkBothFailing, checkUndecided, checkPassed,
+	},
+	Closing: {
+		dependencyDown, convicted, noTraffic, crashing, regressed, awaitingInstances,
+		checkDue, bothFailing, uncheckable, disputed,
+		undecided, failingOften, unproven, verified,
+	},
+	Overtime: {
+		dependencyDown, noTraffic, crashingOnceAwake,
+		checkDue, bothFailing, uncheckable, disputed,
+		failingOften, unproven, verified,
+	},
+	Expired: {
+		dependencyDown, noTraffic,
+		bothFailing, uncheckable, disputed,
+		failingOften, neverProven, verified,
+	},
+	PoolWatching: {dependencyDown, crashing, failsMoreTasks, tasksSuspected, poolWindowOpen},
+	PoolClosing:  {dependencyDown, crashing, failsMoreTasks, tasksUnexplained, poolVerified},
+}
+
+// Judge returns the verdict of the first rule of the release's stage that has one.
+func Judge(e Evidence) Verdict {
+	for _, rule := range rules[e.Stage] {
+		if v := rule(e); v != abstain {
+			return v
+		}
+	}
+	panic("no verdict in the stage " + string(e.Stage))
+}
