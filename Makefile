@@ -142,10 +142,11 @@ format: ## format Go files with gofumpt
 	$(TOOL) gofumpt -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$' | grep -v connect/)
 
 .PHONY: generate
-generate: ## generate code from api/*.proto and the command-line reference
+generate: ## generate code from api/*.proto, and the references of commands and conditions
 	$(TOOL) buf generate
 	go run ./cmd/fairlead reference > docs/reference/cli.md
 	go run ./cmd/fairlead get schema > docs/reference/service.schema.json
+	go run ./scripts/conditions
 
 .PHONY: docs
 docs: ## build the documentation site in site/, and check its links; SERVE=1 serves it on 127.0.0.1:8000

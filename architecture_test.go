@@ -252,7 +252,8 @@ func TestDocReferences(t *testing.T) {
 		for _, file := range files {
 			text := readFile(t, file)
 			for _, name := range testName.FindAllString(text, -1) {
-				if !strings.Contains(source, "func "+name+"(") {
+				isReason := name == "TestAlert" // of the alert that tests a receiver
+				if !isReason && !strings.Contains(source, "func "+name+"(") {
 					t.Errorf("%s refers to unknown test %s", file, name)
 				}
 			}

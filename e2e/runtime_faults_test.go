@@ -22,8 +22,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 )
 
@@ -273,7 +273,7 @@ func TestRuntime_OutlivesTheControlPlaneAndItsStore(t *testing.T) {
 		t.Helper()
 		c.control.start()
 		eventually(t, orphan+" is reported as an orphan", func() bool {
-			return strings.Contains(c.run("alerts").stdout, string(controller.ReasonOrphanedService)) &&
+			return strings.Contains(c.run("alerts").stdout, string(condition.OrphanedService.Reason)) &&
 				strings.Contains(c.run("alerts").stdout, "delete "+orphan)
 		})
 		c.replaceRuntime()

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -96,21 +97,21 @@ func (a *adminAPI) GetInfo(ctx context.Context, _ *fairleadv1.GetInfoRequest) (*
 		epoch = e.String()
 	}
 	alerts := a.Alerts.WithSince(a.Leader.Alerts())
-	if !slices.ContainsFunc(alerts, func(x alert.Alert) bool { return x.Reason == "StoreUnreachable" }) {
+	if !slices.ContainsFunc(alerts, func(x condition.Alert) bool { return x.Is(condition.StoreUnreachable) }) {
 		alerts = append(a.probeStore(ctx), alerts...)
 	}
 	return &fairleadv1.GetInfoResponse{
 		Version: a.Version, Region: a.Region, Incarnation: a.Store.Incarnation(), Epoch: epoch, Leading: a.Leader.Leading(),
-		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(alerts), GatewayUrl: cmp.Or(a.GatewayURL, a.gatewayURL()),
+		Store: g.Engine, Guarantee: g.Description, Alerts: conditionsProto(alerts.Notes()), GatewayUrl: cmp.Or(a.GatewayURL, a.gatewayURL()),
 	}, nil
 }
 
 // probeStore returns an alert if the store does not answer a small query in time.
-func (a *adminAPI) probeStore(ctx context.Context) (out alert.List) {
+func (a *adminAPI) probeStore(ctx context.Context) (out condition.Alerts) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	if _, _, err := a.Store.Store.List(ctx, store.Query{Kind: service.KindGateway.Name, Limit: 1}); err != nil {
-		out.Add("StoreUnreachable", "The store is unreachable, so nothing can be changed: {error}", err)
+		out.Raise(condition.StoreUnreachable, "The store is unreachable, so nothing can be changed: {error}", err)
 	}
 	return out
 }
@@ -237,7 +238,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *fairleadv1.ListHostsRequest
 		reported, reserved := w.Hosts[h.Name], reservations.OnHost(h.Name)
 		status.MemoryBytes, status.ReservedMemoryBytes = reported.MemoryBytes, reserved.MemoryBytes
 		status.MilliCpu, status.ReservedMilliCpu, status.Labels = reported.MilliCPU, reserved.MilliCPU, reported.Labels
-		out.Hosts, out.Notes = append(out.Hosts, status), append(out.Notes, conditionsProto(service.HostWarnings(reported))...)
+		out.Hosts, out.Notes = append(out.Hosts, status), append(out.Notes, conditionsProto(service.HostWarnings(reported).Notes())...)
 	}
 	byService := make(map[string]service.Catalog, len(catalogs))
 	for _, c := range catalogs {
@@ -258,7 +259,7 @@ func placementWarnings(revisions []service.Revision, catalogs map[string]service
 	return out
 }
 
-func hostProto(h fleet.Host, cluster *service.ClusterState, failures alert.List) *fairleadv1.HostStatus {
+func hostProto(h fleet.Host, cluster *service.ClusterState, failures condition.Alerts) *fairleadv1.HostStatus {
 	s := cluster.Hosts[h.Name]
 	out := &fairleadv1.HostStatus{
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, LastSeenAge: durationpb.New(s.SinceLastSeen),
@@ -271,10 +272,10 @@ func hostProto(h fleet.Host, cluster *service.ClusterState, failures alert.List)
 			out.Instances++
 		}
 	}
-	failing := slices.IndexFunc(failures, func(a alert.Alert) bool { return a.Details["host"] == h.Name })
+	failing := slices.IndexFunc(failures, func(a condition.Alert) bool { return a.Details["host"] == h.Name })
 	switch {
 	case cluster.Revoked[h.Name]:
-		out.State, out.Detail = "revoked", wire.ConditionProto(alert.New("HostRevoked", service.RevokedHostAdvice("{host}"), h.Name))
+		out.State, out.Detail = "revoked", wire.ConditionProto(alert.New(condition.HostRevoked.Reason, service.RevokedHostAdvice("{host}"), h.Name))
 	case s.Left:
 		out.State, out.Detail = "left", nil
 	case s.Leaving:
@@ -282,9 +283,9 @@ func hostProto(h fleet.Host, cluster *service.ClusterState, failures alert.List)
 	case h.Draining:
 		out.State = "draining"
 	case cluster.UnhealthyReason(h.Name) != "":
-		out.State, out.Detail = "unhealthy", wire.ConditionProto(alert.Alert{Reason: service.ReasonHostUnhealthy, Message: cluster.UnhealthyReason(h.Name)})
+		out.State, out.Detail = "unhealthy", wire.ConditionProto(alert.Alert{Reason: condition.HostUnhealthy.Reason, Message: cluster.UnhealthyReason(h.Name)})
 	case failing >= 0:
-		out.State, out.Detail = "unhealthy", wire.ConditionProto(failures[failing])
+		out.State, out.Detail = "unhealthy", wire.ConditionProto(failures[failing].Note())
 	}
 	return out
 }

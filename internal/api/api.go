@@ -53,6 +53,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -81,7 +82,7 @@ type Leader interface {
 	Leading() bool
 	Epoch() view.Epoch
 	// Alerts returns the alerts that concern the whole cluster.
-	Alerts() []alert.Alert
+	Alerts() condition.Alerts
 	// RetryAt returns when a saga will next be retried, or zero if no retry is scheduled. Retry timers
 	// restart when the leader changes.
 	RetryAt(saga string) time.Time

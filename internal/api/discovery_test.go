@@ -25,7 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -323,7 +323,7 @@ func TestStatus_IncludesAlertsAndVerdicts(t *testing.T) {
 	eachStore(t, func(t *testing.T, w *fixture) {
 		b := &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{newInstanceStatus("i1", view.Degraded, eligibility.ElevatedErrors, 400)}}
 		w.useDiscovery(b)
-		w.alerts = []alert.Alert{{Reason: "ClientsFailing"}, {Reason: "NeedsOperator"}}
+		w.alerts = condition.Alerts{condition.ClientsFailing.Raise(""), condition.NeedsOperator.Raise("")}
 		w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", NeedsOperator: "operator action required"})
 		w.put(service.KindRevision.Name, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", State: service.RevisionServing})
 		w.hosts = []fleet.HostState{{Host: fleet.Host{Name: "h1", Zone: "a"}, Connected: true, Reported: true, Instances: []*fleet.Instance{

@@ -39,6 +39,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
@@ -86,7 +87,7 @@ type fixture struct {
 	retired  []string
 	stops    []service.PendingStop
 	retryAt  time.Time
-	alerts   []alert.Alert // returned for every service
+	alerts   condition.Alerts // returned for every service
 	lines    []service.LogLine
 }
 
@@ -165,7 +166,7 @@ func (w *fixture) Rollout(string) (service.RolloutStatus, bool) {
 }
 
 func (w *fixture) PendingStops(string) []service.PendingStop { return w.stops }
-func (w *fixture) Alerts() []alert.Alert                     { return []alert.Alert{{Reason: "StoreFull"}} }
+func (w *fixture) Alerts() condition.Alerts                  { return condition.Alerts{condition.StoreFull.Raise("")} }
 
 func (w *fixture) observeAlerts(name string) ([]alerting.Alert, bool) {
 	out := []alerting.Alert{{Alert: w.Alerts()[0]}}

@@ -9,7 +9,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -125,7 +125,7 @@ func TestExplain_SummaryOfExposedServiceIsItsOwnAlert(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.put(policy.KindExposure.Name, "legacy", policy.Exposure{Service: "legacy", External: true})
-		w.alerts = []alert.Alert{{Reason: "InstanceOverridden"}, {Reason: "ConcurrencySaturated"}}
+		w.alerts = condition.Alerts{condition.InstanceOverridden.Raise(""), condition.ConcurrencySaturated.Raise("")}
 		w.wantExplanation("legacy", "ConcurrencySaturated\nalerts: StoreFull", "alerts: ConcurrencySaturated", "alerts: InstanceOverridden")
 	})
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
@@ -63,7 +64,7 @@ func (h routeHandler[S]) ReportStatus(ctx context.Context, spec S, r *pb.Resourc
 		covered := func(c routing.HostCertificate) bool { return slices.Contains(s.Hosts, c.Host) }
 		for _, a := range explain.DescribeCertificates(covered, gateways, time.Now()).Alerts {
 			add(string(a.Reason), "spec.hostnames", "", "%s", a.Message)
-			failing = failing || a.Reason != "CertificateExpiring" && a.Reason != "CertificateRenewalFailed" // these are still valid
+			failing = failing || a.Reason != condition.CertificateExpiring.Reason && a.Reason != condition.CertificateRenewalFailed.Reason // these are still valid
 		}
 	}
 	if failing {

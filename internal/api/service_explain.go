@@ -146,7 +146,7 @@ func (a *serviceAPI) commonSections(ctx context.Context, name string) []*fairlea
 		section("mtls", plaintext),
 		section("regions", a.failover.conditions(ctx, name)),
 		section("callers", explainCallers(ctx, a.defaults, name)),
-		section("https", slices.Concat(https.Alerts, https.States)),
+		section("https", slices.Concat(https.Alerts.Notes(), https.States)),
 		section("sinks", a.Sinks.Explain(name)),
 	)
 }

@@ -421,7 +421,7 @@ func (h *serviceSettings) awaitTCPPort(ctx context.Context, c *settingsChange, p
 	for port.Number != 0 && slices.ContainsFunc(h.Gateways.States(), pending) && retry.Sleep(ctx, 20*time.Millisecond) {
 	}
 	for _, g := range slices.DeleteFunc(h.Gateways.States(), pending) {
-		c.Add(explain.TCPPortAlerts(c.Name, g)...)
+		c.Add(explain.TCPPortAlerts(c.Name, g).Notes()...)
 	}
 }
 

@@ -10,13 +10,13 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/control/alerting"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -112,9 +112,9 @@ func strandedCreditsProto(m service.StrandedCredits) *fairleadv1.StrandedCredits
 func (a *serviceAPI) alertsOf(name string) (all, problems alert.List) {
 	current, _ := a.Alerts.Current(name)
 	for _, s := range current {
-		all = append(all, s.Alert.Alert)
-		if (s.Service == name || s.Details["source"] != "") && s.Severity() != alerting.Info {
-			problems = append(problems, s.Alert.Alert)
+		all = append(all, s.Note())
+		if (s.Service == name || s.Details["source"] != "") && s.Severity() != condition.Info {
+			problems = append(problems, s.Note())
 		}
 	}
 	return all, problems

@@ -10,27 +10,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
-var healthReasons = map[service.HealthReason]string{
-	service.ReasonNotObserved:         "not observed yet",
-	service.ReasonNoRevision:          "no revision has traffic",
-	service.ReasonRestoring:           "restoring from a backup",
-	service.ReasonNoInstances:         "no instances",
-	service.ReasonHostUnreachable:     "host unreachable",
-	service.ReasonHostRevoked:         "host revoked",
-	service.ReasonIdentityRevoked:     "identity revoked",
-	service.ReasonScaledToZero:        "scaled to zero",
-	service.ReasonWakingUp:            "waking up",
-	service.ReasonCrashLoop:           "crash loop",
-	service.ReasonInstancesUnhealthy:  "instances unhealthy",
-	service.ReasonOnlyProbesFail:      "probes fail, but requests succeed",
-	service.ReasonProbersCutOff:       "its probers reach no instance; no other signal shows a failure",
-	service.ReasonInstancesOverridden: "instances overridden",
-	service.ReasonInstancesNotReady:   "instances not ready",
-	service.ReasonSourceUnreadable:    "source unreadable",
-	service.ReasonNoEvidence:          "no recent evidence",
-	service.ReasonInstancesNotRunning: "instances not running",
-}
-
 // healthStateText formats a service's health and its reason, such as "down (host unreachable)".
 func healthStateText(h *fairleadv1.ServiceHealth) string {
 	if h.GetReasonCode() == string(service.ReasonStopping) {
@@ -43,7 +22,7 @@ func healthStateText(h *fairleadv1.ServiceHealth) string {
 	}
 	text := strings.ToLower(strings.TrimPrefix(h.GetState().String(), "HEALTH_STATE_"))
 	if code := h.GetReasonCode(); code != "" {
-		text += " (" + cmp.Or(healthReasons[service.HealthReason(code)], code) + ")"
+		text += " (" + service.HealthReason(code).Summary() + ")"
 	}
 	return text
 }

@@ -62,6 +62,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/region/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -455,7 +456,7 @@ func (p *fakeServer) Leading() bool                       { return true }
 func (p *fakeServer) Epoch() view.Epoch {
 	return view.Epoch{Incarnation: p.store.Incarnation(), Number: 1}
 }
-func (p *fakeServer) Alerts() []alert.Alert                                       { return nil }
+func (p *fakeServer) Alerts() condition.Alerts                                    { return nil }
 func (p *fakeServer) ScalingReasons(string) []alert.Alert                         { return nil }
 func (p *fakeServer) PendingStops(string) []service.PendingStop                   { return nil }
 func (p *fakeServer) RetryAt(string) time.Time                                    { return time.Time{} }

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -36,34 +37,34 @@ type statusReader struct {
 }
 
 // Alerts returns the alerts that concern the whole cluster or this replica.
-func (r statusReader) Alerts() []alert.Alert {
+func (r statusReader) Alerts() condition.Alerts {
 	return slices.Concat(r.replicaAlerts(), r.Sources.ServiceAlerts(""), r.Sinks.ServiceAlerts(""))
 }
 
 // replicaAlerts is like Alerts, without those about sources and sinks, which affect only some services.
-func (r statusReader) replicaAlerts() []alert.Alert {
-	out := alert.List(r.ClockRefusals.explain(r.Components.Alerts()))
+func (r statusReader) replicaAlerts() condition.Alerts {
+	out := condition.Alerts(r.ClockRefusals.explain(r.Components.Alerts()))
 	out = append(out, explain.CertificateFileAlerts(r.GatewayStates())...)
 	if r.Suspended() {
-		out.Add("DrillRunning", "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")
+		out.Raise(condition.DrillRunning, "The control plane is suspended for a drill. To end it, run `fairlead cluster drill end`.")
 	} else if !r.Leading() {
 		info := r.Leader()
-		out = append(out, alert.Alert{Reason: "NotLeader", Message: standby.DescribeLeader(info), Details: map[string]string{"leader": info.Holder}})
+		out = append(out, condition.NotLeader.RaiseWith(alert.Alert{Message: standby.DescribeLeader(info), Details: map[string]string{"leader": info.Holder}}))
 	}
 	if outage := r.StoreOutage(); outage > 0 {
-		out.Add("StoreUnreachable", "The leader has been unable to write to the store for {duration}. Health checks and endpoint updates "+
+		out.Raise(condition.StoreUnreachable, "The leader has been unable to write to the store for {duration}. Health checks and endpoint updates "+
 			"continue, but deploys, scaling, the replacement of instances and all other changes wait.", outage.Round(time.Second))
 	}
 	if disk, ok := r.Store.(interface{ ReserveUsedUp() bool }); ok && disk.ReserveUsedUp() {
-		out.Add("StoreFull", "The store's disk is full, and its reserve is used up. "+
+		out.Raise(condition.StoreFull, "The store's disk is full, and its reserve is used up. "+
 			"All changes, including rollbacks and deletions, can fail until you free space.")
 	} else if disk, ok := r.Store.(interface{ DiskFull() bool }); ok && disk.DiskFull() {
-		out.Add("StoreFull", "The store's disk is full. Existing services can still be changed, rolled back and deleted, while a small reserve lasts. "+
+		out.Raise(condition.StoreFull, "The store's disk is full. Existing services can still be changed, rolled back and deleted, while a small reserve lasts. "+
 			"Most other changes are refused until you free space, and a host on the same disk accepts no additional instances.")
 	}
 	if st, ok := r.Store.(interface{ Health() error }); ok {
 		if err := st.Health(); err != nil {
-			out.Add("StoreUnhealthy", "The store is unhealthy: {error}", err)
+			out.Raise(condition.StoreUnhealthy, "The store is unhealthy: {error}", err)
 		}
 	}
 	return out

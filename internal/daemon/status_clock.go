@@ -8,8 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // refusalMemory is longer than the time between a host's or gateway's attempts to connect.
@@ -42,17 +41,17 @@ func (c *clockRefusals) Observe(p identity.Peer) {
 
 // explain replaces the alerts about unreachable hosts and gateways that were refused, whose advice is to
 // restart or retire them, with one about the clock.
-func (c *clockRefusals) explain(alerts []alert.Alert) []alert.Alert {
+func (c *clockRefusals) explain(alerts condition.Alerts) condition.Alerts {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.recent, func(_ string, r clockRefusal) bool { return time.Since(r.at) > refusalMemory })
 	var refused int
 	var ahead time.Duration
-	alerts = slices.DeleteFunc(alerts, func(a alert.Alert) bool {
+	alerts = slices.DeleteFunc(alerts, func(a condition.Alert) bool {
 		var r clockRefusal
-		if a.Reason == controller.ReasonHostUnreachable {
+		if a.Is(condition.HostUnreachable) {
 			r = c.recent["host/"+a.Details["host"]]
-		} else if a.Reason == controller.ReasonGatewayUnreachable {
+		} else if a.Is(condition.GatewayUnreachable) {
 			r = c.recent["gateway/"+a.Details["gateway"]]
 		}
 		if r.ahead > 0 {
@@ -63,8 +62,8 @@ func (c *clockRefusals) explain(alerts []alert.Alert) []alert.Alert {
 	if refused == 0 {
 		return alerts
 	}
-	alerts = slices.DeleteFunc(alerts, func(a alert.Alert) bool { return a.Reason == controller.ReasonControlClockSkew })
-	return append(alerts, alert.New(controller.ReasonControlClockSkew, "The control plane's clock has gone back by at least {offset}, "+
+	alerts = slices.DeleteFunc(alerts, func(a condition.Alert) bool { return a.Is(condition.ControlClockSkew) })
+	return append(alerts, condition.ControlClockSkew.Raise("The control plane's clock has gone back by at least {offset}, "+
 		"so it refuses hosts and gateways whose certificates are not yet valid ({count} now). They appear unreachable, but do not retire them. "+
 		"Correct the clock of the leader's machine; if it is correct now, they renew their certificates within about a minute.",
 		credential.FormatAge(ahead), refused))

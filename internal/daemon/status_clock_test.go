@@ -6,8 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 func TestClockRefusals_ReplaceOnlyTheAlertsThatTheyExplain(t *testing.T) {
@@ -16,9 +15,9 @@ func TestClockRefusals_ReplaceOnlyTheAlertsThatTheyExplain(t *testing.T) {
 		var c clockRefusals
 		expect := func(want string, unreachable ...string) {
 			t.Helper()
-			var alerts alert.List
+			var alerts condition.Alerts
 			for _, host := range unreachable {
-				alerts.Add(controller.ReasonHostUnreachable, "{host}", host)
+				alerts.Raise(condition.HostUnreachable, "{host}", host)
 			}
 			got := ""
 			for _, a := range c.explain(alerts) {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/control/alerting"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // Observe is the only source of alerts. It returns those of all services, with their owners, and those of
@@ -16,7 +16,7 @@ import (
 func (r statusReader) Observe(only string) (out []alerting.Alert, ok bool) {
 	byService, ok := r.Discovery.AllServiceAlerts(only)
 	ok = ok && r.Leading()
-	add := func(service string, alerts ...alert.Alert) {
+	add := func(service string, alerts ...condition.Alert) {
 		if only == "" || service == only || service == "" {
 			byService[service] = append(byService[service], alerts...)
 		}
@@ -67,7 +67,7 @@ func (r statusReader) Observe(only string) (out []alerting.Alert, ok bool) {
 	for _, a := range slices.Concat(r.Sinks.ServiceAlerts(only), r.Sources.ServiceAlerts(only)) {
 		add(a.Details["service"], a)
 	}
-	add("", slices.DeleteFunc(r.replicaAlerts(), func(a alert.Alert) bool { return only != "" && r.Controller.ConcernsAnother(only, a) })...)
+	add("", slices.DeleteFunc(r.replicaAlerts(), func(a condition.Alert) bool { return only != "" && r.Controller.ConcernsAnother(only, a) })...)
 	for name, alerts := range byService {
 		if len(alerts) == 0 {
 			continue

@@ -9,14 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-)
-
-// Reasons of the alerts that a Manager raises.
-const (
-	ReasonCAExpiring         alert.Reason = "CAExpiring"
-	ReasonRotationStuck      alert.Reason = "CARotationStuck"
-	ReasonIdentityNotRenewed alert.Reason = "IdentityNotRenewed"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 const (
@@ -30,13 +23,13 @@ const (
 )
 
 // Alerts reports a CA that expires soon, a rotation that is stuck, and roles that fail to renew.
-func (m *Manager) Alerts() (out alert.List) {
+func (m *Manager) Alerts() (out condition.Alerts) {
 	roots := m.CA.Roots()
 	if expires := roots.Trusted[0].NotAfter; time.Until(expires) < caExpiryWarning {
-		out.Add(ReasonCAExpiring, "The CA expires at {expires}, and so does every certificate. Run `fairlead cluster ca rotate`.", expires)
+		out.Raise(condition.CAExpiring, "The CA expires at {expires}, and so does every certificate. Run `fairlead cluster ca rotate`.", expires)
 	}
 	if isStuck(roots) {
-		out.Add(ReasonRotationStuck, "The CA rotation has been in the phase {phase} since {since}, and the old root is still trusted. "+
+		out.Raise(condition.CARotationStuck, "The CA rotation has been in the phase {phase} since {since}, and the old root is still trusted. "+
 			"Run `fairlead cluster ca status`.", roots.Phase(), roots.Since)
 	}
 	if renewals := m.renewalAlerts.Load(); renewals != nil {
@@ -65,9 +58,9 @@ func (m *Manager) checkRenewals(ctx context.Context) error {
 			late, expiries = append(late, Dependent{Role: rec.Role, Name: rec.Name}), append(expiries, rec.Expires)
 		}
 	}
-	var alerts alert.List
+	var alerts condition.Alerts
 	if len(late) > 0 {
-		alerts.Add(ReasonIdentityNotRenewed, "The certificates of {identities} have not been renewed, and the first expires at {expires}. "+
+		alerts.Raise(condition.IdentityNotRenewed, "The certificates of {identities} have not been renewed, and the first expires at {expires}. "+
 			"Check their logs. If one no longer exists, run `fairlead identity revoke ROLE/NAME`.",
 			summarize(late), slices.MinFunc(expiries, time.Time.Compare))
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/keyring"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -73,7 +73,7 @@ type Manager struct {
 	OldRootClients func() (relays, clients []string)
 	Log            *slog.Logger
 
-	renewalAlerts atomic.Pointer[alert.List]
+	renewalAlerts atomic.Pointer[condition.Alerts]
 }
 
 // Sync adopts the stored state if it is newer than this replica's.

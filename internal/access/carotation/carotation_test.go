@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
@@ -223,7 +224,7 @@ func TestRotate_WaitsForReplicaWithoutSecretKey(t *testing.T) {
 		c.rotate(a)
 		c.run(stuckDistributing+time.Second, a, b)
 		c.want(a, "distributing b:ReplicaBehind")
-		c.wantAlerts(a, ReasonRotationStuck)
+		c.wantAlerts(a, condition.CARotationStuck.Reason)
 		if err := b.Sync(c.Context()); !errors.Is(err, errcode.NeedsOperator) {
 			c.Errorf("Sync without the key: %v, want NeedsOperator", err)
 		}
@@ -275,12 +276,12 @@ func TestAlerts_Expiry(t *testing.T) {
 		c.renew(a, "host/h1")
 		c.renew(a, "caller/batch")
 		after(identity.DefaultLifetime / 3)
-		after(identity.DefaultLifetime/3, ReasonIdentityNotRenewed)
+		after(identity.DefaultLifetime/3, condition.IdentityNotRenewed.Reason)
 		c.renew(a, "host/h1")
 		after(0)
-		after(time.Until(a.CA.Roots().Trusted[0].NotAfter)-caExpiryWarning, ReasonCAExpiring)
+		after(time.Until(a.CA.Roots().Trusted[0].NotAfter)-caExpiryWarning, condition.CAExpiring.Reason)
 		c.rotate(a)
 		c.run(2*maxDistribution, a)
-		after(stuckReissuing, ReasonRotationStuck)
+		after(stuckReissuing, condition.CARotationStuck.Reason)
 	})
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -126,7 +126,7 @@ func (s *Service) TrackPeerRevocations(peer identity.Peer, subjects []string) (s
 
 // Alerts reports revocations that a connected gateway or relay enforces but the control plane lacks.
 // This happens when the control plane's whole data directory is restored from a backup.
-func (s *Service) Alerts() (alerts alert.List) {
+func (s *Service) Alerts() (alerts condition.Alerts) {
 	const maxListed = 10
 	for subjects, peer := range s.peerRevocations.Range {
 		var lost []string
@@ -137,11 +137,11 @@ func (s *Service) Alerts() (alerts alert.List) {
 			}
 		}
 		if len(lost) > 0 {
-			alerts.Add("RevocationsMissing", "The control plane lacks {count} of the revocations that {peer} enforces, "+
+			alerts.Raise(condition.RevocationsMissing, "The control plane lacks {count} of the revocations that {peer} enforces, "+
 				"probably after a restore: {identities}. Run `fairlead identity revoke --force` for each.",
 				len(lost), peer, lost[:min(len(lost), maxListed)])
 		}
 	}
-	slices.SortFunc(alerts, func(a, b alert.Alert) int { return strings.Compare(a.Message, b.Message) })
-	return slices.CompactFunc(alerts, func(a, b alert.Alert) bool { return maps.Equal(a.Details, b.Details) })
+	slices.SortFunc(alerts, func(a, b condition.Alert) int { return strings.Compare(a.Message, b.Message) })
+	return slices.CompactFunc(alerts, func(a, b condition.Alert) bool { return maps.Equal(a.Details, b.Details) })
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // EndedTokens is a replica's own record of the tokens that were revoked, or whose users were removed. It
@@ -78,7 +78,7 @@ func (e *EndedTokens) Sync(ctx context.Context) error {
 }
 
 // Alerts reports the users who are about to lose access. Tokens that were meant to be short-lived do not count.
-func (s *Service) Alerts() (out alert.List) {
+func (s *Service) Alerts() (out condition.Alerts) {
 	const expiryWarning = 7 * 24 * time.Hour
 	for u := range table.All(s.store.Snapshot(), KindAccount, "") {
 		var last Token
@@ -88,7 +88,7 @@ func (s *Service) Alerts() (out alert.List) {
 			}
 		}
 		if time.Until(last.ExpiresAt) < expiryWarning && last.ExpiresAt.Sub(last.CreatedAt) >= 2*expiryWarning {
-			out.Add("TokenExpiring", "The last token of user {user} expires at {expires}. Run `fairlead auth token create {user}`.",
+			out.Raise(condition.TokenExpiring, "The last token of user {user} expires at {expires}. Run `fairlead auth token create {user}`.",
 				u.Name, last.ExpiresAt)
 		}
 	}

@@ -6,8 +6,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
@@ -16,29 +16,29 @@ import (
 const reportPeriod = 24 * time.Hour
 
 // Alerts implements [leader.Alerter].
-func (p *Phase) Alerts() alert.List { return alerts(p.DB.Snapshot(), time.Now()) }
+func (p *Phase) Alerts() condition.Alerts { return alerts(p.DB.Snapshot(), time.Now()) }
 
-func alerts(tables *table.Snapshot, now time.Time) (out alert.List) {
+func alerts(tables *table.Snapshot, now time.Time) (out condition.Alerts) {
 	if hold := table.Get(tables, policy.KindHold, apikind.Singleton).Value; hold.AwaitsConfirmation() {
-		out.Add("RestoreUnconfirmed", "Nothing that survived shows whether the restored backup's access still applies, so this waits: {waiting}. "+
+		out.Raise(condition.RestoreUnconfirmed, "Nothing that survived shows whether the restored backup's access still applies, so this waits: {waiting}. "+
 			"Repeat any later restriction, shut down any unreachable host that joined later, and run `fairlead cluster confirm`.",
 			waitingFor(hold).String())
 	}
 	s := table.Get(tables, kindSurvey, apikind.Singleton).Value
 	for _, r := range s.Kept {
 		if now.Sub(s.KeptAt) < reportPeriod {
-			out.Add("RestrictionKept", "A gateway had a stricter setting than the restored store, so {object} {effect}.", r.Object, r.Effect)
+			out.Raise(condition.RestrictionKept, "A gateway had a stricter setting than the restored store, so {object} {effect}.", r.Object, r.Effect)
 		}
 	}
 	for _, name := range s.Jobs {
 		if now.Sub(s.At) < reportPeriod && table.Get(tables, job.KindJob, name).Version == 0 {
-			out.Add("JobLost", "Job {job} was created after the restored backup, so it is not in the store and does not run. "+
+			out.Raise(condition.JobLost, "Job {job} was created after the restored backup, so it is not in the store and does not run. "+
 				"If it is needed, deploy it again.", name)
 		}
 	}
 	for r := range table.All(tables, rules.Kind, "") {
 		if r.Value.Lost != "" {
-			out.Add("OrphanedService", "The restored backup lacks the route {route}, or its latest restrictions. "+
+			out.Raise(condition.OrphanedService, "The restored backup lacks the route {route}, or its latest restrictions. "+
 				"The gateways that had it still apply it, and others do not serve it. "+
 				"Apply it again, or run `fairlead delete {route}`.", routeRef(r.Name))
 		}
@@ -47,7 +47,7 @@ func alerts(tables *table.Snapshot, now time.Time) (out alert.List) {
 }
 
 // reassignments returns an alert for each reserved address whose requests another service or route gets.
-func reassignments(tables *table.Snapshot, now time.Time) (out alert.List) {
+func reassignments(tables *table.Snapshot, now time.Time) (out condition.Alerts) {
 	var byAddress map[string][]holder
 	for r := range table.All(tables, service.KindReservation, "") {
 		for address, reserved := range r.Value.Addresses {
@@ -58,7 +58,7 @@ func reassignments(tables *table.Snapshot, now time.Time) (out alert.List) {
 				byAddress = currentHolders(tables)
 			}
 			if next := successor(holder{name: r.Name, backends: reserved.Backends}, address, byAddress); next != "" {
-				out.Add("AddressReassigned", "The restore took {address} from {previous}. If {successor} matches any of its requests, it gets them. "+
+				out.Raise(condition.AddressReassigned, "The restore took {address} from {previous}. If {successor} matches any of its requests, it gets them. "+
 					"If that is not intended, add it to {previous} again. If that is refused, first remove it from {successor}.",
 					address, routeRef(r.Name), routeRef(next))
 			}

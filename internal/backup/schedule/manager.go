@@ -23,8 +23,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -265,7 +265,7 @@ func (w *worker) conclude(ctx context.Context, s *schedule, outcome *attempts, r
 }
 
 // Alerts implements [leader.Alerter].
-func (m *Manager) Alerts() (out alert.List) {
+func (m *Manager) Alerts() (out condition.Alerts) {
 	if m.worker.Load() == nil {
 		return nil
 	}

@@ -8,14 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-)
-
-// Reasons of the alerts.
-const (
-	ReasonFailed      = "BackupFailed"
-	ReasonMissed      = "BackupMissed"
-	ReasonDrillFailed = "BackupDrillFailed"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 const (
@@ -111,18 +104,18 @@ func (s schedule) missed(now time.Time) bool {
 	return now.Sub(s.scheduled()) > missedAfter+2*s.Backup.Took
 }
 
-func (s schedule) alerts(now time.Time) (out alert.List) {
-	withHint := func(a alert.Alert, f *errcode.Error) alert.Alert {
+func (s schedule) alerts(now time.Time) (out condition.Alerts) {
+	withHint := func(a condition.Alert, f *errcode.Error) condition.Alert {
 		return a.AppendIf(f.Hint != "", " To fix that: {advice}.", f.Hint)
 	}
 	if f := s.Backup.Failure; f != nil && !s.untried() {
-		a := withHint(alert.New(ReasonFailed, "The backup {backup} failed: {error}.", s.name, f.Message), f)
+		a := withHint(condition.BackupFailed.Raise("The backup {backup} failed: {error}.", s.name, f.Message), f)
 		out = append(out, a.Append(" It is retried at {next}, or run `fairlead cluster backup backup/{backup}`.", s.backupDue()))
 	} else if s.missed(now) {
-		out.Add(ReasonMissed, "The backup {backup} was due at {due}, and has not finished. Run `fairlead status backup/{backup}`.", s.name, s.scheduled())
+		out.Raise(condition.BackupMissed, "The backup {backup} was due at {due}, and has not finished. Run `fairlead status backup/{backup}`.", s.name, s.scheduled())
 	}
 	if f := s.Drill.Failure; f != nil && !s.spec.GetNoDrill() {
-		a := withHint(alert.New(ReasonDrillFailed, "The backup {backup} could not be restored in a drill: {error}.", s.name, f.Message), f)
+		a := withHint(condition.BackupDrillFailed.Raise("The backup {backup} could not be restored in a drill: {error}.", s.name, f.Message), f)
 		out = append(out, a.Append(" To try again, run `fairlead cluster backup backup/{backup} --drill`."))
 	}
 	return out

@@ -33,14 +33,14 @@ func TestSchedule_DueTimesAndAlerts(t *testing.T) {
 	}{
 		"on time":            {func(*schedule) {}, 26, 27, nil},
 		"still running":      {func(*schedule) {}, 28.9, 27, nil},
-		"missed":             {func(*schedule) {}, 29.1, 27, []string{ReasonMissed}},
+		"missed":             {func(*schedule) {}, 29.1, 27, []string{"BackupMissed"}},
 		"new":                {func(s *schedule) { s.state = state{} }, 12, 12, nil},
-		"first never ends":   {func(s *schedule) { s.state = state{} }, 14, 12, []string{ReasonMissed}},
+		"first never ends":   {func(s *schedule) { s.state = state{} }, 14, 12, []string{"BackupMissed"}},
 		"spec changed":       {func(s *schedule) { s.specTime = at(20) }, 20, 20, nil},
-		"failed":             {func(s *schedule) { s.Backup.fail(failure, at(27)) }, 40, 27.25, []string{ReasonFailed}},
-		"failed just before": {func(s *schedule) { s.Backup.fail(failure, at(26.875)) }, 26.9, 27, []string{ReasonFailed}},
+		"failed":             {func(s *schedule) { s.Backup.fail(failure, at(27)) }, 40, 27.25, []string{"BackupFailed"}},
+		"failed just before": {func(s *schedule) { s.Backup.fail(failure, at(26.875)) }, 26.9, 27, []string{"BackupFailed"}},
 		"made up for once":   {func(s *schedule) { s.Backup.succeed(at(100), at(101)) }, 101, 123, nil},
-		"drill failed":       {func(s *schedule) { s.Drill.fail(failure, at(13)) }, 14, 27, []string{ReasonDrillFailed}},
+		"drill failed":       {func(s *schedule) { s.Drill.fail(failure, at(13)) }, 14, 27, []string{"BackupDrillFailed"}},
 		"other zone":         {func(s *schedule) { s.spec.TimeZone = "Europe/Berlin" }, 13, 26, nil},
 	} {
 		s := nightly()

@@ -16,16 +16,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
-
-// ReasonWaiting is the alert for a volume that has yet to return.
-const ReasonWaiting = "VolumeNotRestored"
 
 const (
 	checkInterval = 500 * time.Millisecond
@@ -241,11 +238,11 @@ func (r *Returner) Busy() bool {
 }
 
 // Alerts implements [leader.Alerter].
-func (r *Returner) Alerts() (out alert.List) {
+func (r *Returner) Alerts() (out condition.Alerts) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(r.waiting)) {
-		out.Add(ReasonWaiting, "Volume {volume} has yet to return from the restored backup: {cause}.", name, r.waiting[name])
+		out.Raise(condition.VolumeNotRestored, "Volume {volume} has yet to return from the restored backup: {cause}.", name, r.waiting[name])
 	}
 	return out
 }

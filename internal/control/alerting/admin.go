@@ -13,13 +13,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 const (
-	reasonTest alert.Reason = "TestAlert"
 	// testTimeout fits in the time that a standby allows for a forwarded request.
 	testTimeout = 6 * time.Second
 )
@@ -61,7 +60,7 @@ func (m *Manager) ReportStatus(_ context.Context, spec *pb.AlertReceiverSpec, r 
 			if e.Error != "" {
 				r.State = pb.Resource_STATE_FAILING
 				r.Problems = append(r.Problems, &pb.IntegrationProblem{
-					Reason: string(ReasonReceiverFailing), Subject: e.Address, Message: e.Error, Since: wire.TimestampProto(e.FailingSince),
+					Reason: string(condition.AlertReceiverFailing.Reason), Subject: e.Address, Message: e.Error, Since: wire.TimestampProto(e.FailingSince),
 				})
 			}
 		}
@@ -82,7 +81,7 @@ func (m *Manager) TestAlertReceiver(ctx context.Context, req *pb.TestAlertReceiv
 	}
 	r := newReceiver(m.cfg, row)
 	defer r.closeConnections()
-	a := Alert{Alert: alert.New(reasonTest, "This is a test of receiver {receiver}.", name), Owner: DefaultOwner}
+	a := Alert{Alert: condition.TestAlert.Raise("This is a test of receiver {receiver}.", name), Owner: DefaultOwner}
 	if a.Since = time.Now(); len(r.Owners) > 0 {
 		a.Owner = r.Owners[0]
 	}
@@ -130,7 +129,7 @@ func alertProto(s Status) *pb.Alert {
 	out := &pb.Alert{
 		Id: s.ID(), Reason: string(s.Reason), Service: s.Service, Owner: s.Owner, Severity: string(s.Severity()), State: "pending",
 		Since: wire.TimestampProto(s.Since), Message: s.Message, Details: s.Details, History: s.History,
-		Actions: wire.ActionsProto(s.Alert.Alert), Deliveries: s.Deliveries,
+		Actions: wire.ActionsProto(s.Note()), Deliveries: s.Deliveries,
 	}
 	if s.Firing {
 		out.State = "firing"

@@ -20,13 +20,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/keyring"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
-
-// ReasonReceiverFailing is raised when requests to one of a receiver's URLs have failed for failingAfter.
-const ReasonReceiverFailing alert.Reason = "AlertReceiverFailing"
 
 const (
 	evaluationInterval = 5 * time.Second
@@ -133,7 +130,7 @@ func (m *Manager) Current(service string) (out []Status, complete bool) {
 }
 
 // WithSince returns alerts of the cluster with the times at which they were first observed, where those are missing.
-func (m *Manager) WithSince(alerts []alert.Alert) []alert.Alert {
+func (m *Manager) WithSince(alerts condition.Alerts) condition.Alerts {
 	t := m.term.Load()
 	if t == nil {
 		return alerts
@@ -298,11 +295,11 @@ func route(alerts map[string]Alert, outboxes map[string]*outbox) (routed map[str
 		if !listed {
 			names = byOwner[DefaultOwner]
 		}
-		if names = slices.Concat(names, forAll); len(names) == 0 && deliveredByDefault(a.Reason) {
+		if names = slices.Concat(names, forAll); len(names) == 0 && a.Condition().Pages {
 			unrouted++
 		}
 		for _, name := range names {
-			if outboxes[name].receiver.wants(a.Reason) {
+			if outboxes[name].receiver.wants(a) {
 				routed[name][id] = a
 			}
 		}
@@ -381,11 +378,11 @@ func (t *term) statuses(current tracker, service string) ([]Status, bool) {
 	return out, true
 }
 
-func failingAlerts(receivers []ReceiverStatus) (out alert.List) {
+func failingAlerts(receivers []ReceiverStatus) (out condition.Alerts) {
 	for _, r := range receivers {
 		for _, e := range r.Endpoints {
 			if e.Error != "" && time.Since(e.FailingSince) >= failingAfter {
-				a := alert.New(ReasonReceiverFailing, "Alerts cannot be delivered to receiver {receiver} at {address}: {error}. "+
+				a := condition.AlertReceiverFailing.Raise("Alerts cannot be delivered to receiver {receiver} at {address}: {error}. "+
 					"Run `fairlead alerts test {receiver}`.", r.Name, e.Address, e.Error)
 				a.Since = e.FailingSince
 				out = append(out, a)

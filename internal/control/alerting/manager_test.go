@@ -31,6 +31,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/control/table/tabletest"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
@@ -169,7 +170,11 @@ func (f *fixture) hold(d time.Duration, conditions ...string) {
 		f.conditions = nil
 		for _, c := range conditions {
 			reason, owner, _ := strings.Cut(c, "/")
-			a := alert.New(alert.Reason(reason), "Instance {instance} at {time}.", "i1", time.Now())
+			declared, ok := condition.Lookup(alert.Reason(reason))
+			if !ok {
+				f.t.Fatalf("%s is not declared", reason)
+			}
+			a := declared.Raise("Instance {instance} at {time}.", "i1", time.Now())
 			a.History = []string{"out", "in"}
 			f.conditions = append(f.conditions, Alert{a, "web", owner})
 		}
@@ -225,10 +230,10 @@ func TestDelivery(t *testing.T) {
 		},
 		"StartOfAClusterAlertIsKnown": func(f *fixture) {
 			f.add("all", webhook("a"))
-			a := alert.Alert{Reason: "VolumeDataLost"}
+			a := condition.VolumeDataLost.Raise("Lost.")
 			f.locked(func() { f.conditions = []Alert{{Alert: a}} })
 			time.Sleep(minute)
-			if since := f.WithSince([]alert.Alert{a})[0].Since; since.IsZero() || time.Since(since) < minute-evaluationInterval {
+			if since := f.WithSince(condition.Alerts{a})[0].Since; since.IsZero() || time.Since(since) < minute-evaluationInterval {
 				f.t.Errorf("since = %s, want a minute ago", since)
 			}
 		},
@@ -263,7 +268,7 @@ func TestDelivery(t *testing.T) {
 				spec.Reasons = reasons
 				f.add(host, spec)
 			}
-			f.hold(10*minute, quarantine, "GuardTripped/pay", "SlowInstance/pay", "HealthUnknown/pay", "Unclassified/pay")
+			f.hold(10*minute, quarantine, "GuardTripped/pay", "SlowInstance/pay", "HealthUnknown/pay")
 			f.expect("plain", "+GuardTripped/pay +"+quarantine)
 			f.expect("slow", "+GuardTripped/pay +"+quarantine+" +SlowInstance/pay")
 			for _, reason := range []string{"SlowInstanse", "DrillRunning"} {
@@ -278,10 +283,10 @@ func TestDelivery(t *testing.T) {
 			f.add("all", webhook("all"))
 			f.add("pay", webhook("pay", "pay"))
 			f.add("rest", webhook("rest", DefaultOwner))
-			f.hold(2*minute, quarantine, "GuardTripped/search", "Unclassified/")
-			f.expect("all", "+GuardTripped/search +InstanceQuarantined/pay +Unclassified/default")
+			f.hold(2*minute, quarantine, "GuardTripped/search", "SourceUnavailable/")
+			f.expect("all", "+GuardTripped/search +InstanceQuarantined/pay +SourceUnavailable/default")
 			f.expect("pay", "+"+quarantine)
-			f.expect("rest", "+GuardTripped/search +Unclassified/default")
+			f.expect("rest", "+GuardTripped/search +SourceUnavailable/default")
 		},
 		"OwnerChangeResolvesOldAlert": func(f *fixture) {
 			f.add("pay", webhook("pay", "pay"))
@@ -341,8 +346,8 @@ func TestDelivery(t *testing.T) {
 		},
 		"RejectedNotificationBlocksNoOther": func(f *fixture) {
 			f.add("all", webhook("a", "pay"))
-			f.hold(2*minute, "Rejected/pay")
-			f.hold(2*minute, "Rejected/pay", quarantine)
+			f.hold(2*minute, "SignalRejected/pay")
+			f.hold(2*minute, "SignalRejected/pay", quarantine)
 			f.expect("a", "+"+quarantine)
 		},
 		"RedirectIsNotFollowed": func(f *fixture) {
@@ -385,7 +390,7 @@ func TestDelivery(t *testing.T) {
 			f.setStatus("a", 503)
 			f.locked(func() {
 				for i := range maxUnsentResolved + 7 {
-					f.conditions = append(f.conditions, Alert{alert.New("InstanceQuarantined", "{instance}", i), "web", "pay"})
+					f.conditions = append(f.conditions, Alert{condition.InstanceQuarantined.Raise("{instance}", i), "web", "pay"})
 				}
 			})
 			time.Sleep(evaluationInterval + time.Second)
@@ -493,6 +498,9 @@ func TestRunbook_HasEveryEntry(t *testing.T) {
 	entries := map[string]string{} // by anchor
 	for _, entry := range strings.Split(read("docs/reference/runbook.md"), "\n## ")[1:] {
 		title, _, _ := strings.Cut(entry, "\n")
+		if title == "Index" {
+			continue
+		}
 		entries[strings.ToLower(strings.ReplaceAll(title, " ", "-"))] = entry
 		for _, part := range []string{"**Symptom", "**Impact", "**Diagnosis", "**Fix"} {
 			if !strings.Contains(entry, part) {
@@ -500,10 +508,10 @@ func TestRunbook_HasEveryEntry(t *testing.T) {
 			}
 		}
 	}
-	anchors := map[string]string{"": defaultClass.runbook} // by alert name
-	for reason, c := range classes {
-		if c.severity != Info {
-			anchors[string(reason)] = c.runbook
+	anchors := map[string]string{} // by alert name
+	for _, c := range condition.All() {
+		if c.Severity != condition.Info {
+			anchors[string(c.Reason)] = c.Runbook
 		}
 	}
 	for _, rule := range strings.Split(read("deploy/prometheus/rules.yaml"), "- alert: ")[1:] {
@@ -511,22 +519,8 @@ func TestRunbook_HasEveryEntry(t *testing.T) {
 		anchors[strings.Fields(rule)[0]], _, _ = strings.Cut(link, "\n")
 	}
 	for name, anchor := range anchors {
-		if entry, ok := entries[anchor]; !ok || name != "" && !strings.Contains(entry, "`"+name+"`") {
+		if entry, ok := entries[anchor]; !ok || !strings.Contains(entry, "`"+name+"`") {
 			t.Errorf("the runbook has no entry %q that mentions %s", anchor, name)
-		}
-	}
-}
-
-func TestDefaultAlerts_AreDocumented(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join("../../..", "docs/reference/monitoring.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, section, _ := strings.Cut(string(text), "## Choose the alerts")
-	section, _, _ = strings.Cut(section, "The others")
-	for reason := range classes {
-		if listed := strings.Contains(section, "`"+string(reason)+"`"); listed != deliveredByDefault(reason) {
-			t.Errorf("%s: listed = %t, but delivered by default = %t", reason, listed, !listed)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // Collector returns the metrics of alerts. Only the leader exports them, and those of delivery only if it has
@@ -26,7 +27,7 @@ func (m *Manager) Collector() prometheus.Collector {
 			return
 		}
 		all, _ := m.Current("")
-		counts, firingCounts := map[[3]string]float64{}, map[Severity]float64{}
+		counts, firingCounts := map[[3]string]float64{}, map[condition.Severity]float64{}
 		for _, s := range all {
 			counts[[3]string{s.Service, string(s.Reason), string(s.Severity())}]++
 			if s.Firing {
@@ -55,7 +56,7 @@ func (m *Manager) Collector() prometheus.Collector {
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		for _, s := range severityOrder {
+		for _, s := range condition.Severities {
 			out.Gauge(firing, firingCounts[s], string(s))
 		}
 		out.Gauge(unrouted, float64(t.unrouted))

@@ -69,7 +69,7 @@ func (n notification) postable(region string, spec *pb.AlertReceiverSpec) postab
 	}
 	p.Annotations = map[string]string{
 		"summary":     n.Message,
-		"runbook_url": cmp.Or(spec.GetRunbookUrl(), defaultRunbookURL) + "#" + classOf(n.Reason).runbook,
+		"runbook_url": cmp.Or(spec.GetRunbookUrl(), defaultRunbookURL) + "#" + n.Condition().Runbook,
 	}
 	if len(n.Details) > 0 {
 		details, _ := json.Marshal(n.Details) // strings always encode

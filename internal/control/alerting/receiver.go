@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // Kinds of stored records.
@@ -66,8 +67,11 @@ func newReceiver(cfg Config, row table.Row[resource.Record[*pb.AlertReceiverSpec
 	return r
 }
 
-func (r *receiver) wants(reason alert.Reason) bool {
-	return deliveredByDefault(reason) || slices.Contains(r.reasons, allReasons) || slices.Contains(r.reasons, string(reason))
+// allReasons is the element of a receiver's reasons that selects every warning.
+const allReasons = "*"
+
+func (r *receiver) wants(a Alert) bool {
+	return a.Condition().Pages || slices.Contains(r.reasons, allReasons) || slices.Contains(r.reasons, string(a.Reason))
 }
 
 func typeOf(spec *pb.AlertReceiverSpec) string {
@@ -135,7 +139,7 @@ func validate(spec *pb.AlertReceiverSpec) error {
 		return errcode.New(errcode.Invalid, hint, format, args...)
 	}
 	for _, reason := range spec.GetReasons() {
-		if c, known := classes[alert.Reason(reason)]; reason != allReasons && (!known || c.severity == Info) {
+		if c, known := condition.Lookup(alert.Reason(reason)); reason != allReasons && (!known || c.Severity == condition.Info) {
 			return invalid(`use "*", or a warning from docs/reference/alerts.md`, "%q is not a reason that can be delivered", reason)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // DefaultOwner owns the alerts of the cluster and of services whose policy has no owner.
@@ -26,18 +26,18 @@ const (
 
 // Alert is a condition together with the party that is responsible for it.
 type Alert struct {
-	alert.Alert
+	condition.Alert
 	Service string // empty for an alert of the cluster
 	Owner   string
 }
 
-// Severity returns the severity of the alert's reason.
-func (a Alert) Severity() Severity { return classOf(a.Reason).severity }
+// Severity returns the severity of the alert's condition.
+func (a Alert) Severity() condition.Severity { return a.Condition().Severity }
 
 // subjectLabels returns the labels that identify the condition.
 func (a Alert) subjectLabels() map[string]string {
 	labels := map[string]string{"alertname": string(a.Reason), "service": a.Service}
-	for key := range strings.FieldsSeq(classOf(a.Reason).subjects) {
+	for key := range strings.FieldsSeq(a.Condition().Subjects) {
 		labels[key] = a.Details[key]
 	}
 	maps.DeleteFunc(labels, func(_, value string) bool { return value == "" })
@@ -86,7 +86,7 @@ func (t tracker) observe(observed []Alert, now time.Time) {
 			a.Since = now
 		}
 		x.Alert, x.keepUntil = a, now.Add(resolveDelay)
-		x.firing = x.firing || now.Sub(a.Since) >= classOf(a.Reason).delay
+		x.firing = x.firing || now.Sub(a.Since) >= a.Condition().Delay
 	}
 	for key, x := range t {
 		if x.keepUntil.IsZero() {
@@ -102,7 +102,7 @@ func (t tracker) observe(observed []Alert, now time.Time) {
 func (t tracker) deliverable() map[string]Alert {
 	out := map[string]Alert{}
 	for _, x := range t {
-		if x.firing && x.Severity() != Info {
+		if x.firing && x.Severity() != condition.Info {
 			out[x.ID()] = x.Alert
 		}
 	}
@@ -122,8 +122,8 @@ func (t tracker) statuses() (out []Status) {
 		out = append(out, Status{Alert: t[key].Alert, Firing: t[key].firing})
 	}
 	slices.SortStableFunc(out, func(a, b Status) int {
-		return cmp.Or(slices.Index(severityOrder, a.Severity())-slices.Index(severityOrder, b.Severity()), cmp.Compare(a.Service, b.Service),
-			cmp.Compare(classOf(a.Reason).delay, classOf(b.Reason).delay))
+		return cmp.Or(slices.Index(condition.Severities, a.Severity())-slices.Index(condition.Severities, b.Severity()),
+			cmp.Compare(a.Service, b.Service), cmp.Compare(a.Condition().Delay, b.Condition().Delay))
 	})
 	return out
 }

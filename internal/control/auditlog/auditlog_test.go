@@ -99,7 +99,7 @@ func TestSeal_HungBucketBlocksNothing(t *testing.T) {
 		if got, problems := f.list(Query{Service: "db"}); len(got) != 2 || summary(problems) != "BucketUnavailable" {
 			f.t.Errorf("listed %v with %v, want the two records in the store and a problem", got, problems)
 		}
-		if _, err := f.Verify(f.t.Context(), time.Time{}); err == nil || summary(f.Alerts()) != "AuditSealingFailed" {
+		if _, err := f.Verify(f.t.Context(), time.Time{}); err == nil || summary(f.Alerts().Notes()) != "AuditSealingFailed" {
 			f.t.Errorf("Verify = %v and alerts = %v, want an error and an alert", err, f.Alerts())
 		}
 		f.bucket.hung.Store(false)

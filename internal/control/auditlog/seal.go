@@ -22,7 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -239,16 +239,16 @@ func commitHead(ctx context.Context, term *leader.Term, version uint64, next hea
 }
 
 // Alerts reports whether sealing is failing, and whether this replica has lost records.
-func (s *Sealer) Alerts() (out alert.List) {
+func (s *Sealer) Alerts() (out condition.Alerts) {
 	if _, since, err := s.status(); !since.IsZero() && time.Since(since) >= alertDelay {
 		count, _ := s.backlog.size()
-		out.Add("AuditSealingFailed", "Audit records cannot be moved to the bucket, "+
+		out.Raise(condition.AuditSealingFailed, "Audit records cannot be moved to the bucket, "+
 			"and {records} are waiting in the store: {error}. Operations are unaffected. Check the bucket.",
 			count, cmp.Or(err, errors.New("no response")))
 		out[0].Since = since
 	}
 	if n := s.cfg.Recorder.Dropped(); n > 0 {
-		out.Add("AuditRecordsDropped", "This replica dropped {records} audit records of calls that changed nothing, "+
+		out.Raise(condition.AuditRecordsDropped, "This replica dropped {records} audit records of calls that changed nothing, "+
 			"because the store was unavailable or full. Restart the replica to clear this alert.", n)
 	}
 	return out

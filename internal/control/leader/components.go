@@ -13,6 +13,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // This file runs the parts of a control-plane replica. A component is any value that implements
@@ -21,7 +22,7 @@ import (
 
 // Alerter is a component with alerts that concern the cluster or this replica. Alerts must read only
 // memory, and must work on a standby.
-type Alerter interface{ Alerts() alert.List }
+type Alerter interface{ Alerts() condition.Alerts }
 
 // Instrumented is a component with metrics, which is not itself a [prometheus.Collector].
 type Instrumented interface{ Collector() prometheus.Collector }
@@ -54,6 +55,9 @@ type Components struct {
 // [Alerter], [Maintainer], [Instrumented] and [prometheus.Collector].
 func (s *Components) Add(components ...any) {
 	for _, c := range components {
+		if _, undeclared := c.(interface{ Alerts() alert.List }); undeclared { // they would be lost without a trace
+			panic(fmt.Sprintf("the Alerts method of %T must return condition.Alerts", c))
+		}
 		var instrumented []Instrumented
 		var collectors []prometheus.Collector
 		roles := []bool{
@@ -97,7 +101,7 @@ func (s *Components) maintain(ctx context.Context, _ *Term) {
 }
 
 // Alerts returns the alerts of all components.
-func (s *Components) Alerts() (out alert.List) {
+func (s *Components) Alerts() (out condition.Alerts) {
 	for _, a := range s.alerters {
 		out = append(out, a.Alerts()...)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -86,10 +86,10 @@ func (e *Elector) recordPeer() {
 
 // Alerts reports the standbys whose clocks differ from the leader's, and a leader that has lost its last standby.
 // Replicas are not declared, so after a day it assumes that the loss was intended.
-func (e *Elector) Alerts() (out alert.List) {
+func (e *Elector) Alerts() (out condition.Alerts) {
 	for standby := range table.All(e.cfg.Tables.Snapshot(), kindStandby, "") {
 		if s := standby.Value; s.ClockOffset != 0 && !(standby.Name == e.id && e.Leading()) {
-			out.Add("StandbyClockSkew", "The clock of the standby at {address} differs from the leader's by {offset}. A leader with a wrong "+
+			out.Raise(condition.StandbyClockSkew, "The clock of the standby at {address} differs from the leader's by {offset}. A leader with a wrong "+
 				"clock rejects certificates, and cannot deploy. Check the clocks of both machines.", s.Address, s.ClockOffset.Abs())
 		}
 	}
@@ -97,7 +97,7 @@ func (e *Elector) Alerts() (out alert.List) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if alone := time.Since(e.peerSeenAt); leading && alone > standbyRenewals*renewInterval && alone < 24*time.Hour {
-		out.Add("NoStandby", "No other control-plane replica has been running since {since}, so none can replace the leader. "+
+		out.Raise(condition.NoStandby, "No other control-plane replica has been running since {since}, so none can replace the leader. "+
 			"Start a standby, or check its log.", e.peerSeenAt)
 	}
 	return out

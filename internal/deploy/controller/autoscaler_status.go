@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // Reasons why the autoscaler cannot apply the count that demand requires.
@@ -21,9 +22,6 @@ const (
 	reasonWorkersBusy         autoscale.Reason = "WorkersBusy"
 	reasonOperationInProgress autoscale.Reason = "OperationInProgress"
 )
-
-// ReasonScalingLimited is the alert for a revision that has long had fewer instances than it needs.
-const ReasonScalingLimited alert.Reason = "ScalingLimited"
 
 // shortfallAlertDelay is how long a revision must lack instances before it is alerted on.
 const shortfallAlertDelay = time.Minute
@@ -117,12 +115,12 @@ func (c *Controller) ScalingReasons(name string) (out []alert.Alert) {
 }
 
 // scalingAlerts returns an alert for each revision that has lacked instances for shortfallAlertDelay.
-func (c *Controller) scalingAlerts(name string) (out []alert.Alert) {
+func (c *Controller) scalingAlerts(name string) (out condition.Alerts) {
 	for _, st := range c.scalingStatuses(name) {
 		if !st.shortSince.IsZero() && time.Since(st.shortSince) >= shortfallAlertDelay {
-			a := st.describe()
+			a := condition.ScalingLimited.RaiseWith(st.describe())
 			a.Details["service"], a.Details["cause"] = name, string(st.Reason)
-			a.Reason, a.Since = ReasonScalingLimited, st.shortSince
+			a.Since = st.shortSince
 			out = append(out, a)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -111,7 +112,7 @@ func (r *scalingFixture) wantReason(want alert.Reason) {
 
 func (r *scalingFixture) limitedBy() string {
 	alerts := r.leader.ServiceAlerts("hello")
-	if i := slices.IndexFunc(alerts, func(a alert.Alert) bool { return a.Reason == controller.ReasonScalingLimited }); i >= 0 {
+	if i := slices.IndexFunc(alerts, func(a alert.Alert) bool { return a.Reason == condition.ScalingLimited.Reason }); i >= 0 {
 		return alerts[i].Details["cause"]
 	}
 	return ""

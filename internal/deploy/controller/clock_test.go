@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -14,8 +15,8 @@ func isRetired(host string) bool { return host == "retired" }
 
 func TestClockAlerts_OutlastTheConnection(t *testing.T) {
 	got := clockAlerts(map[string]fleet.HostState{"h": {ClockOffset: time.Hour}}, isRetired)
-	if len(got) != 1 || got[0].Reason != ReasonHostClockSkew {
-		t.Errorf("alerts = %v, want %s", got, ReasonHostClockSkew)
+	if len(got) != 1 || got[0].Reason != condition.HostClockSkew.Reason {
+		t.Errorf("alerts = %v, want %s", got, condition.HostClockSkew.Reason)
 	}
 }
 

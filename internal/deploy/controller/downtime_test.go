@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -114,7 +114,7 @@ func (r *fixture) checkAllStatesResume(c *replica) {
 	if s := r.deploySaga("failing"); s.Subject != "failing-00002" || !s.Open() || s.Attempt < 2 || s.Attempt > 20 {
 		r.t.Errorf("failing saga = %+v, want open in attempt 2 to 20", s)
 	}
-	if alerts := c.Alerts(); !c.hasAlert(controller.ReasonGatewayUnreachable, "gateway", "g2") {
+	if alerts := c.Alerts(); !c.hasAlert(condition.GatewayUnreachable.Reason, "gateway", "g2") {
 		r.t.Errorf("alerts = %q, want g2 unreachable", alerts)
 	}
 	choice, err := r.rollback("warm", "")

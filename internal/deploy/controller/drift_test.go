@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
@@ -87,7 +88,7 @@ func TestDrift_BlocksCollection(t *testing.T) {
 		if len(r.live("hello-00001")) != 1 {
 			t.Error("collected a revision that the gateway routes to")
 		}
-		if a := c.Alerts(); len(a) != 1 || !c.hasAlert(controller.ReasonGatewayRouteDrift, "gateway", "g1") {
+		if a := c.Alerts(); len(a) != 1 || !c.hasAlert(condition.GatewayRouteDrift.Reason, "gateway", "g1") {
 			t.Errorf("alerts = %q, want only route drift on g1", a)
 		}
 		r.awaitServing(time.Minute, "hello", "hello-00002")
@@ -107,8 +108,8 @@ func TestDrift_AlertCountsOccurrences(t *testing.T) {
 		g.SetLag(5 * time.Second) // delays the repair
 		for n := range 3 {
 			g.CorruptRoute("hello", redirectTo("hello-00009"))
-			r.within(3*time.Second, "the alert is raised", func() bool { return c.hasAlert(controller.ReasonGatewayRouteDrift, "gateway", "g1") })
-			if !c.hasAlert(controller.ReasonGatewayRouteDrift, "count", fmt.Sprint(n+1)) {
+			r.within(3*time.Second, "the alert is raised", func() bool { return c.hasAlert(condition.GatewayRouteDrift.Reason, "gateway", "g1") })
+			if !c.hasAlert(condition.GatewayRouteDrift.Reason, "count", fmt.Sprint(n+1)) {
 				t.Errorf("want count %d, got alerts %q", n+1, c.Alerts())
 			}
 			r.within(20*time.Second, "the routes are repaired", func() bool { return r.inconsistency("hello") == "" && len(c.Alerts()) == 0 })

@@ -455,4 +455,4 @@ func (r *fixture) stopCommand(slot string) service.Stop {
 }
 
 // Alerts returns the controller's alerts, not the elector's.
-func (c *replica) Alerts() alert.List { return c.Controller.Alerts() }
+func (c *replica) Alerts() alert.List { return c.Controller.Alerts().Notes() }

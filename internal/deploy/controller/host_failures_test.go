@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -76,7 +77,7 @@ func TestBadHost_InstancesMoveAndTheHostIsFlagged(t *testing.T) {
 							t.Errorf("operation = %+v, want success at the first attempt", s)
 						}
 					}
-					if !c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") || c.hasAlert(controller.ReasonHostUnhealthy, "host", "b") {
+					if !c.hasAlert(condition.HostUnhealthy.Reason, "host", "a") || c.hasAlert(condition.HostUnhealthy.Reason, "host", "b") {
 						t.Errorf("alerts = %v, want one for host a", c.Alerts())
 					}
 				})
@@ -91,8 +92,8 @@ func TestBadHost_DeploySkipsAHostThatLacksTheProgram(t *testing.T) {
 		r.breakHosts(hosttest.Behaviour{RejectReason: "no such file"}, "a")
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.within(fleet.StableAfter+5*time.Second, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
-		if time.Sleep(service.FailureMemory); c.hasAlert(controller.ReasonHostUnhealthy) {
+		r.within(fleet.StableAfter+5*time.Second, "host a is flagged", func() bool { return c.hasAlert(condition.HostUnhealthy.Reason, "host", "a") })
+		if time.Sleep(service.FailureMemory); c.hasAlert(condition.HostUnhealthy.Reason) {
 			t.Errorf("alerts = %v long after the last failure", c.Alerts())
 		}
 	})
@@ -121,9 +122,9 @@ func TestBadHost_RecoversWithItsClock(t *testing.T) {
 		c := r.start(options{edit: func(c *controller.Config) { c.Hosts = skewedHosts{c.Hosts, &offset} }})
 		r.breakHosts(hostFaults["hangs"], "a")
 		r.deploy("hello", "one")
-		r.within(3*time.Minute, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
+		r.within(3*time.Minute, "host a is flagged", func() bool { return c.hasAlert(condition.HostUnhealthy.Reason, "host", "a") })
 		offset.Store(0)
-		r.within(time.Minute, "the alert ends", func() bool { return !c.hasAlert(controller.ReasonHostUnhealthy) })
+		r.within(time.Minute, "the alert ends", func() bool { return !c.hasAlert(condition.HostUnhealthy.Reason) })
 	})
 }
 
@@ -137,14 +138,14 @@ func TestBadProgram_FlagsNoHostAndStopsMoving(t *testing.T) {
 				r.breakHosts(fault, "a", "b")
 				r.hosts.Kill(r.hosts.Running()[0].ID)
 				time.Sleep(10 * time.Minute)
-				if n := r.revision("hello-00001").NextIndex; n != 2 || c.hasAlert(controller.ReasonHostUnhealthy) {
+				if n := r.revision("hello-00001").NextIndex; n != 2 || c.hasAlert(condition.HostUnhealthy.Reason) {
 					t.Errorf("%d slots were created, want 2; alerts: %v", n, c.Alerts())
 				}
 				r.breakHosts(fault)
 				for _, i := range r.hosts.Running() {
 					r.hosts.Kill(i.ID)
 				}
-				if time.Sleep(2 * time.Minute); len(r.live("hello-00001")) != 1 || c.hasAlert(controller.ReasonHostUnhealthy) {
+				if time.Sleep(2 * time.Minute); len(r.live("hello-00001")) != 1 || c.hasAlert(condition.HostUnhealthy.Reason) {
 					t.Errorf("after the cause has passed, alerts = %v\n%s", c.Alerts(), r.dump())
 				}
 			})
@@ -160,7 +161,7 @@ func TestBadProgram_OlderInstancesProveNoHostBad(t *testing.T) {
 				c := r.start(options{})
 				expectNoAlert := func(period time.Duration) {
 					for end := time.Now().Add(period); time.Now().Before(end); time.Sleep(time.Second) {
-						if c.hasAlert(controller.ReasonHostUnhealthy) {
+						if c.hasAlert(condition.HostUnhealthy.Reason) {
 							t.Fatalf("alerts = %v\n%s", c.Alerts(), r.dump())
 						}
 					}
@@ -196,7 +197,7 @@ func TestBadProgram_ReplacementThatRecoversProvesNoHostBad(t *testing.T) {
 			return hosttest.Behaviour{EarlyExits: 1}
 		})
 		r.hosts.Kill(r.hosts.Running()[0].ID)
-		if time.Sleep(3 * time.Minute); r.revision(rev1).AssignedTo("a") || c.hasAlert(controller.ReasonHostUnhealthy) {
+		if time.Sleep(3 * time.Minute); r.revision(rev1).AssignedTo("a") || c.hasAlert(condition.HostUnhealthy.Reason) {
 			t.Errorf("alerts = %v\n%s", c.Alerts(), r.dump())
 		}
 	})
@@ -211,7 +212,7 @@ func TestBadProgram_GoodStartElsewhereFlagsNoHost(t *testing.T) {
 		r.awaitServing(time.Minute, "hello", rev1)
 		time.Sleep(5 * time.Second)
 		r.write("hello", func(d *service.Desired) { d.Deleted = true })
-		if time.Sleep(time.Minute); c.hasAlert(controller.ReasonHostUnhealthy) {
+		if time.Sleep(time.Minute); c.hasAlert(condition.HostUnhealthy.Reason) {
 			t.Errorf("alerts = %v, although no instance became stable", c.Alerts())
 		}
 	})
@@ -357,12 +358,12 @@ func TestBadHost_UnreadyInstanceMoves(t *testing.T) {
 				}
 				time.Sleep(3 * time.Minute)
 				moved := !r.revision("hello-00001").AssignedTo("a") && len(r.live("hello-00001")) == tc.instances
-				if moved != tc.moves || c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") != tc.flagsHost {
+				if moved != tc.moves || c.hasAlert(condition.HostUnhealthy.Reason, "host", "a") != tc.flagsHost {
 					t.Errorf("moved = %t, want %t; alerts: %v\n%s", moved, tc.moves, c.Alerts(), r.dump())
 				}
 				c.stop()
 				c = r.start(options{})
-				if time.Sleep(time.Minute); !tc.flagsHost && c.hasAlert(controller.ReasonHostUnhealthy) {
+				if time.Sleep(time.Minute); !tc.flagsHost && c.hasAlert(condition.HostUnhealthy.Reason) {
 					t.Errorf("a new leader's alerts = %v", c.Alerts())
 				}
 			})
@@ -415,10 +416,10 @@ func TestBadHost_NewLeaderAvoidsIt(t *testing.T) {
 		r.awaitServing(2*time.Minute, "hello", "hello-00001")
 		c.stop()
 		c = r.start(options{})
-		r.within(time.Minute, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
+		r.within(time.Minute, "host a is flagged", func() bool { return c.hasAlert(condition.HostUnhealthy.Reason, "host", "a") })
 		r.write("hello", func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive })
 		r.awaitServing(20*time.Second, "hello", "hello-00002")
-		if time.Sleep(service.FailureMemory); c.hasAlert(controller.ReasonHostUnhealthy) {
+		if time.Sleep(service.FailureMemory); c.hasAlert(condition.HostUnhealthy.Reason) {
 			t.Errorf("alerts = %v long after the failure", c.Alerts())
 		}
 	})
@@ -434,7 +435,7 @@ func TestBadHost_NewLeaderRemembersUndrain(t *testing.T) {
 		}
 		r.breakHosts(hostFaults["hangs"], "a")
 		r.deploy("hello", "one")
-		r.within(3*time.Minute, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
+		r.within(3*time.Minute, "host a is flagged", func() bool { return c.hasAlert(condition.HostUnhealthy.Reason, "host", "a") })
 		admit()
 		if err := c.DrainHost(r.t.Context(), "a", false); err != nil {
 			r.t.Fatal(err)
@@ -442,7 +443,7 @@ func TestBadHost_NewLeaderRemembersUndrain(t *testing.T) {
 		admit() // a reconnection rewrites the host's record
 		c.stop()
 		c = r.start(options{})
-		if time.Sleep(time.Minute); c.hasAlert(controller.ReasonHostUnhealthy) {
+		if time.Sleep(time.Minute); c.hasAlert(condition.HostUnhealthy.Reason) {
 			r.t.Errorf("alerts = %v", c.Alerts())
 		}
 	})
@@ -565,11 +566,11 @@ func TestBadHost_FailingRequestsKeepNewInstancesAway(t *testing.T) {
 				}
 				fail("hello")
 				r.scaleTo("hello", 4)
-				if time.Sleep(time.Minute); r.liveOn("b", rev1) != 3 || c.hasAlert(controller.ReasonHostUnhealthy) {
+				if time.Sleep(time.Minute); r.liveOn("b", rev1) != 3 || c.hasAlert(condition.HostUnhealthy.Reason) {
 					t.Errorf("want both new instances on host b, and no alert: %v\n%s", c.Alerts(), r.dump())
 				}
 				fail("other")
-				r.within(time.Minute, "host a is flagged", func() bool { return c.hasAlert(controller.ReasonHostUnhealthy, "host", "a") })
+				r.within(time.Minute, "host a is flagged", func() bool { return c.hasAlert(condition.HostUnhealthy.Reason, "host", "a") })
 			})
 		})
 	}

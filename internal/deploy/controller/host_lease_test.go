@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // processesOf returns the sorted IDs of the service's running instances.
@@ -33,7 +33,7 @@ func TestHostLease_PartitionedHostKeepsInstances(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		before := r.processesOf("hello")
 		cutOff := func() bool {
-			return c.hasAlert(controller.ReasonHostPartitioned, "host", "b", "gateway", "g1")
+			return c.hasAlert(condition.HostPartitioned.Reason, "host", "b", "gateway", "g1")
 		}
 
 		r.hosts.Disconnect("b")
@@ -160,7 +160,7 @@ func TestHostAlert_KilledHostIsNotPartitioned(t *testing.T) {
 			if time.Sleep(500 * time.Millisecond); i == 2 { // the gateway's next heartbeat
 				r.gateways.Gateway("g1").SetConnectedHosts("a")
 			}
-			if c.hasAlert(controller.ReasonHostPartitioned) {
+			if c.hasAlert(condition.HostPartitioned.Reason) {
 				t.Fatalf("alerts = %q", c.Alerts())
 			}
 		}

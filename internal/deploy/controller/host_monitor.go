@@ -10,7 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -116,13 +116,13 @@ func (m *hostMonitor) allTiedToHost(h fleet.HostState) bool {
 // so that they cannot delay rollouts.
 func (m *hostMonitor) watchUnauthorized(ctx context.Context) {
 	for retry.Sleep(ctx, reportTimeout) {
-		var alerts []alert.Alert
+		var alerts condition.Alerts
 		rejected := map[string][]fleet.Instance{}
 		for _, h := range m.cluster.tracker.current().hosts {
 			if !h.Connected || len(h.Rejected) == 0 {
 				continue
 			}
-			alerts = append(alerts, alert.New(ReasonInvalidAssignment,
+			alerts = append(alerts, condition.InvalidAssignment.Raise(
 				"Host {host} reports instances without a valid assignment from the control plane, "+
 					"so they are ignored. See the control plane's log for the reason.",
 				h.Name))

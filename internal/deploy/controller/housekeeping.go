@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -29,7 +30,7 @@ func (h *housekeeper) markGenerationApplied(ctx context.Context) error {
 // that the message survives a change of leader.
 func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work) error {
 	c := h.op.snapshot().Catalog
-	a := alert.New(ReasonNeedsOperator, "manual action required: {cause}", work.NeedsOperator)
+	a := alert.New(condition.NeedsOperator.Reason, "manual action required: {cause}", work.NeedsOperator)
 	if work.NeedsOperator == "" {
 		a = alert.New("NeedsOperatorResolved", "resolved: {cause}", c.Value.NeedsOperator)
 	}

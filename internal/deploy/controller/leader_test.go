@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -196,7 +197,7 @@ func TestLeader_AdvancesPastHigherPeerEpoch(t *testing.T) {
 		if err != nil || e.Number != 8 {
 			t.Fatalf("AdmitHost(higher epoch) = %v, %v; want epoch 8", e, err)
 		}
-		if len(a.Alerts()) != 1 || !a.hasAlert(controller.ReasonStoreRestored) {
+		if len(a.Alerts()) != 1 || !a.hasAlert(condition.StoreRestored.Reason) {
 			t.Errorf("alerts = %q, want only the restore alert", a.Alerts())
 		}
 		rival := view.Epoch{Incarnation: r.store.Incarnation(), Number: 8, Nonce: "rival"}

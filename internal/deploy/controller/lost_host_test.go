@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -125,7 +125,7 @@ func TestRestore_AlertResolvesWhenGatewaysSync(t *testing.T) {
 		if _, err := c.AdmitHost(r.t.Context(), fleet.Host{Name: "c", Zone: "z3"}, peerEpoch); err != nil {
 			t.Fatal(err)
 		}
-		older := func() bool { return c.hasAlert(controller.ReasonStoreRestored) }
+		older := func() bool { return c.hasAlert(condition.StoreRestored.Reason) }
 		time.Sleep(time.Minute)
 		if !older() {
 			t.Error("the alert resolved while a gateway was unreachable")
@@ -206,7 +206,7 @@ func TestLostHost_NewLeaderKeepsAnInstanceWhoseReplacementCannotStart(t *testing
 		time.Sleep(2 * time.Minute)
 		all, _ := c.AllServiceAlerts("")
 		stopping, alerts := c.State().StoppingSlots("hello"), all["hello"]
-		if len(stopping) > 0 || len(alerts) != 1 || alerts[0].Reason != service.ReasonInstancesUnsupervised {
+		if len(stopping) > 0 || len(alerts) != 1 || alerts[0].Reason != condition.InstancesUnsupervised.Reason {
 			t.Errorf("stopping slots = %v, alerts = %v\n%s", stopping, alerts, r.dump())
 		}
 	})

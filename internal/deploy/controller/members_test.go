@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
@@ -72,7 +73,7 @@ func TestGateway_ExpiresOnlyWhileOthersAreReachable(t *testing.T) {
 		if !known("g3") {
 			t.Fatal("g3 expired in less than an hour")
 		}
-		if a := c.Alerts(); len(a) != 1 || !c.hasAlert(controller.ReasonGatewayUnreachable, "gateway", "g3") {
+		if a := c.Alerts(); len(a) != 1 || !c.hasAlert(condition.GatewayUnreachable.Reason, "gateway", "g3") {
 			t.Errorf("alerts = %q, want only g3 unreachable", a)
 		}
 		c.stop()
@@ -178,7 +179,7 @@ func TestCollect_WaitsForGatewayToPersist(t *testing.T) {
 		if len(r.live("hello-00001")) != 1 {
 			t.Error("collected a revision that a gateway would route to after a restart")
 		}
-		if a := c.Alerts(); len(a) != 1 || !c.hasAlert(controller.ReasonGatewayPersistFailed, "gateway", "g1") || !contains(a[0].Message, "no space left") {
+		if a := c.Alerts(); len(a) != 1 || !c.hasAlert(condition.GatewayPersistFailed.Reason, "gateway", "g1") || !contains(a[0].Message, "no space left") {
 			t.Errorf("alerts = %q, want only the write failure on g1", a)
 		}
 		r.gateways.Gateway("g1").Restart()

@@ -10,7 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -97,11 +97,11 @@ func (m *Moves) Move(service string, version uint64) (_ rollout.MoveDecision, ok
 }
 
 // MoveAlerts returns the alerts of the moves, by service.
-func (m *Moves) MoveAlerts() map[string][]alert.Alert {
+func (m *Moves) MoveAlerts() map[string]condition.Alerts {
 	m.mu.Lock()
 	live := maps.Clone(m.live)
 	m.mu.Unlock()
-	out := map[string][]alert.Alert{}
+	out := map[string]condition.Alerts{}
 	for name, r := range live {
 		out[name] = r.Value.Alerts(name)
 	}

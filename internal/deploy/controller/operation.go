@@ -31,14 +31,14 @@ var errWaitTimeout = errors.New("timed out")
 // forever is a duration that never elapses.
 const forever = 100 * 365 * 24 * time.Hour
 
-// condition reports whether a wait is over. It is evaluated after every relevant change, as often as
+// waitCondition reports whether a wait is over. It is evaluated after every relevant change, as often as
 // [waitPacer] allows. A positive recheck also requests an evaluation after that delay.
-type condition func() (done bool, recheck time.Duration, err error)
+type waitCondition func() (done bool, recheck time.Duration, err error)
 
 // await blocks until cond is met or fails. It also fails if ctx is done, the timeout elapses
 // (errWaitTimeout) or the saga run r is interrupted. Undo steps pass a nil r, so that a newer request
 // cannot interrupt them.
-func (o *operation) await(ctx context.Context, r *saga.Run, timeout time.Duration, cond condition) error {
+func (o *operation) await(ctx context.Context, r *saga.Run, timeout time.Duration, cond waitCondition) error {
 	deadline := time.Now().Add(timeout)
 	defer o.cluster.waits.begin(o.service)()
 	for {
@@ -114,7 +114,7 @@ func (o *operation) isExclusive(revision string) bool {
 }
 
 // awaitAtMost is like await, but a timeout is not an error.
-func (o *operation) awaitAtMost(ctx context.Context, r *saga.Run, timeout time.Duration, cond condition) error {
+func (o *operation) awaitAtMost(ctx context.Context, r *saga.Run, timeout time.Duration, cond waitCondition) error {
 	return ignoreError(o.await(ctx, r, timeout, cond), errWaitTimeout)
 }
 

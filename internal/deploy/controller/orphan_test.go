@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
@@ -30,7 +30,7 @@ func TestOrphan_KeepsServingAndRaisesAlert(t *testing.T) {
 		stop := r.forbidOutage("hello", "g1")
 		b := r.start(options{})
 		r.within(10*time.Second, "the alert is raised", func() bool {
-			return b.hasAlert(controller.ReasonOrphanedService, "service", "hello", "gateways", "g1")
+			return b.hasAlert(condition.OrphanedService.Reason, "service", "hello", "gateways", "g1")
 		})
 		time.Sleep(10 * time.Minute) // long enough for unassigned instances to be stopped
 		if len(r.live("hello-00001")) != 1 {
@@ -58,7 +58,7 @@ func TestOrphan_CanBeDeleted(t *testing.T) {
 		a.stop()
 		r.resetStore()
 		b := r.start(options{})
-		r.within(10*time.Second, "the alert is raised", func() bool { return b.hasAlert(controller.ReasonOrphanedService, "service", "hello") })
+		r.within(10*time.Second, "the alert is raised", func() bool { return b.hasAlert(condition.OrphanedService.Reason, "service", "hello") })
 		r.put(store.Key{Kind: service.KindReservation.Name, Name: "hello"}, 0, service.Reservation{Holder: "hello"})
 		reserved := func() bool {
 			_, found := get[service.Reservation](r, service.KindReservation.Name, "hello")

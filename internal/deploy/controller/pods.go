@@ -73,7 +73,7 @@ func (o *operation) awaitRuntime(ctx context.Context, r *saga.Run, rev service.R
 // delay returns why their runtime is paused, and what their pods wait for. The timeout starts again after a pause,
 // and after an expected delay.
 func (o *operation) awaitPods(
-	ctx context.Context, r *saga.Run, revision string, timeout time.Duration, cond condition, delay func() (string, service.PodWait),
+	ctx context.Context, r *saga.Run, revision string, timeout time.Duration, cond waitCondition, delay func() (string, service.PodWait),
 ) error {
 	began := time.Now() // or the end of the last pause
 	deadline := began.Add(timeout)

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -203,7 +203,7 @@ func TestRuntime_PausesAndResumes(t *testing.T) {
 						r.queueing("hello", "g1") || len(r.live(r.catalog("hello").Latest)) != 2 {
 						t.Fatalf("the operation is not paused, or is being rewritten\n%s", r.dump())
 					}
-					if got := c.hasAlert(controller.ReasonRuntimePaused, "host", "k"); got != (name == "paused") {
+					if got := c.hasAlert(condition.RuntimePaused.Reason, "host", "k"); got != (name == "paused") {
 						t.Errorf("has the alert = %v", got)
 					}
 					end()
@@ -323,7 +323,7 @@ func TestRuntime_DisruptionsAreNoBadRelease(t *testing.T) {
 		r.podsOf("two", hosttest.Behaviour{ReadyAfter: 3 * time.Minute, WaitReason: fleet.WaitUnschedulable})
 		disrupt()
 		time.Sleep(2 * time.Minute)
-		if got := r.serviceAlerts(c); !slices.Contains(got, service.ReasonPodsPending) {
+		if got := r.serviceAlerts(c); !slices.Contains(got, condition.PodsPending.Reason) {
 			t.Errorf("alerts = %v, want PodsPending", got)
 		}
 		time.Sleep(2 * time.Minute)
@@ -392,7 +392,7 @@ func TestRuntime_EmptyStoreDeletesNoPod(t *testing.T) {
 		r.resetStore()
 		c = r.start(options{})
 		time.Sleep(5 * time.Minute)
-		if len(r.live("hello-00001")) != 2 || !c.hasAlert(controller.ReasonOrphanedService, "service", "hello") {
+		if len(r.live("hello-00001")) != 2 || !c.hasAlert(condition.OrphanedService.Reason, "service", "hello") {
 			t.Fatalf("want two pods and an alert, got %v\n%s", c.Alerts(), r.dump())
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
@@ -93,7 +94,7 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	}
 	if slices.Sort(pending); len(pending) > 0 {
 		d["services"], d["service"] = fmt.Sprint(len(pending)), pending[0]
-		r.alerts.replace(alert.Alert{Reason: ReasonRestorePending, Details: d}.Append(
+		r.alerts.replace(condition.RestorePending.RaiseWith(alert.Alert{Details: d}).Append(
 			"Waiting for the restored revisions of " + plural(len(pending), "service") + ". Clients use cached " +
 				"routes and endpoints meanwhile. Run `fairlead explain {service}`." + blocked))
 	}
@@ -101,17 +102,17 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 
 // addOrphanAlerts adds an alert for each workload that was created after the restored backup and still
 // runs, unless alerts already has one because a gateway routes to it.
-func (r *recovery) addOrphanAlerts(alerts alert.List) alert.List {
+func (r *recovery) addOrphanAlerts(alerts condition.Alerts) condition.Alerts {
 	w := r.cluster.clusterState()
 	for _, name := range r.cluster.tracker.index.serviceNames() {
 		s := r.cache.snapshot(name)
-		if s.Desired.Exists() || slices.ContainsFunc(alerts, func(a alert.Alert) bool {
-			return a.Reason == ReasonOrphanedService && a.Details["service"] == name
+		if s.Desired.Exists() || slices.ContainsFunc(alerts, func(a condition.Alert) bool {
+			return a.Reason == condition.OrphanedService.Reason && a.Details["service"] == name
 		}) {
 			continue
 		}
 		if slices.ContainsFunc(w.InstancesOf(name), func(i fleet.Instance) bool { return s.Restoration().Orphaned(i, w) && !i.Displaced() }) {
-			alerts.Add(ReasonOrphanedService, "The service or pool {service} is not in the store, which was restored or replaced. "+
+			alerts.Raise(condition.OrphanedService, "The service or pool {service} is not in the store, which was restored or replaced. "+
 				"It keeps running, but is not managed and leases no tasks. Deploy it again, or run `fairlead delete {service}`.", name)
 		}
 	}
@@ -280,7 +281,7 @@ func (r *recovery) detectRestoreByEpoch(ctx context.Context, peer string, peerEp
 	if err := r.leadership.YieldToLaterEpoch(); err != nil {
 		return err
 	}
-	r.restoreAlert.replace(alert.New(ReasonStoreRestored,
+	r.restoreAlert.replace(condition.StoreRestored.Raise(
 		"The store appears to be restored from a backup: {peer} has followed a leader (epoch {peer_epoch}) "+
 			"that this store (epoch {epoch}) has no record of. Recent changes may be lost. Run `fairlead get`.",
 		peer, fmt.Sprint(peerEpoch.Number), fmt.Sprint(r.leadership.Epoch().Number)))
@@ -303,7 +304,7 @@ func (r *recovery) detectRestoreByTable(g routing.GatewayState) {
 	if g.Serving.Incarnation != r.leadership.Epoch().Incarnation || g.Serving.Counter <= at {
 		return
 	}
-	r.restoreAlert.replace(alert.New(ReasonStoreRestored,
+	r.restoreAlert.replace(condition.StoreRestored.Raise(
 		"The store appears to be restored from a backup: {peer} has routes from commit {peer_commit}, but the "+
 			"store is at commit {commit}. Later changes are lost. Run `fairlead get`.",
 		"gateway "+g.Name, fmt.Sprint(g.Serving.Counter), fmt.Sprint(at)))
@@ -335,7 +336,7 @@ func (r *recovery) resolveRestoreAlert(ctx context.Context) {
 	for _, s := range r.cache.serviceSnapshots() {
 		if s.Desired.Exists() {
 			staged = append(staged, r.writer.serviceEventWrite(s.Service, "store",
-				alert.New(ReasonStoreRestored, "All gateways are in sync again. {cause}", active[0].Message)))
+				alert.New(condition.StoreRestored.Reason, "All gateways are in sync again. {cause}", active[0].Message)))
 		}
 	}
 	for part := range slices.Chunk(staged, maxBatchSize) {

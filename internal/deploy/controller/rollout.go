@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // Analyzer compares the requests that revisions serve. Its methods must not block.
@@ -108,20 +109,20 @@ func (o *rolloutObserver) status(s *service.Snapshot, cs *service.ClusterState) 
 
 // alerts returns the alerts of the service's rollout, and of the outages that discovery cannot see: a wake-up that
 // fails, a dead revision beside a working one, and a handover that outlasts the requests that wait for it.
-func (o *rolloutObserver) alerts(s *service.Snapshot, cs *service.ClusterState) []alert.Alert {
+func (o *rolloutObserver) alerts(s *service.Snapshot, cs *service.ClusterState) condition.Alerts {
 	if s.Desired.Value.Deleted {
 		return nil
 	}
-	out := alert.List(o.status(s, cs).Alerts(s))
+	out := condition.Alerts(o.status(s, cs).Alerts(s))
 	if failed, ok := s.Operations().FailedTrafficCommand(); ok {
-		out.Add("TrafficChangeFailed", "A rollback or traffic change failed, so {traffic}: "+
+		out.Raise(condition.TrafficChangeFailed, "A rollback or traffic change failed, so {traffic}: "+
 			"{error}. Run `fairlead retry {service}` or `fairlead abort {service}`.",
 			s.Catalog.Value.Summary(s.Desired.Value.Template.Kind), failed.Error, s.Service)
 	}
 	traffic := s.Catalog.Value.Traffic
 	for _, p := range traffic {
 		if p.Percent > 0 && (p.Percent < 100 || s.Scaling().MaySleep()) && rollout.Overdue(s.WithWorkingSlots(cs), p.Revision, cs, o) {
-			out.Add("NoHealthyInstances", "No instance of {revision} has become ready since it was started. Run `fairlead instances {service}`.",
+			out.Raise(condition.NoHealthyInstances, "No instance of {revision} has become ready since it was started. Run `fairlead instances {service}`.",
 				p.Revision, s.Service)
 			break
 		}
@@ -130,7 +131,7 @@ func (o *rolloutObserver) alerts(s *service.Snapshot, cs *service.ClusterState) 
 		t := s.Revision(service.Primary(traffic)).Value.Template
 		queued, _ := o.Progress(s.Service, "queueing", routes.Value.QueuedAt.Format(time.RFC3339Nano), 0)
 		if queued > min(t.EffectiveRequestTimeout(), t.EffectiveReadyTimeout()) {
-			out.Add("NoHealthyInstances", "Requests time out while they wait for a handover to finish. Run `fairlead explain {service}`.", s.Service)
+			out.Raise(condition.NoHealthyInstances, "Requests time out while they wait for a handover to finish. Run `fairlead explain {service}`.", s.Service)
 		}
 	}
 	return out

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -887,7 +888,7 @@ func TestCanary_StuckInstanceFlagsNoHostThatRunsTheBaseline(t *testing.T) {
 		r.awaitShare(30*time.Second, rev2, 50)
 		time.Sleep(time.Minute)
 		r.hosts.FailReadiness(r.live(rev2)[0])
-		if time.Sleep(5 * time.Minute); r.leader.hasAlert(controller.ReasonHostUnhealthy) {
+		if time.Sleep(5 * time.Minute); r.leader.hasAlert(condition.HostUnhealthy.Reason) {
 			t.Errorf("alerts = %v", r.leader.Alerts())
 		}
 	})

@@ -8,7 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
@@ -58,12 +58,12 @@ func (f *routeFeed) repairDrift(ctx context.Context) {
 
 // recordDrift notes in every routed service's history that the gateway had incorrect routes.
 func (f *routeFeed) recordDrift(ctx context.Context, gateway string) {
-	a := alert.New(ReasonGatewayRouteDrift, "the routes on gateway {gateway} differed from the published table; resent the full table", gateway)
+	a := condition.GatewayRouteDrift.Raise("the routes on gateway {gateway} differed from the published table; resent the full table", gateway)
 	for _, s := range f.cache.serviceSnapshots() {
 		if !s.Routes.Exists() || !s.Desired.Exists() {
 			continue
 		}
-		err := f.writer.commit(ctx, f.writer.serviceEventWrite(s.Service, "repair", a), requireUnchanged(service.KindDesired, s.Service, s.Desired))
+		err := f.writer.commit(ctx, f.writer.serviceEventWrite(s.Service, "repair", a.Note()), requireUnchanged(service.KindDesired, s.Service, s.Desired))
 		f.warn(ctx, ignoreError(err, saga.ErrStale), "cannot record route drift event", "service", s.Service)
 	}
 }

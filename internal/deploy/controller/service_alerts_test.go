@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -49,7 +49,7 @@ func TestAllServiceAlerts_NewLeaderWaitsForHosts(t *testing.T) {
 		r.within(time.Minute, "the service is loaded", func() bool { all, _ := c.AllServiceAlerts(""); return len(all) > 0 })
 		unsupervised := func() bool {
 			all, _ := c.AllServiceAlerts("")
-			return slices.ContainsFunc(all["hello"], func(a alert.Alert) bool { return a.Reason == service.ReasonInstancesUnsupervised })
+			return slices.ContainsFunc(all["hello"], func(a condition.Alert) bool { return a.Reason == condition.InstancesUnsupervised.Reason })
 		}
 		if time.Sleep(3 * time.Second); unsupervised() {
 			t.Error("the alert was raised before the host had time to find the new leader")
@@ -65,11 +65,11 @@ func TestConcernsAnother_KeepsOnlyTheWorkloadsOwnVolumes(t *testing.T) {
 		r.write("db", func(d *service.Desired) { d.Template = volumeTemplate("data") })
 		r.awaitServing(time.Minute, "db", "db-00001")
 		for volume, want := range map[string]bool{"": false, "data": false, "other": true} {
-			if got := c.ConcernsAnother("db", alert.New("VolumeDataLost", "{volume}", volume)); got != want {
+			if got := c.ConcernsAnother("db", condition.VolumeDataLost.Raise("{volume}", volume)); got != want {
 				t.Errorf("ConcernsAnother for volume %q = %t, want %t", volume, got, want)
 			}
 		}
-		if orphaned := alert.New("OrphanedService", "{service}", "web"); !c.ConcernsAnother("db", orphaned) || c.ConcernsAnother("web", orphaned) {
+		if orphaned := condition.OrphanedService.Raise("{service}", "web"); !c.ConcernsAnother("db", orphaned) || c.ConcernsAnother("web", orphaned) {
 			t.Error("an orphaned service's alert must concern only that service")
 		}
 	})

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
@@ -103,9 +103,9 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 }
 
 func TestAlertSet_KeepsOneAlertForEachRoute(t *testing.T) {
-	var alerts alert.List
-	alerts.Add(ReasonOrphanedService, "{route}", "httproute/a")
-	alerts.Add(ReasonOrphanedService, "{route}", "httproute/b")
+	var alerts condition.Alerts
+	alerts.Raise(condition.OrphanedService, "{route}", "httproute/a")
+	alerts.Raise(condition.OrphanedService, "{route}", "httproute/b")
 	s := &alertSet{log: slog.New(slog.DiscardHandler)}
 	if s.replace(alerts...); len(s.list()) != 2 {
 		t.Errorf("active alerts = %v, want both", s.list())

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -47,7 +48,7 @@ func (sc *storeCache) volumeProblems(state func() *service.ClusterState) map[str
 
 // volumeAlerts returns an alert for each managed volume whose data is gone or in doubt. An unreachable host has its own,
 // and so has a volume that is returning from a backup.
-func (sc *storeCache) volumeAlerts(cs *service.ClusterState, isReturning func(volume string) bool) (out alert.List) {
+func (sc *storeCache) volumeAlerts(cs *service.ClusterState, isReturning func(volume string) bool) (out condition.Alerts) {
 	for name, problem := range sc.volumeProblems(func() *service.ClusterState { return cs }) {
 		if isReturning != nil && isReturning(name) {
 			continue
@@ -57,10 +58,10 @@ func (sc *storeCache) volumeAlerts(cs *service.ClusterState, isReturning func(vo
 			problem = service.VolumeDataMissing
 		}
 		if problem == service.VolumeCopyConflict {
-			out.Add(ReasonVolumeDataLost, "The data of volume {volume} on host {host} may be outdated ({cause}): {advice}.",
+			out.Raise(condition.VolumeDataLost, "The data of volume {volume} on host {host} may be outdated ({cause}): {advice}.",
 				name, v.Host, problem, cs.LostDataHint(name))
 		} else if problem != service.VolumeHostUnreachable {
-			out.Add(ReasonVolumeDataLost, "The data of volume {volume} was on host {host}, and is gone ({cause}): {advice}.",
+			out.Raise(condition.VolumeDataLost, "The data of volume {volume} was on host {host}, and is gone ({cause}): {advice}.",
 				name, v.Host, problem, cs.LostDataHint(name))
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -64,7 +65,7 @@ func (e *explainer) actions() (out alert.List) {
 func (e *explainer) orphanedRouteAlerts() (out alert.List) {
 	for _, g := range e.cluster.Gateways {
 		if g.HasOrphanedRoute(e.stored.Service) && !e.stored.Routes.Value.Withheld {
-			out.Add("OrphanedService", "The store has no route for {service}, but gateway {gateway} serves it. "+
+			out.Add(condition.OrphanedService.Reason, "The store has no route for {service}, but gateway {gateway} serves it. "+
 				"Deploy it again, or run `fairlead delete {service}`.", e.stored.Service, g.Name)
 		}
 	}
@@ -85,7 +86,7 @@ func (e *explainer) restartAdvice(r service.Revision) (out alert.List) {
 		}
 	}
 	if n := count[service.InstanceCrashing]; n > 0 {
-		out.Add("CrashLoop", "{count} of {total} instances of {revision} keep exiting. Run `fairlead logs {service} --previous`.",
+		out.Add(condition.CrashLoop.Reason, "{count} of {total} instances of {revision} keep exiting. Run `fairlead logs {service} --previous`.",
 			n, len(r.Slots), r.Name, r.Service)
 	}
 	if n := count[service.InstanceUnhealthy]; n > 0 && r.Template.Probes.Liveness.Type == "" {
@@ -109,17 +110,17 @@ func exampleProbe(protocol view.Protocol) string {
 }
 
 // SaturationAlerts reports the limits that a deployed service has reached at reachable gateways.
-func SaturationAlerts(name string, gateways []service.KnownGateway) alert.List {
+func SaturationAlerts(name string, gateways []service.KnownGateway) condition.Alerts {
 	return saturationAlerts(name, gateways, "Run `fairlead scale {service} N`", "deploy")
 }
 
 // ExternalSaturationAlerts is like [SaturationAlerts] for a service that Fairlead does not deploy.
-func ExternalSaturationAlerts(name string, gateways []service.KnownGateway) alert.List {
+func ExternalSaturationAlerts(name string, gateways []service.KnownGateway) condition.Alerts {
 	return saturationAlerts(name, gateways, "Register more instances of {service}", "expose it")
 }
 
 // saturationAlerts completes its advice with how to add instances and how to change the concurrency.
-func saturationAlerts(name string, gateways []service.KnownGateway, scale, configure string) (out alert.List) {
+func saturationAlerts(name string, gateways []service.KnownGateway, scale, configure string) (out condition.Alerts) {
 	var requests, upgrades []string
 	queued := 0
 	for _, g := range gateways {
@@ -134,11 +135,11 @@ func saturationAlerts(name string, gateways []service.KnownGateway, scale, confi
 		}
 	}
 	if len(requests) > 0 {
-		out.Add("ConcurrencySaturated", "Instances are at their concurrency limit. Queued requests: {requests} (at {gateways}). "+
+		out.Raise(condition.ConcurrencySaturated, "Instances are at their concurrency limit. Queued requests: {requests} (at {gateways}). "+
 			scale+", or "+configure+" with a higher --concurrency.", queued, requests, name)
 	}
 	if len(upgrades) > 0 {
-		out.Add("UpgradesSaturated", "Instances are at their limit of WebSockets or TCP connections, so new ones are rejected (at {gateways}). "+
+		out.Raise(condition.UpgradesSaturated, "Instances are at their limit of WebSockets or TCP connections, so new ones are rejected (at {gateways}). "+
 			scale+", or restart the gateways with a higher --max-upgrades.", upgrades, name)
 	}
 	return out

@@ -7,13 +7,14 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func (e *explainer) warnIfNotLeader() (out alert.List) {
 	if !e.IsLeader {
-		out.Add("NotLeader", "This replica is not the leader and shows only stored state.")
+		out.Add(condition.NotLeader.Reason, "This replica is not the leader and shows only stored state.")
 	}
 	return out
 }
@@ -59,7 +60,7 @@ func (e *explainer) describeGateway(g service.KnownGateway) (out alert.List) {
 				"because they differed from the published ones (occurrences: {count}).", g.Name, g.State.Drifts)
 		}
 		if g.State.PersistError != "" {
-			out.Add("GatewayPersistFailed", "Gateway {gateway} cannot save its routes: {error}.", g.Name, g.State.PersistError)
+			out.Add(condition.GatewayPersistFailed.Reason, "Gateway {gateway} cannot save its routes: {error}.", g.Name, g.State.PersistError)
 		}
 	}
 	if saved != active {
@@ -73,7 +74,7 @@ func (e *explainer) describeGateway(g service.KnownGateway) (out alert.List) {
 }
 
 func unreachableGatewayAlert(g service.KnownGateway) alert.Alert {
-	a := alert.New("GatewayUnreachable", "Gateway {gateway} is unreachable. Rollouts need at least one connected gateway.", g.Name)
+	a := alert.New(condition.GatewayUnreachable.Reason, "Gateway {gateway} is unreachable. Rollouts need at least one connected gateway.", g.Name)
 	if g.State == nil { // this leader has never seen it
 		return a
 	}

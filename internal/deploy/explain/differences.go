@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
@@ -62,7 +63,7 @@ func (e *explainer) unreachableHostAlerts() (out alert.List) {
 		}
 	}
 	for _, host := range slices.Sorted(maps.Keys(count)) {
-		a := alert.New("HostUnreachable", "Host {host} is unreachable, so the state of {instances} instance(s) on it is unknown.", host, count[host])
+		a := alert.New(condition.HostUnreachable.Reason, "Host {host} is unreachable, so the state of {instances} instance(s) on it is unknown.", host, count[host])
 		out = append(out, withLastSeen(a, e.cluster.Hosts[host].SinceLastSeen))
 	}
 	return out
@@ -80,7 +81,7 @@ func (e *explainer) routeDifferences() (out alert.List) {
 	}
 	switch r := e.current; {
 	case e.stored.Routes.Value.Withheld:
-		out.Add("RestorePending", "The restored routes ({routes}) are not ready. Clients keep using the running instances. "+
+		out.Add(condition.RestorePending.Reason, "The restored routes ({routes}) are not ready. Clients keep using the running instances. "+
 			"If this lasts, check `fairlead logs {service}` or deploy again.", service.RouteText(published), e.stored.Service)
 	case routing.SameRouting(published, want) || len(published.Splits)+len(want.Splits) == 0:
 	case e.busy && r.State == saga.Compensating:
@@ -105,7 +106,7 @@ func (e *explainer) gatewayDifferences(g service.KnownGateway) (out alert.List) 
 		out.Add("OrphanedRoute", "Gateway {gateway} keeps its route until the service is deployed or deleted.", g.Name)
 	case !e.stored.Routes.Exists():
 	case g.State != nil && g.State.Drifted:
-		out.Add("GatewayRouteDrift", "Gateway {gateway} has routes that differ from the published ones. "+
+		out.Add(condition.GatewayRouteDrift.Reason, "Gateway {gateway} has routes that differ from the published ones. "+
 			"No instances are stopped until it has reloaded its routes.", g.Name)
 	case !e.hasCurrentRoutes(g):
 		out.Add("GatewayOutdated", "Gateway {gateway} has not applied the published routes ({routes}). "+
@@ -147,7 +148,7 @@ func (e *explainer) explainInstanceProblems(r service.Revision) (out alert.List)
 	case len(lost) > 0:
 		short("SlotLost", "Instance {slot} is missing from host {host} and will be started again.", lost[0].ID, lost[0].Host)
 	case revoked >= 0:
-		short("HostRevoked", service.RevokedHostAdvice("{host}"), r.Slots[revoked].Host)
+		short(condition.HostRevoked.Reason, service.RevokedHostAdvice("{host}"), r.Slots[revoked].Host)
 	case slices.ContainsFunc(r.Slots, hostLost):
 		short("AwaitingHost", "Waiting for their host to reconnect, or for replacements on another host.")
 	default:

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // Input is the stored and live state of a service, from which Explain builds its report.
@@ -79,7 +80,8 @@ type explainer struct {
 
 // symptoms are the alerts that an operation in progress explains better, and that do not hold it up.
 var symptoms = []alert.Reason{
-	"MTLSHandshakeFailed", "PlacementBlocked", "ConcurrencySaturated", "UpgradesSaturated", "InstancesUnsupervised", "TCPPortUnavailable",
+	condition.MTLSHandshakeFailed.Reason, condition.PlacementBlocked.Reason, condition.ConcurrencySaturated.Reason,
+	condition.UpgradesSaturated.Reason, condition.InstancesUnsupervised.Reason, condition.TCPPortUnavailable.Reason,
 }
 
 func newExplainer(input Input) *explainer {
@@ -103,11 +105,11 @@ func newExplainer(input Input) *explainer {
 	e.strandedCredits = service.FindStrandedCredits(w.InstancesOf(e.stored.Service), revisions, e.cluster)
 	e.nextWork, e.reach = service.Plan(e.stored, e.cluster), e.stored.Routing().Reachability(e.cluster)
 	e.blockers = slices.DeleteFunc(slices.Clone(e.Problems), func(a alert.Alert) bool { return slices.Contains(symptoms, a.Reason) })
-	if i := slices.IndexFunc(e.blockers, func(a alert.Alert) bool { return a.Reason == "NeedsOperator" }); i > 0 {
+	if i := slices.IndexFunc(e.blockers, func(a alert.Alert) bool { return a.Reason == condition.NeedsOperator.Reason }); i > 0 {
 		e.blockers = e.blockers[i:] // it is the likely cause of the more severe ones
 	}
 	if cause := e.nextWork.NeedsOperator; cause != "" && len(e.blockers) == 0 {
-		e.needsOperator.Add("NeedsOperator", "{cause}", cause)
+		e.needsOperator.Add(condition.NeedsOperator.Reason, "{cause}", cause)
 		e.blockers = e.needsOperator
 	}
 	return e

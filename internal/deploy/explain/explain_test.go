@@ -187,7 +187,7 @@ func TestSaturationAlerts(t *testing.T) {
 	for want, s := range map[alert.Reason]routing.Saturation{"ConcurrencySaturated": {Requests: true}, "UpgradesSaturated": {Upgrades: true}} {
 		f := inSyncFacts()
 		f.Cluster.Gateways[0].State.Saturated = map[string]routing.Saturation{"shop": s, "other": {Requests: true, Upgrades: true}}
-		f.Problems = SaturationAlerts("shop", f.Cluster.Gateways)
+		f.Problems = SaturationAlerts("shop", f.Cluster.Gateways).Notes()
 		if len(f.Problems) != 1 || Explain(f).Summary.Reason != want {
 			t.Errorf("alerts = %v, want %s as the summary", f.Problems, want)
 		}

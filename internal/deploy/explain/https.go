@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
@@ -21,7 +22,7 @@ type HTTPS struct {
 	// empty if there is no such name.
 	URL    string
 	States alert.List // host names that need no action; one that awaits its certificate has its future "url" as a detail
-	Alerts alert.List
+	Alerts condition.Alerts
 
 	host string // of URL
 }
@@ -83,41 +84,47 @@ func DescribeCertificates(selected func(routing.HostCertificate) bool, gateways 
 }
 
 func (h *HTTPS) add(c routing.HostCertificate, gateways []string, now time.Time) {
-	add := func(list *alert.List, reason alert.Reason, template string, values ...any) {
+	describe := func(reason alert.Reason, template string, values ...any) alert.Alert {
 		a := alert.New(reason, "{host} on {gateways}: ", c.Host, gateways).Append(template, values...)
-		*list = append(*list, a.AppendIf(c.Error != "", " Last error: {error}", c.Error))
+		return a.AppendIf(c.Error != "", " Last error: {error}", c.Error)
+	}
+	state := func(reason alert.Reason, template string, values ...any) {
+		h.States = append(h.States, describe(reason, template, values...))
+	}
+	raise := func(problem condition.Condition, template string, values ...any) {
+		h.Alerts = append(h.Alerts, problem.RaiseWith(describe(problem.Reason, template, values...)))
 	}
 	switch missing, wildcard := c.NotAfter.IsZero(), strings.HasPrefix(c.Host, naming.WildcardPrefix); {
 	case missing && wildcard && c.Error != "":
-		add(&h.Alerts, "CertificateIssuanceFailed",
+		raise(condition.CertificateIssuanceFailed,
 			"cannot obtain a certificate. Check that --acme-dns-key may update the _acme-challenge record at --acme-dns-server.")
 	case missing && c.Error != "":
-		add(&h.Alerts, "CertificateIssuanceFailed",
+		raise(condition.CertificateIssuanceFailed,
 			"cannot obtain a certificate. Check that the name leads to a gateway on port 80 or 443.")
 	case missing && c.ACME:
-		add(&h.States, "CertificatePending", "obtaining a certificate.")
+		state("CertificatePending", "obtaining a certificate.")
 	case missing && wildcard:
-		add(&h.States, "CertificateMissing", "no certificate. A wildcard needs --acme-dns-server and its --acme-dns-domain, or --tls-cert.")
+		state("CertificateMissing", "no certificate. A wildcard needs --acme-dns-server and its --acme-dns-domain, or --tls-cert.")
 	case missing:
-		add(&h.States, "CertificateMissing", "no certificate. To serve HTTPS, add one with --tls-cert.")
+		state("CertificateMissing", "no certificate. To serve HTTPS, add one with --tls-cert.")
 	case !now.Before(c.NotAfter):
-		add(&h.Alerts, "CertificateExpired", "the certificate expired at {expires}.", c.NotAfter)
+		raise(condition.CertificateExpired, "the certificate expired at {expires}.", c.NotAfter)
 	case c.Error != "":
-		add(&h.Alerts, "CertificateRenewalFailed",
+		raise(condition.CertificateRenewalFailed,
 			"cannot update the certificate, which expires at {expires}.", c.NotAfter)
 	case !c.ACME && c.NotAfter.Sub(now) < expiryWarning:
-		add(&h.Alerts, "CertificateExpiring",
+		raise(condition.CertificateExpiring,
 			"the certificate expires at {expires}. Replace its files.", c.NotAfter)
 	default:
-		add(&h.States, "CertificateReady", "valid until {expires}.", c.NotAfter)
+		state("CertificateReady", "valid until {expires}.", c.NotAfter)
 	}
 }
 
 // CertificateFileAlerts returns an alert for each gateway that cannot reload its certificate files.
-func CertificateFileAlerts(gateways []routing.GatewayState) (out alert.List) {
+func CertificateFileAlerts(gateways []routing.GatewayState) (out condition.Alerts) {
 	for _, g := range gateways {
 		if g.Connected && g.HTTPS != nil && g.HTTPS.ReloadError != "" {
-			out.Add("CertificateReloadFailed", "Gateway {gateway} keeps its previous certificate "+
+			out.Raise(condition.CertificateReloadFailed, "Gateway {gateway} keeps its previous certificate "+
 				"until the files are corrected: {error}", g.Name, g.HTTPS.ReloadError)
 		}
 	}
@@ -135,13 +142,13 @@ var handshakeAdvice = map[string]string{
 
 // HandshakeAlerts reports the reachable gateways that recently failed to establish mutual TLS with an
 // instance of the service.
-func HandshakeAlerts(name string, gateways []service.KnownGateway) (out alert.List) {
+func HandshakeAlerts(name string, gateways []service.KnownGateway) (out condition.Alerts) {
 	for _, g := range gateways {
 		if !g.Reachable() {
 			continue
 		}
 		if f, failed := g.State.HandshakeFailures[name]; failed {
-			out.Add("MTLSHandshakeFailed", "Gateway {gateway} could not establish mTLS with instance {instance} in the last minute ({cause}): {error}. "+
+			out.Raise(condition.MTLSHandshakeFailed, "Gateway {gateway} could not establish mTLS with instance {instance} in the last minute ({cause}): {error}. "+
 				cmp.Or(handshakeAdvice[f.Reason], "If Fairlead deploys it, check its program and its host's agent; otherwise, that it serves TLS 1.3."),
 				g.Name, f.Instance, f.Reason, f.Error)
 		}
@@ -150,9 +157,9 @@ func HandshakeAlerts(name string, gateways []service.KnownGateway) (out alert.Li
 }
 
 // TCPPortAlerts reports a connected gateway that cannot listen on the service's TCP port.
-func TCPPortAlerts(name string, g routing.GatewayState) (out alert.List) {
+func TCPPortAlerts(name string, g routing.GatewayState) (out condition.Alerts) {
 	if p := g.TCPPorts[name]; g.Connected && p.Error != "" {
-		out.Add("TCPPortUnavailable", "Gateway {gateway} cannot listen on port {port}: {error}. It retries every second. "+
+		out.Raise(condition.TCPPortUnavailable, "Gateway {gateway} cannot listen on port {port}: {error}. It retries every second. "+
 			"To choose another port, run `fairlead expose {service} --tcp-port PORT`.", g.Name, p.Number, p.Error, name)
 	}
 	return out

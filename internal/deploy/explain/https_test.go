@@ -39,7 +39,7 @@ func TestDescribeHTTPS(t *testing.T) {
 		}
 		got := DescribeHTTPS("shop", nil, gateways, now)
 		var reasons []string
-		for _, a := range slices.Concat(got.States, got.Alerts) {
+		for _, a := range slices.Concat(got.States, got.Alerts.Notes()) {
 			reasons = append(reasons, strings.TrimPrefix(string(a.Reason), "Certificate"))
 		}
 		for _, a := range got.States {

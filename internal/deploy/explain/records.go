@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // describeDesiredState returns report lines on the requested settings and who requested them.
@@ -64,7 +65,7 @@ func describeProgram(t service.Template) string {
 func (e *explainer) corruptRecordAlerts(kind string) (out alert.List) {
 	for _, b := range e.stored.Corrupt {
 		if b.Kind == kind {
-			out.Add("UnreadableRecord", "Cannot read {kind} {name} (version {version}): {error}.", kind, b.Name, b.Version, b.Problem)
+			out.Add(condition.UnreadableRecord.Reason, "Cannot read {kind} {name} (version {version}): {error}.", kind, b.Name, b.Version, b.Problem)
 		}
 	}
 	return out

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // JobStatus describes a job.
@@ -68,7 +69,7 @@ func (c *Controller) GetJob(ctx context.Context, name string) (JobStatus, error)
 	}
 	status := t.jobStatus(ctx, s)
 	err = t.Placer.Place(ctx, func(cs *service.ClusterState) error {
-		status.Conditions = slices.Concat(status.Conditions, cs.Failures.Alerts(name))
+		status.Conditions = slices.Concat(status.Conditions, cs.Failures.Alerts(name).Notes())
 		return nil
 	})
 	return status, err
@@ -130,11 +131,11 @@ func (t *term) jobStatus(ctx context.Context, s *snapshot) JobStatus {
 	}
 	switch schedule := out.Spec.Schedule; {
 	case out.SuspendedByRestore:
-		out.Conditions = append(out.Conditions, scheduleRestoredAlert(s.name))
+		out.Conditions = append(out.Conditions, scheduleRestoredAlert(s.name).Note())
 	case schedule.Suspended:
 		out.Conditions.Add("ScheduleSuspended", "The schedule is suspended. To resume it, run `fairlead job resume {job}`.", s.name)
 	case len(clockAlerts(s)) > 0:
-		out.Conditions = append(out.Conditions, clockAlerts(s)...)
+		out.Conditions = append(out.Conditions, clockAlerts(s).Notes()...)
 	case schedule.Cron != "" && s.status.Value.Skipped.Reason != "":
 		out.Conditions = append(out.Conditions, s.status.Value.Skipped)
 	}
@@ -157,7 +158,7 @@ func (t *term) runStatus(ctx context.Context, s *snapshot, r job.Run, maxTasks i
 		conditions = append(conditions, r.Cause)
 	}
 	if r.Suspended {
-		conditions = append(conditions, runSuspendedAlert(r))
+		conditions = append(conditions, runSuspendedAlert(r).Note())
 	}
 	if lost := r.Workers.LostHosts; len(lost) > 0 {
 		conditions.Add("HostLost", "Hosts were lost during the run: {hosts}. Their tasks may keep running until they reconnect.", lost)
@@ -172,41 +173,41 @@ func (t *term) runStatus(ctx context.Context, s *snapshot, r job.Run, maxTasks i
 	return RunStatus{Run: r, Conditions: conditions}
 }
 
-func scheduleRestoredAlert(name string) alert.Alert {
-	return alert.New("ScheduleRestored", "The schedule of job {job} was suspended by a restore from a backup. To resume it without "+
+func scheduleRestoredAlert(name string) condition.Alert {
+	return condition.ScheduleRestored.Raise("The schedule of job {job} was suspended by a restore from a backup. To resume it without "+
 		"repeating past times, run `fairlead job resume {job}`. To leave it suspended, run `fairlead job suspend {job}`.", name)
 }
 
-func runSuspendedAlert(r job.Run) alert.Alert {
-	return alert.New("RunSuspended", "Run {run} was suspended by a restore, because its tasks may have run since the backup. "+
+func runSuspendedAlert(r job.Run) condition.Alert {
+	return condition.RunSuspended.Raise("Run {run} was suspended by a restore, because its tasks may have run since the backup. "+
 		"If they have, run `fairlead job cancel {run}`. Otherwise run `fairlead job resume {job}`.", r.Name, r.Job)
 }
 
 // clockAlerts reports a schedule that skips its times because it has handled them already.
-func clockAlerts(s *snapshot) (alerts alert.List) {
+func clockAlerts(s *snapshot) (alerts condition.Alerts) {
 	now, schedule := time.Now(), s.job.Value.Spec.Schedule
 	if until := s.status.Value.HandledUntil(now); schedule.Cron != "" && !schedule.Suspended && until.Sub(now) > job.LateAfter {
-		alerts.Add("ScheduleAheadOfClock", "Job {job} has already run for its scheduled times until {until}, so the control plane's clock "+
+		alerts.Raise(condition.ScheduleAheadOfClock, "Job {job} has already run for its scheduled times until {until}, so the control plane's clock "+
 			"is behind or was ahead. Check it. Until then, start runs with `fairlead job run {job}`.", s.name, until)
 	}
 	return alerts
 }
 
 // orphanAlerts reports the runs that the restored store lacks.
-func (t *term) orphanAlerts() (alerts alert.List) {
+func (t *term) orphanAlerts() (alerts condition.Alerts) {
 	for _, value := range t.orphans.Range {
 		if r := value.(orphanedRun); time.Since(r.lastSeen) < orphanAlertPeriod {
-			alerts.Add("OrphanedRun", "Run {run} of job {job} was created after the restored backup, so it is not in the store. Its running "+
+			alerts.Raise(condition.OrphanedRun, "Run {run} of job {job} was created after the restored backup, so it is not in the store. Its running "+
 				"tasks may finish, but no others start. If needed, deploy and run the job again.", r.name, r.job)
 		}
 	}
-	slices.SortFunc(alerts, func(a, b alert.Alert) int { return cmp.Compare(a.Message, b.Message) })
+	slices.SortFunc(alerts, func(a, b condition.Alert) int { return cmp.Compare(a.Message, b.Message) })
 	return alerts
 }
 
 // Alerts reports the jobs that cannot be reconciled, the scheduled jobs whose latest run failed, and
 // the work that a restore or a wrong clock holds back.
-func (c *Controller) Alerts() (alerts alert.List) {
+func (c *Controller) Alerts() (alerts condition.Alerts) {
 	if t := c.term.Load(); t != nil {
 		alerts = t.orphanAlerts()
 	}
@@ -220,10 +221,10 @@ func (c *Controller) Alerts() (alerts alert.List) {
 			}
 		}
 		if err := s.check(); err != nil {
-			alerts.Add("JobUnreadable", "Job {job} starts no runs until its record is repaired: {error}", s.name, err)
+			alerts.Raise(condition.JobUnreadable, "Job {job} starts no runs until its record is repaired: {error}", s.name, err)
 		}
 		if r := s.latestWith(job.Succeeded, job.Failed); r.Result == job.Failed && s.job.Value.Spec.Schedule.Cron != "" {
-			failed := alert.New("ScheduledJobFailed", "The latest run of job {job} failed. For details, run `fairlead status {run}`.", s.name, r.Name)
+			failed := condition.ScheduledJobFailed.Raise("The latest run of job {job} failed. For details, run `fairlead status {run}`.", s.name, r.Name)
 			failed.Since = r.FinishedAt
 			alerts = append(alerts, failed)
 		}

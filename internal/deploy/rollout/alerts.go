@@ -3,37 +3,38 @@ package rollout
 import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // Alerts returns an alert if the rollout needs an operator's attention. A problem that was unresolved when
 // the window ended is reported for as long as the revision's requests show it.
-func (d Decision) Alerts(s *service.Snapshot) []alert.Alert {
-	var reason alert.Reason
+func (d Decision) Alerts(s *service.Snapshot) condition.Alerts {
+	var raised condition.Condition
 	commands := []string{"logs"}
 	switch {
 	case d.Phase == service.PhaseComplete && !d.Suspected:
 		return nil
 	case awaitsAttention(s, d.Rollout), d.Phase == service.PhaseRollingBack && (d.Reason != service.ReasonAborted || d.Waiting):
-		if reason = "ReleaseRolledBack"; d.Waiting || s.Operations().IsFailedRelease(d.Revision) {
+		if raised = condition.ReleaseRolledBack; d.Waiting || s.Operations().IsFailedRelease(d.Revision) {
 			commands = append(commands, "retry")
 		}
-	case d.Reason == service.ReasonBothFailing, d.Reason == service.ReasonSuspected:
-		reason = d.Reason
-	case d.Phase == service.PhaseConfirming, d.Reason == service.ReasonSlower:
-		reason = service.ReasonSuspected
+	case d.Reason == service.ReasonBothFailing:
+		raised = condition.BothRevisionsFailing
+	case d.Reason == service.ReasonSuspected, d.Phase == service.PhaseConfirming, d.Reason == service.ReasonSlower:
+		raised = condition.RegressionSuspected
 	case d.Waiting && d.Reason == service.ReasonInconclusive:
-		reason, commands = "CanaryInconclusive", []string{"promote", "abort"}
+		raised, commands = condition.CanaryInconclusive, []string{"promote", "abort"}
 	default:
 		return nil
 	}
-	if reason == service.ReasonSuspected && d.Phase != service.PhaseConfirming {
+	if raised == condition.RegressionSuspected && d.Phase != service.PhaseConfirming {
 		commands = append(commands, "rollback")
 	}
-	a := alert.Alert{
-		Reason: reason, Message: d.Message, Since: d.Since,
+	a := raised.RaiseWith(alert.Alert{
+		Message: d.Message, Since: d.Since,
 		Details: map[string]string{"revision": d.Revision, "baseline": d.Baseline, "cause": string(d.Reason)},
-	}
-	return []alert.Alert{a.Suggest(s.Service, commands...)}
+	})
+	return condition.Alerts{a.Suggest(s.Service, commands...)}
 }
 
 // awaitsAttention reports whether r was rolled back automatically, and no operator has reacted.
@@ -42,23 +43,23 @@ func awaitsAttention(s *service.Snapshot, r service.Rollout) bool {
 }
 
 // Alerts returns an alert if the named service's move needs an operator's attention.
-func (d MoveDecision) Alerts(name string) []alert.Alert {
-	reason, commands := d.Reason, []string{"explain"}
+func (d MoveDecision) Alerts(name string) condition.Alerts {
+	raised, commands := condition.BothRevisionsFailing, []string{"explain"}
 	switch {
 	case d.Phase == service.PhaseRolledBack && d.Reason != service.ReasonAborted:
-		reason, commands = "ReleaseRolledBack", append(commands, "retry")
+		raised, commands = condition.ReleaseRolledBack, append(commands, "retry")
 	case !d.Active():
 		return nil
 	case d.Phase == service.PhaseConfirming, d.Reason == service.ReasonSlower, d.Reason == service.ReasonSuspected:
-		reason, commands = service.ReasonSuspected, append(commands, "abort")
+		raised, commands = condition.RegressionSuspected, append(commands, "abort")
 	case d.Waiting && d.Reason == service.ReasonInconclusive:
-		reason, commands = "CanaryInconclusive", []string{"promote", "abort"}
+		raised, commands = condition.CanaryInconclusive, []string{"promote", "abort"}
 	case d.Reason != service.ReasonBothFailing:
 		return nil
 	}
-	a := alert.Alert{
-		Reason: reason, Message: d.Message, Since: d.Since,
+	a := raised.RaiseWith(alert.Alert{
+		Message: d.Message, Since: d.Since,
 		Details: map[string]string{"source": d.Revision, "baseline": d.Baseline, "cause": string(d.Reason)},
-	}
-	return []alert.Alert{a.Suggest(name, commands...)}
+	})
+	return condition.Alerts{a.Suggest(name, commands...)}
 }

@@ -6,17 +6,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// ReasonInstancesUnsupervised is the reason of the alert for a service with instances on unreachable hosts.
-const ReasonInstancesUnsupervised alert.Reason = "InstancesUnsupervised"
-
-// ReasonPodsPending is the reason of the alert for a deployed revision with pods that cannot start.
-const ReasonPodsPending alert.Reason = "PodsPending"
-
 // Alerts returns the service's alerts that need no verdicts from discovery.
-func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
+func (s *Snapshot) Alerts(cs *ClusterState) condition.Alerts {
 	if !s.Desired.Exists() || s.Desired.Value.Deleted {
 		return nil
 	}
@@ -31,17 +26,17 @@ func (s *Snapshot) Alerts(cs *ClusterState) alert.List {
 	}
 	for _, r := range revisions {
 		if w := r.In(cs).PodWait(r.Slots, 0); w.Blocked() {
-			out.Add(ReasonPodsPending, "Kubernetes cannot start all instances of {revision}: {error}. "+PodAdvice(saga.Code(w.Reason)),
+			out.Raise(condition.PodsPending, "Kubernetes cannot start all instances of {revision}: {error}. "+PodAdvice(saga.Code(w.Reason)),
 				r.Name, strings.TrimSuffix(w.Text, "."))
 		}
 	}
 	if h.Unreachable > 0 {
-		out.Add(ReasonInstancesUnsupervised, "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, "+
+		out.Raise(condition.InstancesUnsupervised, "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, "+
 			"but might not restart if they exit. Run `fairlead get hosts`.", h.Unreachable, h.Desired())
 	}
 	// Discovery raises this alert only for instances that have a process and have been ready.
 	if !s.IsPool() && h.Healthy+h.Unreachable+h.Unknown+h.Recovering == 0 && h.Unhealthy > 0 {
-		out.Add("NoHealthyInstances", "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)
+		out.Raise(condition.NoHealthyInstances, "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)
 	}
 	return out
 }

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -19,9 +19,6 @@ const (
 	// input, so it takes more on a host where one has succeeded.
 	failedTasksOnNewHost, failedTasksOnProvenHost = 3, 10
 )
-
-// ReasonHostUnhealthy is the reason of the alert for a host on which things fail that work on others.
-const ReasonHostUnhealthy alert.Reason = "HostUnhealthy"
 
 // FailureLog remembers on which hosts each program has recently failed and succeeded, to tell a bad host
 // from a bad program. A program is a workload's template, identified by [Revision.Digest]. The zero value
@@ -233,7 +230,7 @@ func (l *FailureLog) Workloads() (names []string) {
 
 // Alerts returns an alert for each host that fails a program that works elsewhere, ordered by host. It
 // considers only the named workload, or all if the name is empty.
-func (l *FailureLog) Alerts(workload string) (out alert.List) {
+func (l *FailureLog) Alerts(workload string) (out condition.Alerts) {
 	if l == nil {
 		return nil
 	}
@@ -259,7 +256,7 @@ func (l *FailureLog) Alerts(workload string) (out alert.List) {
 		if len(names) == 1 && !certain[host] {
 			continue
 		}
-		out.Add(ReasonHostUnhealthy, "Workloads failed on host {host}, and then succeeded on other hosts: {workloads}. They avoid it for now. "+
+		out.Raise(condition.HostUnhealthy, "Workloads failed on host {host}, and then succeeded on other hosts: {workloads}. They avoid it for now. "+
 			"The symptom for {workload} is that {cause}. If the host is faulty, run `fairlead cluster hosts drain {host}`. "+
 			"If a dependency was briefly down instead, run `fairlead cluster hosts undrain {host}`.",
 			host, names[:min(len(names), maxListedHosts)], names[0], causes[host][names[0]])

@@ -7,42 +7,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
-// HealthState is a service's ability to serve requests, independent of any rollout.
-type HealthState string
-
-const (
-	HealthUnknown  HealthState = "unknown"
-	HealthReady    HealthState = "ready"    // every desired instance is healthy
-	HealthDegraded HealthState = "degraded" // only some instances are healthy
-	HealthDown     HealthState = "down"     // no instance is healthy
-)
-
-// HealthReason is the main cause of a HealthState. Its values are part of the API.
-type HealthReason string
-
-const (
-	ReasonNotObserved         HealthReason = "NotObserved"
-	ReasonNoRevision          HealthReason = "NoRevision"
-	ReasonRestoring           HealthReason = "Restoring"
-	ReasonNoInstances         HealthReason = "NoInstances"
-	ReasonHostUnreachable     HealthReason = "HostUnreachable"
-	ReasonHostRevoked         HealthReason = "HostRevoked"
-	ReasonIdentityRevoked     HealthReason = "IdentityRevoked"
-	ReasonCrashLoop           HealthReason = "CrashLoop"
-	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
-	ReasonOnlyProbesFail      HealthReason = "OnlyProbesFail"
-	ReasonProbersCutOff       HealthReason = "ProbersCutOff"
-	ReasonInstancesOverridden HealthReason = "InstancesOverridden"
-	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
-	ReasonInstancesNotReady   HealthReason = "InstancesNotReady"
-	ReasonNoEvidence          HealthReason = "NoEvidence"
-	ReasonSourceUnreadable    HealthReason = "SourceUnreadable"
-	ReasonScaledToZero        HealthReason = "ScaledToZero"
-	ReasonWakingUp            HealthReason = "WakingUp"
-	ReasonStopped             HealthReason = "Stopped"
-	ReasonStopping            HealthReason = "Stopping"
-)
-
 // InstanceHealth classifies one desired instance. Higher values are better.
 type InstanceHealth int
 
@@ -127,64 +91,6 @@ func (h *Health) Add(i InstanceHealth) {
 // Desired returns the number of instances that should be serving.
 func (h *Health) Desired() int {
 	return h.Healthy + h.Unhealthy + h.Overridden + h.Unreachable + h.Pending + h.Unknown
-}
-
-// State derives the state and its reason from the counts.
-func (h *Health) State() (HealthState, HealthReason) {
-	impaired := HealthDegraded
-	if h.Healthy+h.Unknown+h.Recovering == 0 {
-		impaired = HealthDown
-	}
-	switch {
-	case !h.Observed:
-		return HealthUnknown, ReasonNotObserved
-	case h.Restoring:
-		return HealthUnknown, ReasonRestoring
-	case h.NoRevision:
-		return HealthDown, ReasonNoRevision
-	case h.IdentityRevoked:
-		return impaired, ReasonIdentityRevoked
-	case h.SourceUnreadable && h.Unhealthy == 0:
-		return HealthUnknown, ReasonSourceUnreadable
-	case h.SourceUnreadable: // probes and requests still show failures
-		return impaired, ReasonSourceUnreadable
-	case h.Unreachable > 0 && h.Healthy == 0 && !h.NoneEligible:
-		// Instances outlive their host process, so they may still be serving.
-		return HealthUnknown, ReasonHostUnreachable
-	case h.HostRevoked:
-		return impaired, ReasonHostRevoked
-	case h.Unreachable > 0:
-		return impaired, ReasonHostUnreachable
-	case h.CrashLoop:
-		return impaired, ReasonCrashLoop
-	case h.Unhealthy > 0 && impaired == HealthDown && h.ServesDespiteProbes:
-		return HealthDegraded, ReasonOnlyProbesFail
-	case h.Unhealthy > 0 && impaired == HealthDown && h.ProbersCutOff:
-		return HealthUnknown, ReasonProbersCutOff
-	case h.Unhealthy > 0:
-		return impaired, ReasonInstancesUnhealthy
-	case h.Pending > h.Starting:
-		return impaired, ReasonInstancesNotRunning
-	case h.Waking > 0 && h.Waking == h.Desired():
-		return HealthReady, ReasonWakingUp // gateways hold its requests
-	case h.Pending > 0, h.Standby > 0 && h.Desired() == 0:
-		return impaired, ReasonInstancesNotReady
-	case h.Overridden > 0:
-		return impaired, ReasonInstancesOverridden
-	case h.Unknown > 0:
-		return HealthUnknown, ReasonNoEvidence
-	case h.Stopped && h.Healthy == 0 && h.Exiting && len(h.UnreachableHosts) == 0:
-		return HealthReady, ReasonStopping
-	case h.Stopped && h.Healthy == 0: // other sources may have instances
-		return HealthReady, ReasonStopped
-	case h.Idle:
-		return HealthReady, ReasonNoInstances
-	case h.Healthy == 0 && h.Dormant > 0:
-		return HealthReady, ReasonScaledToZero
-	case h.Healthy == 0:
-		return HealthDown, ReasonNoInstances
-	}
-	return HealthReady, ""
 }
 
 // recoveringAfter is how long a process must be live after a crash loop before its service no longer counts as down.

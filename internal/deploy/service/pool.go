@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -96,14 +96,14 @@ func (s *Snapshot) CollectDelay() time.Duration {
 
 // PoolAlerts returns an alert if instances of a pool's serving revision keep exiting. Discovery raises
 // the corresponding alerts for services.
-func (s *Snapshot) PoolAlerts(cs *ClusterState) (out alert.List) {
+func (s *Snapshot) PoolAlerts(cs *ClusterState) (out condition.Alerts) {
 	if !s.IsPool() || s.Desired.Value.Deleted {
 		return nil
 	}
 	r := s.Revision(Primary(s.Catalog.Value.Traffic)).Value
 	crashing := filter(r.Slots, func(slot Slot) bool { return r.In(cs).SlotHealth(slot, nil) == InstanceCrashing })
 	if len(crashing) > 0 {
-		out.Add("CrashLoop", "{count} of {total} instances of {revision} keep exiting. Run `fairlead logs {service} --previous`.",
+		out.Raise(condition.CrashLoop, "{count} of {total} instances of {revision} keep exiting. Run `fairlead logs {service} --previous`.",
 			len(crashing), len(r.Slots), r.Name, s.Service)
 	}
 	return out

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
@@ -40,7 +40,7 @@ func TestAlerts_NoShortageForTheOldSideOfAHandover(t *testing.T) {
 		s.Routes.Value.Current = WithQueueing(routing.Route{Service: "s", Splits: []routing.Split{{Revision: target, Percent: 100}}})
 		cs := healthyCluster(s)
 		fake(cs).shortage = func(string) error { return ErrNoCapacity }
-		if got := slices.ContainsFunc(s.Alerts(cs), func(a alert.Alert) bool { return a.Reason == "PlacementBlocked" }); got != want {
+		if got := slices.ContainsFunc(s.Alerts(cs), func(a condition.Alert) bool { return a.Reason == "PlacementBlocked" }); got != want {
 			t.Errorf("requests wait for %s: PlacementBlocked = %v, want %v", target, got, want)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -339,9 +340,9 @@ func LimitWarnings(r Revision, cs *ClusterState) (out alert.List) {
 }
 
 // HostWarnings returns the problems that a connected host found when it started, or reports now.
-func HostWarnings(h fleet.HostState) (out alert.List) {
+func HostWarnings(h fleet.HostState) (out condition.Alerts) {
 	if h.Connected && len(h.DeniedNamespaces) > 0 {
-		out.Add("NamespaceDenied", "Runtime {host} is not allowed to read these namespaces: {namespaces}. It cannot start, stop or replace "+
+		out.Raise(condition.NamespaceDenied, "Runtime {host} is not allowed to read these namespaces: {namespaces}. It cannot start, stop or replace "+
 			"pods there, and those that it knows of keep their traffic. Restore its Role and RoleBinding there.", h.Name, h.DeniedNamespaces)
 	}
 	return append(out, problemAlerts(h)...)

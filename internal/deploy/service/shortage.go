@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // PlaceActive places all active revisions for their [Scaling.ScaleGoal], so that no two use the same memory. It fails
@@ -57,11 +57,11 @@ func (s Scaling) Shortage(cs *ClusterState) error {
 }
 
 // ShortageAlerts returns an alert if the named service has a [Scaling.Shortage].
-func (cs *ClusterState) ShortageAlerts(service string) (out alert.List) {
+func (cs *ClusterState) ShortageAlerts(service string) (out condition.Alerts) {
 	if err := cs.Shortage(service); errors.Is(err, errRolloutPaused) {
-		out.Add("PlacementBlocked", "Instances are waiting to leave a draining host: {error}.", err)
+		out.Raise(condition.PlacementBlocked, "Instances are waiting to leave a draining host: {error}.", err)
 	} else if err != nil {
-		out.Add("PlacementBlocked", "Instances are waiting for a host: {error}. Add or reconnect a host, or scale a service down.", err)
+		out.Raise(condition.PlacementBlocked, "Instances are waiting for a host: {error}. Add or reconnect a host, or scale a service down.", err)
 	}
 	return out
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
@@ -206,16 +206,16 @@ func (m *Manager) DeleteIfEmpty(ctx context.Context, ref Ref) error {
 }
 
 // Alerts reports the users' queues that have failed tasks, and all corrupt queues.
-func (m *Manager) Alerts() (out alert.List) {
+func (m *Manager) Alerts() (out condition.Alerts) {
 	for _, q := range m.snapshot() {
 		if errcode.HasReason(q.Err, ReasonQueueCorrupt) {
-			out.Add(ReasonQueueCorrupt, "Queue {queue} is unusable: {error}. Restore a backup, or run `fairlead delete queue/{queue} --force`.", q.Name, q.Err)
+			out.Raise(condition.QueueCorrupt, "Queue {queue} is unusable: {error}. Restore a backup, or run `fairlead delete queue/{queue} --force`.", q.Name, q.Err)
 		} else if q.Failed > q.Suspended && q.Spec.Job == "" {
-			out.Add(ReasonTasksExhausted, "Queue {queue} has tasks that are out of attempts ({failed}). "+
+			out.Raise(condition.TasksExhausted, "Queue {queue} has tasks that are out of attempts ({failed}). "+
 				"Run `fairlead queue tasks {queue} --state failed`.", q.Name, q.Failed-q.Suspended)
 		}
 		if q.Suspended > 0 {
-			out.Add(ReasonTasksSuspended, "Queue {queue} has tasks ({tasks}) that a restore marked as failed, because they may have run since the backup. "+
+			out.Raise(condition.TasksSuspended, "Queue {queue} has tasks ({tasks}) that a restore marked as failed, because they may have run since the backup. "+
 				"Run `fairlead queue requeue {queue}` or `fairlead queue purge {queue} --failed`.", q.Name, q.Suspended)
 		}
 	}

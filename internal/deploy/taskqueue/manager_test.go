@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
@@ -230,7 +231,7 @@ func TestManager_GroupsCommitsAndDropsFinishedPayloads(t *testing.T) {
 		if slices.ContainsFunc(f.records(), func(d store.Document) bool { return strings.Contains(string(d.Body), "done") }) {
 			f.t.Error("a failed task keeps the payloads of completed tasks in the store")
 		}
-		if alerts := m.Alerts(); len(alerts) != 1 || alerts[0].Reason != ReasonTasksExhausted {
+		if alerts := m.Alerts(); len(alerts) != 1 || alerts[0].Reason != condition.TasksExhausted.Reason {
 			f.t.Errorf("got alerts %v", alerts)
 		}
 	})

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -46,8 +47,8 @@ func TestSuspender_HoldsUnfinishedTasksUntilRequeued(t *testing.T) {
 		if got := lease(mail, 10); len(got) != 1 || string(got[0].Data) != `"new"` || len(lease(runs, 1)) != 1 {
 			f.t.Errorf("leased %v, want only the new task, and that of the job", got)
 		}
-		if alerts := f.m().Alerts(); len(alerts) != 1 || alerts[0].Reason != ReasonTasksSuspended {
-			f.t.Errorf("alerts = %v, want only %s", alerts, ReasonTasksSuspended)
+		if alerts := f.m().Alerts(); len(alerts) != 1 || alerts[0].Reason != condition.TasksSuspended.Reason {
+			f.t.Errorf("alerts = %v, want only %s", alerts, condition.TasksSuspended.Reason)
 		}
 		if n := must(f.m().Requeue(ctx, mail, nil)); n != unfinished || len(f.m().Alerts()) != 0 {
 			f.t.Errorf("requeued %d tasks, want %d; alerts = %v", n, unfinished, f.m().Alerts())

@@ -32,12 +32,6 @@ const (
 	ReasonPublisherDenied = "PublisherDenied"
 )
 
-// ReasonTasksExhausted is the reason of the alert for a queue that has failed tasks.
-const ReasonTasksExhausted = "TasksExhausted"
-
-// ReasonTasksSuspended is the reason of the alert for a queue whose tasks a restore has suspended.
-const ReasonTasksSuspended = "TasksSuspended"
-
 // Limits and defaults.
 const (
 	// RetryElsewhereFor is how long a due retry waits for a worker on another host.

@@ -7,36 +7,29 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-)
-
-// Reasons of the alerts about rebuild drills.
-const (
-	ReasonFailed  alert.Reason = "RebuildDrillFailed"
-	ReasonSlow    alert.Reason = "RebuildDrillSlow"
-	ReasonOverdue alert.Reason = "RebuildDrillOverdue"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // overdueAfter is how long a due drill may remain without a conclusive result. It allows for retries.
 const overdueAfter = 3 * retryDelay
 
 // Alerts returns the active alerts. It reads only memory.
-func (m *RebuildManager) Alerts() (out alert.List) {
+func (m *RebuildManager) Alerts() (out condition.Alerts) {
 	s := m.loadedState()
 	if s == nil {
 		return nil
 	}
 	if r := s.Conclusive; r != nil && r.DifferenceCount > 0 {
-		out.Add(ReasonFailed, "The rebuild drill at {started} arrived at another verdict for {differences} of {compared} instances, "+
+		out.Raise(condition.RebuildDrillFailed, "The rebuild drill at {started} arrived at another verdict for {differences} of {compared} instances, "+
 			"so a leader change could change routing. Run `fairlead cluster drill list`.", r.StartedAt, r.DifferenceCount, r.Compared)
 	}
 	if r := s.Conclusive; r != nil && r.Duration > rebuild.Objective {
-		out.Add(ReasonSlow, "The rebuild drill at {started} found a recovery time of {duration}; "+
+		out.Raise(condition.RebuildDrillSlow, "The rebuild drill at {started} found a recovery time of {duration}; "+
 			"the objective is {objective}. Run `fairlead cluster drill list`.",
 			r.StartedAt, r.Duration, rebuild.Objective)
 	}
 	if due := s.Since.Add(s.EffectiveInterval()); !s.Off && time.Since(due) > overdueAfter {
-		out.Add(ReasonOverdue, "A rebuild drill was due at {due}, but none has been conclusive since. Run `fairlead cluster drill rebuild`.", due)
+		out.Raise(condition.RebuildDrillOverdue, "A rebuild drill was due at {due}, but none has been conclusive since. Run `fairlead cluster drill rebuild`.", due)
 	}
 	return out
 }

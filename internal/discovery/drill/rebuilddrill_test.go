@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -126,11 +127,11 @@ func TestSchedule_SurvivesLeaderChanges(t *testing.T) {
 func TestAlerts(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		f.report.Store(&rebuild.Report{Result: rebuild.Failed, DifferenceCount: 1, Duration: time.Hour})
-		f.after(25*time.Hour, 1, ReasonFailed, ReasonSlow)
+		f.after(25*time.Hour, 1, condition.RebuildDrillFailed.Reason, condition.RebuildDrillSlow.Reason)
 		f.changeLeader()
 		f.report.Store(&rebuild.Report{Result: rebuild.Inconclusive, Reason: rebuild.TooLittleEvidence})
-		f.after(24*time.Hour, 2, ReasonFailed, ReasonSlow)
-		f.after(3*time.Hour, 5, ReasonFailed, ReasonSlow, ReasonOverdue)
+		f.after(24*time.Hour, 2, condition.RebuildDrillFailed.Reason, condition.RebuildDrillSlow.Reason)
+		f.after(3*time.Hour, 5, condition.RebuildDrillFailed.Reason, condition.RebuildDrillSlow.Reason, condition.RebuildDrillOverdue.Reason)
 		f.report.Store(&rebuild.Report{Result: rebuild.Passed})
 		f.after(time.Hour, 6)
 		f.report.Store(&rebuild.Report{Result: rebuild.Inconclusive, Reason: rebuild.NoInstances})

@@ -15,45 +15,19 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Reasons of alerts about a service.
-const (
-	ReasonNoHealthyInstances alert.Reason = "NoHealthyInstances"
-	ReasonNoInstances        alert.Reason = "NoInstances"       // a service that Fairlead does not deploy has none
-	ReasonRevisionBypassed   alert.Reason = "RevisionBypassed"  // a failed revision gets no traffic during a store outage
-	ReasonSourceUnavailable  alert.Reason = "SourceUnavailable" // one of its weighted sources has no healthy instance
-	ReasonGuardTripped       alert.Reason = "GuardTripped"      // the fraction guard is active: too few healthy instances
-	ReasonHealthUnknown      alert.Reason = "HealthUnknown"
-	ReasonHighErrorRate      alert.Reason = "HighErrorRate"
-	ReasonClientsFailing     alert.Reason = "ClientsFailing"
-	ReasonSlowInstance       alert.Reason = "SlowInstance"
-	ReasonRemovalUnconfirmed alert.Reason = "RemovalUnconfirmed" // instances vanished from their source
-	ReasonNameNotResolved    alert.Reason = "NameNotResolved"    // the DNS name of a static endpoint
-	ReasonSlowPropagation    alert.Reason = "SlowPropagation"
-)
-
-// serviceAlertReasons is ordered by severity.
-var serviceAlertReasons = []alert.Reason{
-	ReasonNoHealthyInstances, ReasonSourceUnavailable, ReasonRevisionBypassed, ReasonGuardTripped, ReasonHealthUnknown, ReasonHighErrorRate,
-	ReasonRouteFailing, ReasonSpilling, ReasonClientsFailing, ReasonInstanceAvoided,
-	ReasonSlowInstance, ReasonRemovalUnconfirmed, ReasonNameNotResolved, ReasonSlowPropagation, ReasonFailoverUnavailable,
+// serviceConditions are those that a shard raises and resolves, most severe first.
+var serviceConditions = []condition.Condition{
+	condition.NoHealthyInstances, condition.SourceUnavailable, condition.RevisionBypassed, condition.GuardTripped,
+	condition.HealthUnknown, condition.HighErrorRate, condition.RouteFailing, condition.SpillingToRegion,
+	condition.ClientsFailing, condition.InstanceAvoided, condition.SlowInstance, condition.RemovalUnconfirmed,
+	condition.NameNotResolved, condition.SlowPropagation, condition.FailoverUnavailable,
 }
-
-// Reasons of alerts about discovery as a whole.
-const (
-	ReasonProberUnreachable     alert.Reason = "ProberUnreachable"
-	ReasonProberSuspect         alert.Reason = "ProberSuspect"
-	ReasonAllProbersUnreachable alert.Reason = "AllProbersUnreachable"
-	ReasonProbersAtCapacity     alert.Reason = "ProbersAtCapacity"
-	ReasonBucketUnavailable     alert.Reason = "BucketUnavailable"
-	ReasonEvidenceLimitReached  alert.Reason = "EvidenceLimitReached"
-	ReasonViewUpdatesDelayed    alert.Reason = "ViewUpdatesDelayed"
-	ReasonEvidenceShed          alert.Reason = "EvidenceShed"
-)
 
 // updateHealthAlerts raises or resolves four alerts of a service: no healthy instances, an active
 // fraction guard, no recent evidence, and slow instances.
@@ -65,47 +39,47 @@ func (sh *shard) updateHealthAlerts(service string, v evaluate.PublishResult) {
 		state.emptyTicks = 0
 	}
 	if o, found := sh.overrides.outageOverride(service, v); found {
-		s.raise(service, alert.New(ReasonNoHealthyInstances,
+		s.raise(service, condition.NoHealthyInstances.Raise(
 			"Requests have no healthy instance: {requested_by} took {target} out of rotation with an override ({cause}). "+
 				"To end it, run `fairlead discovery override remove {service}/{target}`.", o.RequestedBy, o.Target, o.Reason, service))
 	} else if v.NoneHealthy || state.emptyTicks >= emptyViewTicks {
 		s.raise(service, sh.noHealthyInstancesAlert(service))
 	} else {
-		s.resolve(service, ReasonNoHealthyInstances)
+		s.resolve(service, condition.NoHealthyInstances)
 	}
 	bypassed := func(g FractionGuardStatus) bool { return slices.Contains(state.failedGroups, g.Group) }
 	if guards = slices.DeleteFunc(slices.Clone(guards), bypassed); len(guards) > 0 {
 		s.raise(service, fractionGuardAlert(service, guards))
 	} else {
-		s.resolve(service, ReasonGuardTripped)
+		s.resolve(service, condition.GuardTripped)
 	}
 	if unknown > 0 && 2*unknown >= total {
-		s.raise(service, alert.New(ReasonHealthUnknown,
+		s.raise(service, condition.HealthUnknown.Raise(
 			"No recent health data for {unknown} of {total} instances; their routing is unchanged. "+
 				"Run `fairlead instances {service}`.", unknown, total, service))
 	} else {
-		s.resolve(service, ReasonHealthUnknown)
+		s.resolve(service, condition.HealthUnknown)
 	}
 	if slow := sh.eval.Health(service).SlowInstances(); len(slow) > 0 {
 		s.raise(service, slowInstanceAlert(sh.eval, service, slow))
 	} else {
-		s.resolve(service, ReasonSlowInstance)
+		s.resolve(service, condition.SlowInstance)
 	}
 }
 
 // slowInstanceAlert returns the alert about a service's slow instances. It describes the first one.
-func slowInstanceAlert(eval *evaluate.Evaluator, service string, slow []uint32) alert.Alert {
+func slowInstanceAlert(eval *evaluate.Evaluator, service string, slow []uint32) condition.Alert {
 	x, _ := eval.Status(slow[0])
 	effect := "has a reduced weight"
 	if x.Rule == eligibility.PersistentlySlow {
 		effect = "is ejected"
 	}
-	return alert.New(ReasonSlowInstance, "Instance {instance} of {revision} "+effect+": {cause}. Slow instances: {count}. Run `fairlead instances {service}`.",
+	return condition.SlowInstance.Raise("Instance {instance} of {revision} "+effect+": {cause}. Slow instances: {count}. Run `fairlead instances {service}`.",
 		x.ID, cmp.Or(x.Revision, service), x.Explanation.Reason, len(slow), service)
 }
 
 // fractionGuardAlert returns the alert that a service has too few healthy instances in some zones.
-func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Alert {
+func fractionGuardAlert(service string, guards []FractionGuardStatus) condition.Alert {
 	var groups []string
 	effect := "Unhealthy instances receive no traffic, so the others may be overloaded."
 	for _, g := range guards {
@@ -127,7 +101,7 @@ func fractionGuardAlert(service string, guards []FractionGuardStatus) alert.Aler
 		effect = "Run `fairlead discovery guard accept {service}` to remove the unhealthy ones from " +
 			"rotation, or `fairlead discovery guard decline {service}` to keep them."
 	}
-	a := alert.New(ReasonGuardTripped, "Only {groups} are healthy. "+effect,
+	a := condition.GuardTripped.Raise("Only {groups} are healthy. "+effect,
 		strings.Join(groups, " and "), service)
 	a.Details["mode"] = string(guards[0].Mode)
 	return a
@@ -147,32 +121,32 @@ func (sh *shard) checkAlerts(slowPropagation map[string]string) {
 		sh.checkSourceShares(name, s)
 		sh.checkRevisionShares(name, s)
 		if h, ok := unconfirmed[name]; ok {
-			sh.alerts.raise(name, alert.New(ReasonRemovalUnconfirmed,
+			sh.alerts.raise(name, condition.RemovalUnconfirmed.Raise(
 				"{missing} of {total} instances are no longer reported by {scopes}. They stay registered "+
 					"until a second check confirms that they are gone. Run `fairlead discovery diff`.",
 				h.Missing, h.Total, h.Scopes))
 		} else {
-			sh.alerts.resolve(name, ReasonRemovalUnconfirmed)
+			sh.alerts.resolve(name, condition.RemovalUnconfirmed)
 		}
 		if failed := sh.feed.Conditions().Unresolved[name]; len(failed) > 0 {
-			sh.alerts.raise(name, alert.New(ReasonNameNotResolved,
+			sh.alerts.raise(name, condition.NameNotResolved.Raise(
 				"The control plane {cause}. Any addresses that it had stay in use. Names that fail: {count}. "+
 					"Check the DNS records, and the control plane's DNS servers.", failed[0].Error(), len(failed)))
 		} else {
-			sh.alerts.resolve(name, ReasonNameNotResolved)
+			sh.alerts.resolve(name, condition.NameNotResolved)
 		}
 		if groups, ok := clients[name]; ok {
-			sh.alerts.raise(name, alert.New(ReasonClientsFailing,
+			sh.alerts.raise(name, condition.ClientsFailing.Raise(
 				"Requests from {clients} are failing on all instances while other clients succeed. "+
 					"Check those clients and their network.", groups))
 		} else {
-			sh.alerts.resolve(name, ReasonClientsFailing)
+			sh.alerts.resolve(name, condition.ClientsFailing)
 		}
 		if cause := slowPropagation[name]; cause != "" {
-			sh.alerts.raise(name, alert.New(ReasonSlowPropagation,
+			sh.alerts.raise(name, condition.SlowPropagation.Raise(
 				"Clients are slow to acknowledge removed instances: {cause}.", cause))
 		} else {
-			sh.alerts.resolve(name, ReasonSlowPropagation)
+			sh.alerts.resolve(name, condition.SlowPropagation)
 		}
 	}
 }
@@ -186,7 +160,7 @@ func (sh *shard) recordEvent(name string, a alert.Alert) {
 }
 
 // Alerts returns the active alerts about discovery as a whole.
-func (e *Engine) Alerts() (out alert.List) {
+func (e *Engine) Alerts() (out condition.Alerts) {
 	t := e.currentLeaderState()
 	if t == nil {
 		return nil
@@ -194,7 +168,7 @@ func (e *Engine) Alerts() (out alert.List) {
 	out = t.proberAlerts()
 	archive := t.archiver.Evidence.Status()
 	if d, err := t.archiver.BucketOutage(); d >= time.Minute {
-		out = append(out, alert.New(ReasonBucketUnavailable,
+		out = append(out, condition.BucketUnavailable.Raise(
 			"Writes to the storage bucket have failed for {duration}: {error}. {pending}s of health data is buffered, "+
 				"{dropped}s was dropped, and {transitions} health changes are waiting to be archived. "+
 				"To fix it, {remedy}.",
@@ -202,24 +176,24 @@ func (e *Engine) Alerts() (out alert.List) {
 			cmp.Or(errcode.HintOf(err), "check that the bucket is writable and has free space")))
 	}
 	if usage := archive.Usage; usage != nil && usage.Shortened {
-		out = append(out, alert.New(ReasonEvidenceLimitReached,
+		out = append(out, condition.EvidenceLimitReached.Raise(
 			"Only {retained} of health data is kept instead of {configured}, because it reached the limit of {limit} MiB. "+
 				"Increase --max-evidence or reduce --evidence-retention.",
 			time.Duration(usage.Ticks)*time.Second, e.cfg.Retention.Evidence, e.cfg.Retention.MaxEvidenceBytes>>20))
 	}
 	if p := t.pace.Load(); p.shedding {
-		out = append(out, alert.New(ReasonViewUpdatesDelayed,
+		out = append(out, condition.ViewUpdatesDelayed.Raise(
 			"Endpoint additions and planned removals are delayed by up to {delay}: {cause}.", p.window.String(), p.cause))
 	}
 	if at := t.intake.shedAt.Load(); at != nil && time.Since(*at) < time.Minute {
-		out = append(out, alert.New(ReasonEvidenceShed,
+		out = append(out, condition.EvidenceShed.Raise(
 			"The leader discards some of the request outcomes that relays report, because it cannot keep up with them. "+
 				"Failing instances may be ejected later than usual. Give the control plane more CPU."))
 	}
 	return out
 }
 
-func (ls *leaderState) proberAlerts() (out []alert.Alert) {
+func (ls *leaderState) proberAlerts() (out condition.Alerts) {
 	const next = " Run `fairlead get probers`."
 	probers, unassigned := ls.probes.Probers()
 	var names []string
@@ -228,15 +202,15 @@ func (ls *leaderState) proberAlerts() (out []alert.Alert) {
 		case ls.probes.AllUnreachable():
 			names = append(names, p.Name)
 		case p.Unreachable:
-			out = append(out, alert.New(ReasonProberUnreachable,
+			out = append(out, condition.ProberUnreachable.Raise(
 				"Prober {prober} in zone {zone} has been unreachable for {duration}."+next,
 				p.Name, p.Zone, p.SinceLastSeen))
 		case !p.SuspectSince.IsZero():
-			out = append(out, alert.New(ReasonProberSuspect,
+			out = append(out, condition.ProberSuspect.Raise(
 				"Prober {prober} in zone {zone} may be faulty: {cause}, and no other signal shows that they are down."+next,
 				p.Name, p.Zone, p.SuspectReason))
 		case p.CutOff:
-			out = append(out, alert.New(ReasonProberSuspect,
+			out = append(out, condition.ProberSuspect.Raise(
 				"Prober {prober} in zone {zone} may be faulty: {cause}, and no other signal shows that they are down. With so few targets, "+
 					"its results still count. Check its network, or start a second prober in the zone.",
 				p.Name, p.Zone, "it reaches none of its targets"))
@@ -249,7 +223,7 @@ func (ls *leaderState) proberAlerts() (out []alert.Alert) {
 				unknown += sh.eval.Health(name).VerdictCounts()[view.Unknown]
 			}
 		})
-		a := alert.New(ReasonAllProbersUnreachable,
+		a := condition.AllProbersUnreachable.Raise(
 			"No prober is reachable ({probers}). Health is unknown for {unknown} of {total} instances."+next,
 			names, unknown, ls.index.Len())
 		if unknown == 0 {
@@ -258,7 +232,7 @@ func (ls *leaderState) proberAlerts() (out []alert.Alert) {
 		out = append(out, a)
 	}
 	if unassigned > 0 {
-		out = append(out, alert.New(ReasonProbersAtCapacity,
+		out = append(out, condition.ProbersAtCapacity.Raise(
 			"All probers are at capacity (instances not probed: {instances}). Start more probers.",
 			unassigned))
 	}
@@ -267,7 +241,7 @@ func (ls *leaderState) proberAlerts() (out []alert.Alert) {
 
 // alertSet holds the active alerts of services, and logs when one is raised or resolved.
 type alertSet struct {
-	active map[alertKey]alert.Alert
+	active map[alertKey]condition.Alert
 	now    func() time.Time
 	log    *slog.Logger
 	event  func(service string, a alert.Alert) // adds to the service's events
@@ -279,7 +253,7 @@ type alertKey struct {
 }
 
 // raise activates an alert, or updates its message and details.
-func (s *alertSet) raise(service string, a alert.Alert) {
+func (s *alertSet) raise(service string, a condition.Alert) {
 	key := alertKey{service, a.Reason}
 	if old, ok := s.active[key]; ok {
 		a.Since = old.Since
@@ -291,19 +265,19 @@ func (s *alertSet) raise(service string, a alert.Alert) {
 	s.active[key] = a
 }
 
-func (s *alertSet) resolve(service string, reason alert.Reason) {
-	key := alertKey{service, reason}
+func (s *alertSet) resolve(service string, c condition.Condition) {
+	key := alertKey{service, c.Reason}
 	if _, ok := s.active[key]; ok {
 		delete(s.active, key)
-		s.log.Info("alert resolved", "service", service, "reason", reason)
-		s.event(service, alert.New("AlertResolved", "{alert} resolved", reason))
+		s.log.Info("alert resolved", "service", service, "reason", c.Reason)
+		s.event(service, alert.New("AlertResolved", "{alert} resolved", c.Reason))
 	}
 }
 
 // forService returns the alerts of a service, most severe first.
-func (s *alertSet) forService(service string) (out []alert.Alert) {
-	for _, reason := range serviceAlertReasons {
-		if a, ok := s.active[alertKey{service, reason}]; ok {
+func (s *alertSet) forService(service string) (out condition.Alerts) {
+	for _, c := range serviceConditions {
+		if a, ok := s.active[alertKey{service, c.Reason}]; ok {
 			out = append(out, a)
 		}
 	}
@@ -311,7 +285,7 @@ func (s *alertSet) forService(service string) (out []alert.Alert) {
 }
 
 func (s *alertSet) dropServiceAlerts(service string) {
-	for _, reason := range serviceAlertReasons {
-		delete(s.active, alertKey{service, reason})
+	for _, c := range serviceConditions {
+		delete(s.active, alertKey{service, c.Reason})
 	}
 }

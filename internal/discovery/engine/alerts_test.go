@@ -223,5 +223,5 @@ func TestAlerts_RemovalUnconfirmed(t *testing.T) {
 // ServiceAlerts returns the active alerts of one service.
 func (e *Engine) ServiceAlerts(name string) []alert.Alert {
 	all, _ := e.AllServiceAlerts(name)
-	return all[name]
+	return all[name].Notes()
 }

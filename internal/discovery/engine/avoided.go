@@ -8,14 +8,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/view"
 )
-
-// ReasonInstanceAvoided means that a client avoids an instance that is still in rotation. With zone
-// preference an instance may have only one caller, whose word is not enough for an ejection.
-const ReasonInstanceAvoided alert.Reason = "InstanceAvoided"
 
 const (
 	avoidedAlertTicks  = 5  // how long an instance must be avoided; many penalties end sooner
@@ -47,14 +43,14 @@ func (sh *shard) checkAvoided(name string, s *serviceState) {
 		x, known := sh.eval.Status(cmp.Or(sh.eval.Health(name).Find(id), &registry.Instance{}).NumericID)
 		lasted := s.avoided[id].last-s.avoided[id].first >= avoidedAlertTicks
 		if known && lasted && !x.Terminating && x.Verdict != view.Ineligible && x.Rule != eligibility.Slow {
-			sh.alerts.raise(name, alert.New(ReasonInstanceAvoided,
+			sh.alerts.raise(name, condition.InstanceAvoided.Raise(
 				"A client avoids instance {instance} ({name}), because its requests there fail, hang or are slow. It stays in "+
 					"rotation until other clients confirm that. Run `fairlead explain {service}/{instance}`.",
 				id, cmp.Or(x.Name, x.Address), name))
 			return
 		}
 	}
-	if sh.alerts.resolve(name, ReasonInstanceAvoided); len(s.avoided) == 0 {
+	if sh.alerts.resolve(name, condition.InstanceAvoided); len(s.avoided) == 0 {
 		s.avoided = nil
 	}
 }

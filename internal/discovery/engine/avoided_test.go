@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
@@ -22,7 +23,7 @@ func TestAvoided_OneClientRaisesAnAlert(t *testing.T) {
 		}{
 			{"unknown", 30, ""},
 			{"i1", 3, ""},
-			{"i1", 5, string(ReasonInstanceAvoided)},
+			{"i1", 5, string(condition.InstanceAvoided.Reason)},
 			{"", 20, ""},
 		} {
 			for range step.seconds {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 func TestAlerts_BucketUnavailable(t *testing.T) {
@@ -24,7 +25,7 @@ func TestAlerts_BucketUnavailable(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
 		a := l.Alerts()
-		if len(a) != 1 || a[0].Reason != ReasonBucketUnavailable || !strings.HasPrefix(a[0].Details["duration"], "2m") || a[0].Details["dropped"] != "0" || !strings.Contains(a[0].Details["error"], errBroken.Error()) {
+		if len(a) != 1 || a[0].Reason != condition.BucketUnavailable.Reason || !strings.HasPrefix(a[0].Details["duration"], "2m") || a[0].Details["dropped"] != "0" || !strings.Contains(a[0].Details["error"], errBroken.Error()) {
 			t.Errorf("alerts = %q, want BucketUnavailable", a)
 		}
 		if seconds := r.metric("fairlead_discovery_bucket_unavailable_seconds"); seconds < 120 {
@@ -55,7 +56,7 @@ func TestTerm_HungBucketDoesNotDelayStartOrStop(t *testing.T) {
 		r.wantVerdicts(l, "i1 eligible serving, i2 eligible serving")
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
-		if a := l.Alerts(); len(a) != 1 || a[0].Reason != ReasonBucketUnavailable || a[0].Details["error"] != "no response" {
+		if a := l.Alerts(); len(a) != 1 || a[0].Reason != condition.BucketUnavailable.Reason || a[0].Details["error"] != "no response" {
 			t.Errorf("alerts = %q, want BucketUnavailable", a)
 		}
 		ended := time.Now()

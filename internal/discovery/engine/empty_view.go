@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -26,7 +26,7 @@ func (sh *shard) checkEmptyView(name string, s *serviceState) {
 		s.emptyTicks = 0
 	}
 	// The cause can change while the view does not, for example with an instance's first probe.
-	current, active := sh.alerts.active[alertKey{name, ReasonNoHealthyInstances}]
+	current, active := sh.alerts.active[alertKey{name, condition.NoHealthyInstances.Reason}]
 	if alerting || s.emptyTicks >= emptyViewTicks || active && current.Message != sh.noHealthyInstancesAlert(name).Message {
 		sh.eval.MarkDirty(name)
 	}
@@ -57,11 +57,11 @@ func (sh *shard) expectsEndpoints(name string, route routing.Route) bool {
 }
 
 // noHealthyInstancesAlert returns the alert that no instance is healthy, with the cause for one of them.
-func (sh *shard) noHealthyInstancesAlert(name string) alert.Alert {
+func (sh *shard) noHealthyInstancesAlert(name string) condition.Alert {
 	// Without a verdict against any, one may be serving on a host that cannot report it.
-	a := alert.New(ReasonNoHealthyInstances, "No instance is known to be healthy.")
+	a := condition.NoHealthyInstances.Raise("No instance is known to be healthy.")
 	if x, ok := sh.eval.Health(name).FirstUnhealthy(); ok {
-		a = alert.New(ReasonNoHealthyInstances, "No healthy instances. Instance {instance}: {cause}.", x.StableName(), sh.describeVerdict(x))
+		a = condition.NoHealthyInstances.Raise("No healthy instances. Instance {instance}: {cause}.", x.StableName(), sh.describeVerdict(x))
 		a = a.AppendIf(sh.probeDoubt(&x) == RequestsSucceed, " Its requests succeed, so the health check or the probers' network may be at fault.")
 	}
 	return a.Append(" Run `fairlead instances {service}`.", name)
@@ -69,11 +69,11 @@ func (sh *shard) noHealthyInstancesAlert(name string) alert.Alert {
 
 // noInstancesAlert returns an alert if a service has no instances, although it is exposed or an
 // orchestrator lists it. There is none if the orchestrator says that it was scaled to zero.
-func (sh *shard) noInstancesAlert(name string) (_ alert.Alert, ok bool) {
+func (sh *shard) noInstancesAlert(name string) (_ condition.Alert, ok bool) {
 	if sh.eval.Health(name).Len() > 0 || sh.leader.HasService(name) || sh.failover.services[name] || sh.isSettling() {
-		return alert.Alert{}, false
+		return condition.Alert{}, false
 	}
-	a := alert.New(ReasonNoInstances, "Service {service} has no instances, so requests to it fail.", name)
+	a := condition.NoInstances.Raise("Service {service} has no instances, so requests to it fail.", name)
 	if scaledToZero, listed := sh.feed.Conditions().Empty[name]; listed {
 		return a.Append(" Check that its orchestrator runs and selects some."), !scaledToZero
 	}

@@ -4,7 +4,7 @@ import (
 	"math"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // errorRate tracks a service's overall request failures. Failures spread evenly across instances
@@ -44,11 +44,11 @@ func (sh *shard) checkErrorRates(tick evidence.Tick) {
 	for name, s := range sh.services {
 		f := &s.errors
 		if f.advance() {
-			sh.alerts.raise(name, alert.New(ReasonHighErrorRate,
+			sh.alerts.raise(name, condition.HighErrorRate.Raise(
 				"{percent}% of requests are failing, evenly across instances. Check the latest "+
 					"deployment and shared dependencies.", math.Round(100*f.failed/f.results)))
 		} else {
-			sh.alerts.resolve(name, ReasonHighErrorRate)
+			sh.alerts.resolve(name, condition.HighErrorRate)
 		}
 	}
 }

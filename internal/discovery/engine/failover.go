@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -15,10 +16,8 @@ import (
 
 // Reasons of the alerts and conditions about a service that fails over to other regions.
 const (
-	ReasonSpilling            alert.Reason = "SpillingToRegion"    // requests leave because instances are unhealthy
-	ReasonFailoverUnavailable alert.Reason = "FailoverUnavailable" // a listed region cannot be used
-	ReasonRegionShare         alert.Reason = "RegionShare"
-	ReasonNoFailoverGateway   alert.Reason = "NoFailoverGateway" // direct clients do not fail over
+	ReasonRegionShare       alert.Reason = "RegionShare"
+	ReasonNoFailoverGateway alert.Reason = "NoFailoverGateway" // direct clients do not fail over
 )
 
 // failoverTracker keeps the Failover attribute of a shard's views up to date.
@@ -55,8 +54,8 @@ func (ft *failoverTracker) setPolicies(policies map[string]policy.Policy) {
 	}
 	for name := range before {
 		if !ft.services[name] {
-			ft.sh.alerts.resolve(name, ReasonSpilling)
-			ft.sh.alerts.resolve(name, ReasonFailoverUnavailable)
+			ft.sh.alerts.resolve(name, condition.SpillingToRegion)
+			ft.sh.alerts.resolve(name, condition.FailoverUnavailable)
 		}
 	}
 }
@@ -108,16 +107,16 @@ func (ft *failoverTracker) updateAlerts(name string, f *view.Failover) {
 	}
 	alerts := &ft.sh.alerts
 	if len(problems) > 0 {
-		alerts.raise(name, alert.New(ReasonFailoverUnavailable, "Cannot fail over to every listed region: {cause}.", strings.Join(problems, "; ")))
+		alerts.raise(name, condition.FailoverUnavailable.Raise("Cannot fail over to every listed region: {cause}.", strings.Join(problems, "; ")))
 	} else {
-		alerts.resolve(name, ReasonFailoverUnavailable)
+		alerts.resolve(name, condition.FailoverUnavailable)
 	}
 	if len(receivers) > 0 && f.Regions[0].HealthyPercent < federation.SpillThresholdPercent && ft.runsLocally(name) {
-		alerts.raise(name, alert.New(ReasonSpilling,
+		alerts.raise(name, condition.SpillingToRegion.Raise(
 			"{share} of requests go to {regions}, because {healthy}% of the expected instances are healthy. Run `fairlead explain {service}`.",
 			percentText(1-shares[0]), receivers, f.Regions[0].HealthyPercent, name))
 	} else {
-		alerts.resolve(name, ReasonSpilling)
+		alerts.resolve(name, condition.SpillingToRegion)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -64,7 +65,7 @@ func TestFailover_PublishesChangesAtOnce(t *testing.T) {
 		l := r.startFailover()
 		defer l.stop()
 		r.wantRegions(l, "s", "[eu:100/100 us:0/100]")
-		r.wantFailoverAlert(l, "s", ReasonFailoverUnavailable, true)
+		r.wantFailoverAlert(l, "s", condition.FailoverUnavailable.Reason, true)
 
 		r.addPeer()
 		time.Sleep(2 * urgentPublishInterval)
@@ -80,9 +81,9 @@ func TestFailover_PublishesChangesAtOnce(t *testing.T) {
 
 		time.Sleep(2 * cleanupInterval * time.Second)
 		r.wantRegions(l, "remote", "[eu:0/0 us:100/25]")
-		r.wantFailoverAlert(l, "s", ReasonFailoverUnavailable, false)
-		r.wantFailoverAlert(l, "s", ReasonSpilling, false)
-		r.wantFailoverAlert(l, "remote", ReasonSpilling, false)
+		r.wantFailoverAlert(l, "s", condition.FailoverUnavailable.Reason, false)
+		r.wantFailoverAlert(l, "s", condition.SpillingToRegion.Reason, false)
+		r.wantFailoverAlert(l, "remote", condition.SpillingToRegion.Reason, false)
 	})
 }
 
@@ -95,10 +96,10 @@ func TestFailover_NewLeaderKeepsEvacuationAndHealth(t *testing.T) {
 		}
 		time.Sleep(5 * time.Second)
 		r.wantRegions(l, "s", "[eu:25/100 us:100/100]") // although the fraction guard keeps all four
-		r.wantFailoverAlert(l, "s", ReasonSpilling, true)
+		r.wantFailoverAlert(l, "s", condition.SpillingToRegion.Reason, true)
 		r.hosts.run(4)
 		time.Sleep(time.Minute)
-		r.wantFailoverAlert(l, "s", ReasonSpilling, false)
+		r.wantFailoverAlert(l, "s", condition.SpillingToRegion.Reason, false)
 		l.stop()
 
 		r.federation.Update(func(s *federation.State) { s.Evacuations = []federation.Evacuation{{Region: "eu"}} })

@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
@@ -280,10 +280,10 @@ func (sh *shard) checkSourceShares(name string, s *serviceState) {
 		s.idleSourceTicks = 0
 	}
 	if s.idleSourceTicks < idleSourceTicks {
-		sh.alerts.resolve(name, ReasonSourceUnavailable)
+		sh.alerts.resolve(name, condition.SourceUnavailable)
 		return
 	}
-	sh.alerts.raise(name, alert.New(ReasonSourceUnavailable,
+	sh.alerts.raise(name, condition.SourceUnavailable.Raise(
 		"These sources have a share of the traffic, but no healthy instance: {sources}. Run `fairlead instances {service}`.", idle, name))
 }
 
@@ -315,10 +315,10 @@ func (sh *shard) checkRevisionShares(name string, s *serviceState) (changed bool
 		}
 	}
 	if len(revisions) == 0 {
-		sh.alerts.resolve(name, ReasonRevisionBypassed)
+		sh.alerts.resolve(name, condition.RevisionBypassed)
 		return true
 	}
-	sh.alerts.raise(name, alert.New(ReasonRevisionBypassed, "These revisions lost all healthy instances while the store was unavailable, "+
+	sh.alerts.raise(name, condition.RevisionBypassed.Raise("These revisions lost all healthy instances while the store was unavailable, "+
 		"so the others serve their share of the traffic: {revisions}.", revisions))
 	return true
 }

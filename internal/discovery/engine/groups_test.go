@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
@@ -125,7 +126,7 @@ func TestSources_EndpointsBecomeASource(t *testing.T) {
 		}
 		time.Sleep(idleSourceTicks * time.Second)
 		l.inspect("pay", func(ls *shard) {
-			if _, raised := ls.alerts.active[alertKey{"pay", ReasonSourceUnavailable}]; !raised {
+			if _, raised := ls.alerts.active[alertKey{"pay", condition.SourceUnavailable.Reason}]; !raised {
 				t.Error("a source without instances raises no alert")
 			}
 		})

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -39,7 +40,7 @@ func TestDecideGuard_SurvivesFailover(t *testing.T) {
 			t.Errorf("%d in rotation, want 3", in(first))
 		}
 		alerts := first.ServiceAlerts("s")
-		if len(alerts) != 1 || alerts[0].Reason != ReasonGuardTripped || !strings.Contains(alerts[0].Message, "`fairlead discovery guard accept s`") {
+		if len(alerts) != 1 || alerts[0].Reason != condition.GuardTripped.Reason || !strings.Contains(alerts[0].Message, "`fairlead discovery guard accept s`") {
 			t.Errorf("alerts = %+v, want GuardTripped with the accept command", alerts)
 		}
 		first.stop()

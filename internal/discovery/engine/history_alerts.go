@@ -12,13 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-)
-
-// Reasons of alerts that follow from a service's verdict changes.
-const (
-	ReasonInstanceQuarantined alert.Reason = "InstanceQuarantined"
-	ReasonLastInstanceRemoved alert.Reason = "LastInstanceRemoved"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 const (
@@ -43,12 +37,12 @@ type flap struct {
 }
 
 type removal struct {
-	alert.Alert
+	condition.Alert
 	orchestrated bool
 }
 
 type quarantine struct {
-	alert.Alert
+	condition.Alert
 	instance string
 	until    int64 // tick
 }
@@ -58,13 +52,13 @@ func newHistoryAlerts() *historyAlerts {
 }
 
 // add takes a service's verdict changes in order. It returns the quarantine that r starts, if any.
-func (h *historyAlerts) add(r history.Record) (started alert.Alert, ok bool) {
+func (h *historyAlerts) add(r history.Record) (started condition.Alert, ok bool) {
 	switch x := r.Registration; {
 	case x.Gone && x.EverReady && !x.Terminating && (x.Source == registry.Lease || x.Source == registry.Orchestrator):
 		if x.Source == registry.Orchestrator { // its process may still run
 			r.Reason = "its orchestrator no longer lists it, or the service no longer selects it"
 		}
-		a := alert.New(ReasonLastInstanceRemoved, "The last instance, {instance}, was removed without a planned stop: {cause}. "+
+		a := condition.LastInstanceRemoved.Raise("The last instance, {instance}, was removed without a planned stop: {cause}. "+
 			"Run `fairlead discovery history {service}`.", r.Instance, r.Reason, r.Service)
 		a.Since = r.At
 		h.removals[r.Service] = removal{a, x.Source == registry.Orchestrator}
@@ -85,7 +79,7 @@ func (h *historyAlerts) add(r history.Record) (started alert.Alert, ok bool) {
 	}
 	delete(h.flaps, r.Instance)
 	until := r.State.Quarantine.Until
-	a := alert.New(ReasonInstanceQuarantined, "Instance {instance} is quarantined for {duration}, because it keeps moving in and out of rotation. "+
+	a := condition.InstanceQuarantined.Raise("Instance {instance} is quarantined for {duration}, because it keeps moving in and out of rotation. "+
 		"Run `fairlead discovery flaps {service}`.", r.Instance, time.Duration(until-r.Tick)*time.Second, r.Service)
 	a.Since = r.At
 	for _, f := range flaps {
@@ -107,7 +101,7 @@ func (h *historyAlerts) prune(tick int64, now time.Time) {
 }
 
 // serviceAlerts returns the active alerts of a service, most severe first.
-func (sh *shard) serviceAlerts(name string) (out []alert.Alert) {
+func (sh *shard) serviceAlerts(name string) (out condition.Alerts) {
 	present := func(x *registry.Instance) bool { return !x.Gone && !x.Terminating }
 	active := func(x *registry.Instance) bool { return x.EverReady && present(x) }
 	if a, ok := sh.historyAlerts.removals[name]; ok && sh.engine.cfg.Now().Sub(a.Since).Abs() < lastRemovalAlertPeriod {
@@ -134,8 +128,8 @@ func (sh *shard) serviceAlerts(name string) (out []alert.Alert) {
 
 // AllServiceAlerts returns the active alerts of all services or, if only is not empty, of that one. They
 // are keyed by service. It returns false if this replica is not the leader or is still loading its state.
-func (e *Engine) AllServiceAlerts(only string) (out map[string][]alert.Alert, ok bool) {
-	out = map[string][]alert.Alert{}
+func (e *Engine) AllServiceAlerts(only string) (out map[string]condition.Alerts, ok bool) {
+	out = map[string]condition.Alerts{}
 	add := func(sh *shard, name string) {
 		if alerts := sh.serviceAlerts(name); len(alerts) > 0 {
 			out[name] = alerts

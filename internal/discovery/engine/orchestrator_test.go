@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -645,7 +646,7 @@ func TestOrchestrator(t *testing.T) {
 			a.event(run("r3", "n1 n2 n3!"), strings.Fields(all)...)
 			f.expect(settle, "")
 			alerts := f.manager.ServiceAlerts("web")
-			if len(alerts) != 1 || alerts[0].Reason != orchestrator.NoSourceMatches || len(f.manager.Mismatches("web")[0].Workloads) != 2 {
+			if len(alerts) != 1 || !alerts[0].Is(condition.NoSourceMatches) || len(f.manager.Mismatches("web")[0].Workloads) != 2 {
 				t.Errorf("after the rollout: %v", alerts)
 			}
 		},

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -91,7 +91,7 @@ func TestRelayReceiver_ShedsOutcomesButNotWithdrawals(t *testing.T) {
 		ls, relay := l.currentLeaderState(), l.NewRelayReceiver()
 		wantShed := func(when string, want uint64) {
 			t.Helper()
-			declared := slices.ContainsFunc(l.Alerts(), func(a alert.Alert) bool { return a.Reason == ReasonEvidenceShed })
+			declared := slices.ContainsFunc(l.Alerts(), func(a condition.Alert) bool { return a.Reason == condition.EvidenceShed.Reason })
 			if got := ls.counters.Discarded.Counts()[outcome.Overloaded]; got != want || declared != (want > 0) {
 				t.Errorf("%s: %d rows were shed, want %d; alert: %v", when, got, want, declared)
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -97,8 +98,8 @@ func (set *overrideSet) outageOverride(service string, v evaluate.PublishResult)
 }
 
 // OverrideAlerts describes the current overrides of all services, by service.
-func (e *Engine) OverrideAlerts() map[string][]alert.Alert {
-	out := map[string][]alert.Alert{}
+func (e *Engine) OverrideAlerts() map[string]condition.Alerts {
+	out := map[string]condition.Alerts{}
 	if t := e.currentLeaderState(); t != nil {
 		for name, r := range *t.inputs.Load().overrides {
 			for _, o := range r.Value.Current(e.cfg.Now()) {

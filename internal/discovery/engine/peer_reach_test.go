@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
@@ -47,7 +48,7 @@ func TestFailover_StatusFollowsGatewayReports(t *testing.T) {
 			if us := l.DescribeFailover("s", p)[1]; us.Details["share"] != tc.toPeer || us.Details["age"] == "" {
 				t.Errorf("%s: %q, want %s to a disconnected peer", tc.name, us.Message, tc.toPeer)
 			}
-			r.wantFailoverAlert(l, "s", ReasonFailoverUnavailable, tc.toPeer != "100%")
+			r.wantFailoverAlert(l, "s", condition.FailoverUnavailable.Reason, tc.toPeer != "100%")
 			r.wantRegions(l, "s", "[eu:100/0 us:100/100]")
 			env := shiftback.Environment{Region: "eu", Federation: &federation.State{}}
 			env.Services, _, _ = l.Census()

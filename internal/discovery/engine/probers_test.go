@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -66,7 +67,7 @@ func TestProbers_AllUnreachableAlertsWithoutEjecting(t *testing.T) {
 			t.Errorf("assignment changed from version %d to %d with all probers unreachable:\n%s", version, again, cmp.Diff(assigned, now))
 		}
 		want := map[string]string{"probers": "p-a1, p-a2, p-b1, p-b2, p-c1, p-c2", "unknown": "15", "total": "15"}
-		if a := f.leader.Alerts(); len(a) != 1 || a[0].Reason != ReasonAllProbersUnreachable || !maps.Equal(a[0].Details, want) {
+		if a := f.leader.Alerts(); len(a) != 1 || a[0].Reason != condition.AllProbersUnreachable.Reason || !maps.Equal(a[0].Details, want) {
 			t.Errorf("alerts = %v", a)
 		}
 		if !f.log.has(`probers="[p-a1 p-a2 p-b1 p-b2 p-c1 p-c2]"`) {
@@ -94,7 +95,7 @@ func TestProbers_AllTimingOutAreSuspect(t *testing.T) {
 			t.Errorf("suspects = %v, want all 6", got)
 		}
 		for name := range f.probers {
-			if !slices.ContainsFunc(f.leader.Alerts(), func(a alert.Alert) bool { return strings.Contains(a.Details["prober"]+a.Details["probers"], name) }) {
+			if !slices.ContainsFunc(f.leader.Alerts(), func(a condition.Alert) bool { return strings.Contains(a.Details["prober"]+a.Details["probers"], name) }) {
 				t.Errorf("no alert mentions %s: %q", name, f.leader.Alerts())
 			}
 		}
@@ -139,7 +140,7 @@ func TestProbers_FirewalledProberIsSuspect(t *testing.T) {
 				if c := f.counts(); c[view.Eligible] != 18 {
 					t.Errorf("verdicts = %v, want all eligible", c)
 				}
-				if a := f.leader.Alerts(); len(a) != 1 || a[0].Reason != ReasonProberSuspect || a[0].Details["prober"] != "p-b1" || !strings.HasPrefix(a[0].Details["cause"], "6 of") {
+				if a := f.leader.Alerts(); len(a) != 1 || a[0].Reason != condition.ProberSuspect.Reason || a[0].Details["prober"] != "p-b1" || !strings.HasPrefix(a[0].Details["cause"], "6 of") {
 					t.Errorf("alerts = %q, want ProberSuspect for p-b1", a)
 				}
 				f.net.setFault("p-b1", "")
@@ -192,7 +193,7 @@ func TestProbers_FirewalledProberWithFewTargetsAlerts(t *testing.T) {
 			f.net.setFault("p-b1", fault)
 			f.advance(time.Minute)
 			alerts := f.leader.Alerts()
-			if raised := len(alerts) == 1 && alerts[0].Reason == ReasonProberSuspect; raised != (fault != "") {
+			if raised := len(alerts) == 1 && alerts[0].Reason == condition.ProberSuspect.Reason; raised != (fault != "") {
 				t.Errorf("with the fault %q, the alerts are %q", fault, alerts)
 			}
 		}
@@ -230,7 +231,7 @@ func TestAlerts_NoHealthyInstancesFollowsItsCause(t *testing.T) {
 			}
 			f.advance(10 * time.Minute)
 			alerts, check := f.leader.ServiceAlerts("s"), f.status("a1").FailingCheck
-			i := slices.IndexFunc(alerts, func(a alert.Alert) bool { return a.Reason == ReasonNoHealthyInstances })
+			i := slices.IndexFunc(alerts, func(a alert.Alert) bool { return a.Reason == condition.NoHealthyInstances.Reason })
 			if i < 0 || check == "" || strings.Contains(alerts[i].Details["cause"], "503") != (fault == "fails") {
 				t.Errorf("%s: alerts = %v, want the cause %q", fault, alerts, check)
 			}
@@ -591,7 +592,7 @@ func TestAssignment_ReplacesUnreachableProber(t *testing.T) {
 		if after["p-a1"] != "a1 a2 a3 a4 a5 a6" || after["p-a3"] != after["p-a1"] {
 			t.Errorf("assignment = %v, want all targets on p-a1 and p-a3", after)
 		}
-		if a := f.leader.Alerts(); len(a) != 1 || a[0].Reason != ReasonProberUnreachable || a[0].Details["prober"] != "p-a2" {
+		if a := f.leader.Alerts(); len(a) != 1 || a[0].Reason != condition.ProberUnreachable.Reason || a[0].Details["prober"] != "p-a2" {
 			t.Errorf("alerts = %q, want ProberUnreachable for p-a2", a)
 		}
 		f.advance(time.Minute)

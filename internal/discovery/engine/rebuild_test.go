@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -60,7 +61,7 @@ func (l *runningEngine) corrupt(id string) {
 }
 
 func (l *runningEngine) hasQuarantineAlert() bool {
-	return slices.ContainsFunc(l.ServiceAlerts("s"), func(a alert.Alert) bool { return a.Reason == ReasonInstanceQuarantined })
+	return slices.ContainsFunc(l.ServiceAlerts("s"), func(a alert.Alert) bool { return a.Reason == condition.InstanceQuarantined.Reason })
 }
 
 func (l *runningEngine) failUntilQuarantined(id string) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 func TestAlerts_EvidenceLimitReached(t *testing.T) {
@@ -25,7 +26,7 @@ func TestAlerts_EvidenceLimitReached(t *testing.T) {
 				time.Sleep(11 * time.Minute) // two cleanups
 				synctest.Wait()
 				alerts := l.Alerts()
-				if raised := len(alerts) == 1 && alerts[0].Reason == ReasonEvidenceLimitReached; raised != c.shortened {
+				if raised := len(alerts) == 1 && alerts[0].Reason == condition.EvidenceLimitReached.Reason; raised != c.shortened {
 					t.Errorf("alerts = %q, want EvidenceLimitReached: %t", alerts, c.shortened)
 				}
 				if got := r.metric("fairlead_discovery_evidence_retention_shortened"); (got == 1) != c.shortened {

@@ -9,12 +9,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
-
-// ReasonRouteFailing means that some instances fail the requests of a named routing rule.
-const ReasonRouteFailing alert.Reason = "RouteFailing"
 
 // loadRouteNames returns the sorted names of the rules that lead to each service.
 func loadRouteNames(snapshot *table.Snapshot) map[string][]string {
@@ -102,11 +100,13 @@ func (sh *shard) routeStatuses(service string) (out []RouteStatus) {
 func (sh *shard) checkRoutes(service string) {
 	failing := sh.eval.Health(service).FailingRoutes()
 	if len(failing) == 0 {
-		sh.alerts.resolve(service, ReasonRouteFailing)
+		sh.alerts.resolve(service, condition.RouteFailing)
 		return
 	}
-	a := DescribeRoute(slices.MaxFunc(failing, func(a, b evaluate.RouteHealth) int { return a.Failing - a.Withdrawn - b.Failing + b.Withdrawn }))
-	a.Details["effect"], a.Reason, a.Message = string(a.Reason), ReasonRouteFailing, strings.ToUpper(a.Message[:1])+a.Message[1:]
+	worst := DescribeRoute(slices.MaxFunc(failing, func(a, b evaluate.RouteHealth) int { return a.Failing - a.Withdrawn - b.Failing + b.Withdrawn }))
+	worst.Details["effect"] = string(worst.Reason)
+	worst.Message = strings.ToUpper(worst.Message[:1]) + worst.Message[1:]
+	a := condition.RouteFailing.RaiseWith(worst)
 	sh.alerts.raise(service, a.AppendIf(len(failing) > 1, " Failing routes: {count}.", len(failing)).Append(" Run `fairlead instances {service}`.", service))
 }
 

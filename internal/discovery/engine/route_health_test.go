@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
@@ -132,7 +133,7 @@ func (s *shop) want(endpoints string, reason alert.Reason) {
 	if checkout := s.l.Routes("s")[2]; strings.Join(got, " ") != endpoints || checkout.Reason != reason {
 		s.t.Errorf("endpoints %q and route %+v, want %q and %q", got, checkout, endpoints, reason)
 	}
-	if alerts := s.l.alertReasons(s.t); reason != "" && !strings.Contains(alerts, string(ReasonRouteFailing)) {
+	if alerts := s.l.alertReasons(s.t); reason != "" && !strings.Contains(alerts, string(condition.RouteFailing.Reason)) {
 		s.t.Errorf("alerts are %q", alerts)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
@@ -255,7 +256,7 @@ func TestOutage_FailedRevisionLosesItsShare(t *testing.T) {
 					t.Errorf("%s, %s: Bypassed = %t", failure, when, result.Bypassed)
 				}
 				e.query("s", func(sh *shard) {
-					_, alerts := sh.alerts.active[alertKey{"s", ReasonRevisionBypassed}]
+					_, alerts := sh.alerts.active[alertKey{"s", condition.RevisionBypassed.Reason}]
 					if shares := sh.eval.View("s").Shares; shares[0].Percent != 100-percent || shares[1].Percent != percent || alerts != (percent == 0) {
 						t.Errorf("%s, %s: shares = %+v, alert: %t", failure, when, shares, alerts)
 					}
@@ -353,7 +354,7 @@ func TestOutage_NewRevisionKeepsItsShare(t *testing.T) {
 		for range 400 {
 			time.Sleep(100 * time.Millisecond)
 			var alerts bool
-			e.query("s", func(sh *shard) { _, alerts = sh.alerts.active[alertKey{"s", ReasonRevisionBypassed}] })
+			e.query("s", func(sh *shard) { _, alerts = sh.alerts.active[alertKey{"s", condition.RevisionBypassed.Reason}] })
 			result := e.Compare(canary.Key{Service: "s", Revision: "s-00002", Baseline: "s-00001"}, canary.Options{})
 			if alerts || result.Bypassed {
 				t.Fatalf("alert: %t, Bypassed: %t; want neither", alerts, result.Bypassed)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
 
@@ -46,7 +47,7 @@ func TestSlowInstance_SurvivesLeaderChangeAndFollowsContract(t *testing.T) {
 		r.wantVerdicts(l, "i1 degraded slow"+others)
 		l.reportSlowInstance(10)
 		r.wantVerdicts(l, "i1 ineligible persistently-slow"+others)
-		if got := l.alertReasons(t); got != string(ReasonSlowInstance) || r.metric("fairlead_discovery_slow_instances") != 1 {
+		if got := l.alertReasons(t); got != string(condition.SlowInstance.Reason) || r.metric("fairlead_discovery_slow_instances") != 1 {
 			t.Errorf("alerts are %q, want SlowInstance and its metric", got)
 		}
 

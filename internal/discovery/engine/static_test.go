@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -288,7 +289,7 @@ func TestStatic_FollowsDNSName(t *testing.T) {
 		}
 		wantAlert := func(want bool) {
 			t.Helper()
-			got := slices.ContainsFunc(f.leader.ServiceAlerts("pay"), func(a alert.Alert) bool { return a.Reason == ReasonNameNotResolved })
+			got := slices.ContainsFunc(f.leader.ServiceAlerts("pay"), func(a alert.Alert) bool { return a.Reason == condition.NameNotResolved.Reason })
 			if metric := f.metric("fairlead_discovery_unresolved_names"); got != want || metric > 0 != want {
 				t.Errorf("alert = %t, metric = %v; want %t", got, metric, want)
 			}

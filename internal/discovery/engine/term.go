@@ -21,7 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
@@ -146,7 +146,7 @@ func (ls *leaderState) newShard(number int, eval *evaluate.Evaluator, alerts *hi
 		eval: eval, records: ls.records, now: cfg.Now, log: ls.log, services: map[string]serviceGuards{},
 		policy: func(service string) policy.Policy { return sh.inputs.policy(service) },
 	}
-	sh.alerts = alertSet{active: map[alertKey]alert.Alert{}, now: cfg.Now, log: ls.log, event: sh.recordEvent}
+	sh.alerts = alertSet{active: map[alertKey]condition.Alert{}, now: cfg.Now, log: ls.log, event: sh.recordEvent}
 	sh.latency = ejectionLatencyTracker{ls.engine.ejectionLatency, map[uint32]failureSpan{}, map[string][]unpublishedEjection{}}
 	eval.Version, eval.Epoch = ls.engine.versionIn(sh.inputs.epoch), sh.inputs.epoch
 	eval.ProberName, eval.InstanceCounts, eval.OnCondition = ls.probes.ProberName, ls.leader.InstanceCounts, sh.publishCondition

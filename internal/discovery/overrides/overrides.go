@@ -258,7 +258,7 @@ type change struct {
 
 func (c *change) put(reason alert.Reason, o policy.Override) {
 	c.record.Put(o)
-	a := o.Describe(c.record.Service)
+	a := o.Describe(c.record.Service).Note()
 	a.Reason = reason
 	c.addHistory(a)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // Status is a sink's configuration and state.
@@ -48,7 +49,7 @@ func (m *Manager) statuses(service string) (out []Status) {
 const alertAfter = 30 * time.Second
 
 // ServiceAlerts returns the lasting problems of a service's sinks.
-func (m *Manager) ServiceAlerts(service string) (out alert.List) {
+func (m *Manager) ServiceAlerts(service string) (out condition.Alerts) {
 	for _, s := range m.statuses(service) {
 		for _, p := range s.Problems {
 			if time.Since(p.Since) >= alertAfter {
@@ -59,8 +60,8 @@ func (m *Manager) ServiceAlerts(service string) (out alert.List) {
 	return out
 }
 
-func problemAlert(s Status, p sink.Problem) alert.Alert {
-	a := alert.New("SinkOutOfSync", "Sink {sink} does not match the endpoints of {service}: {error} ({cause}). To fix it, {remedy}.",
+func problemAlert(s Status, p sink.Problem) condition.Alert {
+	a := condition.SinkOutOfSync.Raise("Sink {sink} does not match the endpoints of {service}: {error} ({cause}). To fix it, {remedy}.",
 		s.Name, s.Spec.GetService(), p.Message, p.Reason, p.Remedy)
 	a.Since = p.Since
 	return a
@@ -74,7 +75,7 @@ func (m *Manager) Explain(service string) (out alert.List) {
 		out = append(out, a.AppendIf(s.Lag >= time.Second, " Its lag is {lag}.", s.Lag))
 		for _, p := range s.Problems {
 			if time.Since(p.Since) < alertAfter {
-				out = append(out, problemAlert(s, p))
+				out = append(out, problemAlert(s, p).Note())
 			}
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -132,7 +133,7 @@ func (m *Manager) Report() (Report, error) {
 }
 
 // Alerts returns the conditions of the current evacuations.
-func (m *Manager) Alerts() (out alert.List) {
+func (m *Manager) Alerts() (out condition.Alerts) {
 	t := m.term.Load()
 	if t == nil {
 		return nil
@@ -144,7 +145,7 @@ func (m *Manager) Alerts() (out alert.List) {
 		out = append(out, incompleteAlerts(r.Target, staying[r.Target])...)
 	}
 	if p.unreadable {
-		out.Add("UnreadableRecord", "The record {record} is corrupt, so earlier evacuations no longer apply. Start any that are still needed.", ledgerKey)
+		out.Raise(condition.UnreadableRecord, "The record {record} is corrupt, so earlier evacuations no longer apply. Start any that are still needed.", ledgerKey)
 	}
 	return out
 }

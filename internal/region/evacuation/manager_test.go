@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/audit"
 	"github.com/fairlead-platform/fairlead/internal/control/leader/leadertest"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
@@ -143,7 +144,7 @@ func TestShiftBack_WaitsForClientsAndHealth(t *testing.T) {
 		f.slowClient.Store(false)
 		f.failing.Store(true)
 		f.expectAfter(time.Minute, 25)
-		if a := f.Alerts(); len(a) != 2 || a[1].Reason != shiftback.ReasonPaused {
+		if a := f.Alerts(); len(a) != 2 || a[1].Reason != condition.ShiftBackPaused.Reason {
 			f.t.Errorf("alerts = %v, want a pause", a)
 		}
 		f.failing.Store(false)
@@ -220,7 +221,7 @@ func TestLastResort_IsReportedWhileItLasts(t *testing.T) {
 			f.endpoints.Store(&[]view.Endpoint{{Zone: "a"}, {Zone: "b", Verdict: tc.b}})
 			var alerted string
 			for _, a := range f.Alerts() {
-				if a.Reason == ReasonIncomplete {
+				if a.Reason == condition.EvacuationIncomplete.Reason {
 					alerted = a.Details["services"]
 				}
 			}

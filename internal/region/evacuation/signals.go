@@ -18,8 +18,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -251,24 +251,24 @@ func (m *SignalManager) GetRegionSignal(context.Context, *pb.GetRegionSignalRequ
 }
 
 // Alerts reports the locations that the leader ignores.
-func (m *SignalManager) Alerts() alert.List {
-	var out alert.List
+func (m *SignalManager) Alerts() condition.Alerts {
+	var out condition.Alerts
 	status := m.Follower.Status()
 	for _, r := range status.Readings {
 		switch regionsignal.ProblemOf(r.Err) {
 		case "":
 		case regionsignal.Unreadable, regionsignal.Missing, regionsignal.Stale:
-			out.Add("SignalLocationFailing", "The region signal at {location} is not usable: {error}. Run `fairlead region signal show`.", r.Location, r.Err)
+			out.Raise(condition.SignalLocationFailing, "The region signal at {location} is not usable: {error}. Run `fairlead region signal show`.", r.Location, r.Err)
 		default:
-			out.Add("SignalRejected", "The region signal at {location} was rejected: {error}. Run `fairlead region signal show`.", r.Location, r.Err)
+			out.Raise(condition.SignalRejected, "The region signal at {location} was rejected: {error}. Run `fairlead region signal show`.", r.Location, r.Err)
 		}
 	}
 	state, _ := m.cfg.Holder.Get()
 	if len(out) >= max(len(state.SignalSources.Locations), 1) {
-		out.Add("SignalUnavailable", "No location provides the region signal, so a failover may not reach this region. "+
+		out.Raise(condition.SignalUnavailable, "No location provides the region signal, so a failover may not reach this region. "+
 			"Sequence {sequence} stays in effect.", state.Signal.Sequence)
 	} else if status.AcceptErr != nil {
-		out.Add("SignalUnavailable", "The latest region signal cannot be stored, so only gateways follow it: {error}", status.AcceptErr)
+		out.Raise(condition.SignalUnavailable, "The latest region signal cannot be stored, so only gateways follow it: {error}", status.AcceptErr)
 	}
 	return out
 }

@@ -5,11 +5,9 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/shiftback"
 )
-
-// ReasonIncomplete is the alert for an evacuated zone or region that serves traffic as a last resort.
-const ReasonIncomplete alert.Reason = "EvacuationIncomplete"
 
 // maxNamed limits the services that one message names.
 const maxNamed = 20
@@ -57,9 +55,9 @@ func withStaying(waitingFor alert.Alert, staying alert.List) alert.Alert {
 }
 
 // incompleteAlerts returns an alert if any of the services stays as a last resort.
-func incompleteAlerts(target shiftback.Target, staying alert.List) (out alert.List) {
+func incompleteAlerts(target shiftback.Target, staying alert.List) (out condition.Alerts) {
 	if lastResort, _ := serviceNames(staying); len(lastResort) > 0 {
-		out.Add(ReasonIncomplete, "Although {target} is evacuated, it still serves traffic that has nowhere else to go: {services}. "+
+		out.Raise(condition.EvacuationIncomplete, "Although {target} is evacuated, it still serves traffic that has nowhere else to go: {services}. "+
 			"Do not shut it down. Run `fairlead explain` for each service.", target, lastResort)
 	}
 	return out

@@ -13,7 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
@@ -118,25 +118,25 @@ const alertAfter = 15 * time.Second
 
 // Alerts returns an alert for each peer whose updates do not arrive, and for each export that gateways
 // do not serve.
-func (m *Manager) Alerts() (out alert.List) {
+func (m *Manager) Alerts() (out condition.Alerts) {
 	t := m.term.Load()
 	if t == nil {
 		return nil
 	}
 	for e := range table.All(t.leader.Snapshot(), KindExport, "") {
 		if shareable(m.views.get(e.Name)) && t.exposure.IsHidden(e.Name) {
-			out.Add("ExportNotExposed", "Service {service} is exported to {regions}, but gateways do not serve it, so no traffic fails over to it. "+
+			out.Raise(condition.ExportNotExposed, "Service {service} is exported to {regions}, but gateways do not serve it, so no traffic fails over to it. "+
 				"Run `fairlead expose {service} --visibility cluster-local`.", e.Name, e.Value.Spec.GetTo())
 		}
 	}
 	for _, p := range m.currentPeers() {
-		var a alert.Alert
+		var a condition.Alert
 		switch s := p.status(); {
 		case s.State == Rejected:
-			a = alert.New("PeerRejected", "Region {peer} has removed this region as a peer, so no traffic fails over to it. "+
+			a = condition.PeerRejected.Raise("Region {peer} has removed this region as a peer, so no traffic fails over to it. "+
 				"Run `fairlead region peer remove {peer}`, and peer again if that was a mistake.", s.Region)
 		case s.State != Connected && time.Since(s.downSince) >= alertAfter:
-			a = alert.New("PeerDisconnected", "Updates from region {peer} are not arriving: {error}.", s.Region, s.LastError).
+			a = condition.PeerDisconnected.Raise("Updates from region {peer} are not arriving: {error}.", s.Region, s.LastError).
 				AppendIf(s.State == Disconnected, " Failover uses its state from {age} ago.", max(time.Since(s.UpdatedAt), 0)).
 				Append(" Run `fairlead get peers`.")
 			a.Since = s.downSince

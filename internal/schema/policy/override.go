@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // This file defines overrides, with which operators take instances out of rotation, and the
@@ -65,13 +66,13 @@ func (o Override) Expired(now time.Time) bool { return !now.Before(o.ExpiresAt) 
 func (o Override) Active(now time.Time) bool { return !o.Pending && !o.Expired(now) }
 
 // Describe returns the override's current effect, for status output.
-func (o Override) Describe(service string) alert.Alert {
+func (o Override) Describe(service string) condition.Alert {
 	if o.Pending {
-		return alert.New("OverridePending", "{requested_by} asked to take {target} out of rotation for {duration} ({cause}), which exceeds the "+
+		return condition.OverridePending.Raise("{requested_by} asked to take {target} out of rotation for {duration} ({cause}), which exceeds the "+
 			"disruption budget. Another user can run `fairlead discovery override approve {service}/{override}` until {expires_at}.",
 			o.RequestedBy, o.Target, o.Duration, o.Reason, service, o.ID, o.ExpiresAt)
 	}
-	return alert.New("InstanceOverridden", "{requested_by} took {target} out of rotation until {expires_at} ({cause})",
+	return condition.InstanceOverridden.Raise("{requested_by} took {target} out of rotation until {expires_at} ({cause})",
 		o.RequestedBy, o.Target, o.ExpiresAt, o.Reason).AppendIf(o.ApprovedBy != "", ", approved by {approved_by}", o.ApprovedBy).Append(".")
 }
 

@@ -5,56 +5,50 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
-// Reasons of events. ReasonPaused and ReasonUnconfirmed are also alerts.
+// Reasons of events. The alerts of a paused or unconfirmed shift-back are events too.
 const (
-	ReasonStarted     alert.Reason = "EvacuationStarted"
-	ReasonSignalOff   alert.Reason = "SignalTurnedOff"
-	ReasonSignalOn    alert.Reason = "SignalTurnedOn"
-	ReasonRestoring   alert.Reason = "ShiftBackStarted"
-	ReasonStepTaken   alert.Reason = "ShiftBackAdvanced"
-	ReasonPaused      alert.Reason = "ShiftBackPaused"
-	ReasonResumed     alert.Reason = "ShiftBackResumed"
-	ReasonUnconfirmed alert.Reason = "ShiftBackUnconfirmed"
-	ReasonCompleted   alert.Reason = "ShiftBackCompleted"
-)
-
-// Reasons of the alerts for an evacuation in any phase.
-const (
-	ReasonActive     alert.Reason = "EvacuationActive"
-	ReasonUnfinished alert.Reason = "EvacuationUnfinished"
+	ReasonStarted   alert.Reason = "EvacuationStarted"
+	ReasonSignalOff alert.Reason = "SignalTurnedOff"
+	ReasonSignalOn  alert.Reason = "SignalTurnedOn"
+	ReasonRestoring alert.Reason = "ShiftBackStarted"
+	ReasonStepTaken alert.Reason = "ShiftBackAdvanced"
+	ReasonResumed   alert.Reason = "ShiftBackResumed"
+	ReasonCompleted alert.Reason = "ShiftBackCompleted"
 )
 
 // UnfinishedAfter is the age at which an evacuation may have been forgotten.
 const UnfinishedAfter = time.Hour
 
 // Alerts returns the record's current conditions.
-func (r Record) Alerts(now time.Time) alert.List {
-	a := r.describe(ReasonActive, "Traffic to {target} is limited to {percent}%.").
-		Append(" It was evacuated by {actor} at {started_at}: {reason}. Run `fairlead region failover status`.", r.Actor, r.StartedAt, r.Reason)
+func (r Record) Alerts(now time.Time) condition.Alerts {
+	evacuation := condition.EvacuationActive
 	if now.Sub(r.StartedAt) >= UnfinishedAfter {
-		a.Reason = ReasonUnfinished
+		evacuation = condition.EvacuationUnfinished
 	}
+	a := evacuation.Raise("Traffic to {target} is limited to {percent}%.", r.Target, r.AdmitPercent).
+		Append(" It was evacuated by {actor} at {started_at}: {reason}. Run `fairlead region failover status`.", r.Actor, r.StartedAt, r.Reason)
 	switch r.Phase {
 	case Paused:
-		return alert.List{a, r.pausedAlert()}
+		return condition.Alerts{a, r.pausedAlert()}
 	case AwaitingConfirmation:
-		return alert.List{a, r.unconfirmedAlert()}
+		return condition.Alerts{a, r.unconfirmedAlert()}
 	default:
-		return alert.List{a}
+		return condition.Alerts{a}
 	}
 }
 
-func (r Record) pausedAlert() alert.Alert {
-	a := r.describe(ReasonPaused, "The shift-back to {target} is paused at {percent}%").Append(": {problem}.", r.Pause.Message)
+func (r Record) pausedAlert() condition.Alert {
+	a := condition.ShiftBackPaused.Raise("The shift-back to {target} is paused at {percent}%: {problem}.", r.Target, r.AdmitPercent, r.Pause.Message)
 	a.Details["cause"] = string(r.Pause.Reason)
 	return a
 }
 
-func (r Record) unconfirmedAlert() alert.Alert {
-	return r.describe(ReasonUnconfirmed, "The shift-back to {target} is healthy at {percent}%. "+
-		"To complete it, run `fairlead region failover confirm --{target}`.")
+func (r Record) unconfirmedAlert() condition.Alert {
+	return condition.ShiftBackUnconfirmed.Raise("The shift-back to {target} is healthy at {percent}%. "+
+		"To complete it, run `fairlead region failover confirm --{target}`.", r.Target, r.AdmitPercent)
 }
 
 // describe expands a template that has {target} and then, optionally, {percent}.

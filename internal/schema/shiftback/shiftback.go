@@ -181,7 +181,7 @@ func (r *Record) advance(now time.Time, o Observation) alert.Alert {
 		return alert.Alert{}
 	case unhealthy:
 		r.Phase, r.Pause = Paused, o.Problem
-		return r.pausedAlert()
+		return r.pausedAlert().Note()
 	case r.Phase == Paused:
 		r.Phase, r.Pause, r.StepStarted = Restoring, alert.Alert{}, now
 		return r.describe(ReasonResumed, "The shift-back to {target} resumed at {percent}%.")
@@ -189,7 +189,7 @@ func (r *Record) advance(now time.Time, o Observation) alert.Alert {
 		return alert.Alert{}
 	case r.nextStep() == 100 && r.Manual:
 		r.Phase = AwaitingConfirmation
-		return r.unconfirmedAlert()
+		return r.unconfirmedAlert().Note()
 	}
 	r.AdmitPercent, r.StepStarted = r.nextStep(), now
 	if r.AdmitPercent == 100 {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -138,7 +139,7 @@ func TestShiftBack_Manual(t *testing.T) {
 			t.Fatalf("step %d: Confirm returned %v while %s", i, err, step.want)
 		}
 	}
-	if a := l.Find(zoneA).Alerts(env.Now); len(a) != 2 || a[0].Reason != ReasonUnfinished || a[1].Reason != ReasonUnconfirmed {
+	if a := l.Find(zoneA).Alerts(env.Now); len(a) != 2 || a[0].Reason != condition.EvacuationUnfinished.Reason || a[1].Reason != condition.ShiftBackUnconfirmed.Reason {
 		t.Errorf("alerts = %v", a)
 	}
 	if start(t, l, zoneA, env); state(l, zoneA) != "evacuated 0" {

@@ -16,16 +16,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
-)
-
-// Reasons of alerts.
-const (
-	ReasonSourceFailing alert.Reason = "SourceFailing" // a source cannot be read
-	ReasonSourceProblem alert.Reason = "SourceProblem" // some of a source's instances are ignored
 )
 
 // slowListing is how long a source's first listing may take before it counts as failing.
@@ -225,18 +219,18 @@ func (t *term) collision(service string, ignored []string) Problem {
 }
 
 // ServiceAlerts returns the alerts about sources that affect a service. An empty name selects all.
-func (m *Manager) ServiceAlerts(service string) (out []alert.Alert) {
+func (m *Manager) ServiceAlerts(service string) (out condition.Alerts) {
 	for _, s := range m.statuses() {
 		for _, p := range s.Problems {
-			var a alert.Alert
+			var a condition.Alert
 			switch {
 			case p.Subject == "" && (service == "" || slices.Contains(s.Services, service)):
-				a = alert.New(ReasonSourceFailing, "Source {source} cannot be read ({cause}), so its instances stay as they were. "+
+				a = condition.SourceFailing.Raise("Source {source} cannot be read ({cause}), so its instances stay as they were. "+
 					"Run `fairlead get sources`.", s.Name, string(p.Reason))
 			case p.Outage && (service == "" || service == p.Subject):
 				a = outageAlert(s.Name, p)
 			case p.Subject != "" && (service == "" || service == p.Subject):
-				a = alert.New(ReasonSourceProblem, "Source {source} has a problem with {subject} ({cause}): {error}. "+
+				a = condition.SourceProblem.Raise("Source {source} has a problem with {subject} ({cause}): {error}. "+
 					"Run `fairlead get sources`.", s.Name, p.Subject, string(p.Reason), p.Message)
 			default:
 				continue

@@ -6,13 +6,9 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
-
-// NoSourceMatches is the reason of a problem and of an alert: a source with traffic selects nothing, although the
-// orchestrator has ready workloads. A rollout has probably changed the label or revision that it selects.
-const NoSourceMatches = "NoSourceMatches"
 
 // Unmatched is a ready workload that only its labels or revision keep out of all of a service's sources.
 type Unmatched struct {
@@ -119,7 +115,7 @@ func (m Mismatch) String() string {
 
 func (m Mismatch) problem() Problem {
 	return Problem{
-		Reason: remote.Reason(NoSourceMatches), Subject: m.Service,
+		Reason: remote.Reason(condition.NoSourceMatches.Reason), Subject: m.Service,
 		Message: fmt.Sprintf("source %s selects nothing, while %s", m.EmptySource, m),
 		Remedy:  "change the labels or revision that source " + m.EmptySource + " selects, or undo the rollout",
 		Outage:  m.Outage,
@@ -127,6 +123,6 @@ func (m Mismatch) problem() Problem {
 }
 
 // outageAlert returns the alert for a problem that leaves a service without instances.
-func outageAlert(source string, p Problem) alert.Alert {
-	return alert.New(NoSourceMatches, "Requests to {service} fail: in {source}, {error}. To fix it, {remedy}.", p.Subject, source, p.Message, p.Remedy)
+func outageAlert(source string, p Problem) condition.Alert {
+	return condition.NoSourceMatches.Raise("Requests to {service} fail: in {source}, {error}. To fix it, {remedy}.", p.Subject, source, p.Message, p.Remedy)
 }

@@ -1,0 +1,230 @@
+package service
+
+// HealthState is a service's ability to serve requests, independent of any rollout.
+type HealthState string
+
+const (
+	HealthUnknown  HealthState = "unknown"
+	HealthReady    HealthState = "ready"    // every desired instance is healthy
+	HealthDegraded HealthState = "degraded" // only some instances are healthy
+	HealthDown     HealthState = "down"     // no instance is healthy
+
+	// HealthImpaired is for conditions only. It stands for degraded while some instance may serve, and otherwise for down.
+	HealthImpaired HealthState = "impaired"
+)
+
+// HealthReason is the main cause of a HealthState. Its values are part of the API.
+type HealthReason string
+
+const (
+	ReasonNotObserved         HealthReason = "NotObserved"
+	ReasonNoRevision          HealthReason = "NoRevision"
+	ReasonRestoring           HealthReason = "Restoring"
+	ReasonNoInstances         HealthReason = "NoInstances"
+	ReasonHostUnreachable     HealthReason = "HostUnreachable"
+	ReasonHostRevoked         HealthReason = "HostRevoked"
+	ReasonIdentityRevoked     HealthReason = "IdentityRevoked"
+	ReasonCrashLoop           HealthReason = "CrashLoop"
+	ReasonInstancesUnhealthy  HealthReason = "InstancesUnhealthy"
+	ReasonOnlyProbesFail      HealthReason = "OnlyProbesFail"
+	ReasonProbersCutOff       HealthReason = "ProbersCutOff"
+	ReasonInstancesOverridden HealthReason = "InstancesOverridden"
+	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
+	ReasonInstancesNotReady   HealthReason = "InstancesNotReady"
+	ReasonNoEvidence          HealthReason = "NoEvidence"
+	ReasonSourceUnreadable    HealthReason = "SourceUnreadable"
+	ReasonScaledToZero        HealthReason = "ScaledToZero"
+	ReasonWakingUp            HealthReason = "WakingUp"
+	ReasonStopped             HealthReason = "Stopped"
+	ReasonStopping            HealthReason = "Stopping"
+)
+
+// HealthCondition is something that can be true of a service's instances, and what it makes of the service's state.
+type HealthCondition struct {
+	Reason HealthReason
+	State  HealthState
+	// Summary follows the state in status output. Conditions with the same reason have the same one.
+	Summary string
+	// Text and Advice are Markdown, for the reference.
+	Text, Advice string
+
+	holds func(*Health) bool
+}
+
+// HealthConditions lists causes before their effects, because the first that holds gives a service its state.
+var HealthConditions = []HealthCondition{
+	{
+		Reason: ReasonNotObserved, State: HealthUnknown, Summary: "not observed yet",
+		Text:   "This replica is starting or is not the leader.",
+		Advice: "Try again.",
+		holds:  func(h *Health) bool { return !h.Observed },
+	},
+	{
+		Reason: ReasonRestoring, State: HealthUnknown, Summary: "restoring from a backup",
+		Text:   "Clients use cached routes after a [restore](backup.md).",
+		Advice: "`fairlead explain NAME`",
+		holds:  func(h *Health) bool { return h.Restoring },
+	},
+	{
+		Reason: ReasonNoRevision, State: HealthDown, Summary: "no revision has traffic",
+		Text:   "No revision has traffic.",
+		Advice: "`fairlead status NAME`",
+		holds:  func(h *Health) bool { return h.NoRevision },
+	},
+	{
+		Reason: ReasonIdentityRevoked, State: HealthImpaired, Summary: "identity revoked",
+		Text:   "Clients refuse its mTLS instances, because the service is [revoked](mtls.md#revocation).",
+		Advice: "Deploy it under a new name.",
+		holds:  func(h *Health) bool { return h.IdentityRevoked },
+	},
+	{
+		Reason: ReasonSourceUnreadable, State: HealthImpaired, Summary: "source unreadable",
+		Text:   "One of its [sources](sources.md) cannot be read, and probes or requests show that instances are failing.",
+		Advice: "`fairlead get sources`",
+		holds:  func(h *Health) bool { return h.SourceUnreadable && h.Unhealthy > 0 },
+	},
+	{
+		Reason: ReasonSourceUnreadable, State: HealthUnknown, Summary: "source unreadable",
+		Text:   "One of its [sources](sources.md) cannot be read, so the counts may be out of date.",
+		Advice: "`fairlead get sources`",
+		holds:  func(h *Health) bool { return h.SourceUnreadable },
+	},
+	{
+		Reason: ReasonHostUnreachable, State: HealthUnknown, Summary: "host unreachable",
+		Text:   "No instance is known to be healthy, but those on an unreachable host may still be serving.",
+		Advice: "`fairlead get hosts`",
+		holds:  func(h *Health) bool { return h.Unreachable > 0 && h.Healthy == 0 && !h.NoneEligible },
+	},
+	{
+		Reason: ReasonHostRevoked, State: HealthImpaired, Summary: "host revoked",
+		Text:   "Instances on a [revoked host](identities.md#revoke-an-identity) are not replaced yet.",
+		Advice: "`fairlead get hosts`",
+		holds:  func(h *Health) bool { return h.HostRevoked },
+	},
+	{
+		Reason: ReasonHostUnreachable, State: HealthImpaired, Summary: "host unreachable",
+		Text:   "The control plane has not heard from a host for 5 s. Its instances may still be serving.",
+		Advice: "`fairlead get hosts`",
+		holds:  func(h *Health) bool { return h.Unreachable > 0 },
+	},
+	{
+		Reason: ReasonCrashLoop, State: HealthImpaired, Summary: "crash loop",
+		Text:   "Instances keep exiting soon after they start.",
+		Advice: "`fairlead logs NAME --previous`",
+		holds:  func(h *Health) bool { return h.CrashLoop },
+	},
+	{
+		Reason: ReasonOnlyProbesFail, State: HealthDegraded, Summary: "probes fail, but requests succeed",
+		Text:   "No instance is healthy, but requests succeed. The check or the probers' network is the likely cause.",
+		Advice: "`fairlead instances NAME`",
+		holds:  func(h *Health) bool { return h.failsEverywhere() && h.ServesDespiteProbes },
+	},
+	{
+		Reason: ReasonProbersCutOff, State: HealthUnknown, Summary: "its probers reach no instance; no other signal shows a failure",
+		Text:   "No instance is healthy, but only by probers that reach none of their targets. Requests, or a prober that works, would settle it.",
+		Advice: "`fairlead get probers`",
+		holds:  func(h *Health) bool { return h.failsEverywhere() && h.ProbersCutOff },
+	},
+	{
+		Reason: ReasonInstancesUnhealthy, State: HealthImpaired, Summary: "instances unhealthy",
+		Text:   "Instances fail a [probe](instances.md#probes) or are ineligible, even if the guard keeps them in rotation.",
+		Advice: "`fairlead instances NAME`",
+		holds:  func(h *Health) bool { return h.Unhealthy > 0 },
+	},
+	{
+		Reason: ReasonInstancesNotRunning, State: HealthImpaired, Summary: "instances not running",
+		Text:   "Instances have exited or have no host.",
+		Advice: "`fairlead logs NAME`",
+		holds:  func(h *Health) bool { return h.Pending > h.Starting },
+	},
+	{
+		Reason: ReasonWakingUp, State: HealthReady, Summary: "waking up",
+		Text:  "A service that slept is starting, and gateways hold its requests.",
+		holds: func(h *Health) bool { return h.Waking > 0 && h.Waking == h.Desired() },
+	},
+	{
+		Reason: ReasonInstancesNotReady, State: HealthImpaired, Summary: "instances not ready",
+		Text:   "Instances are running, but are not ready yet.",
+		Advice: "`fairlead explain NAME`",
+		holds:  func(h *Health) bool { return h.Pending > 0 || h.onlyStandbys() },
+	},
+	{
+		Reason: ReasonInstancesOverridden, State: HealthImpaired, Summary: "instances overridden",
+		Text:   "An operator [took instances out of rotation](overrides.md).",
+		Advice: "`fairlead get overrides NAME`",
+		holds:  func(h *Health) bool { return h.Overridden > 0 },
+	},
+	{
+		Reason: ReasonNoEvidence, State: HealthUnknown, Summary: "no recent evidence",
+		Text: "Instances get traffic, but no recent evidence shows that they can serve. " +
+			"Unprobed static endpoints without requests are an example.",
+		Advice: "`fairlead instances NAME`",
+		holds:  func(h *Health) bool { return h.Unknown > 0 },
+	},
+	{
+		Reason: ReasonStopping, State: HealthReady, Summary: "stopping",
+		Text:  "The workload is set to run no instances, and some have yet to exit.",
+		holds: func(h *Health) bool { return h.stoppedEverywhere() && h.Exiting && len(h.UnreachableHosts) == 0 },
+	},
+	{
+		Reason: ReasonStopped, State: HealthReady, Summary: "stopped",
+		Text:  "The workload is set to run no instances.",
+		holds: func(h *Health) bool { return h.stoppedEverywhere() },
+	},
+	{
+		Reason: ReasonNoInstances, State: HealthReady, Summary: "no instances",
+		Text:  "An autoscaled pool has no workers, because it has no tasks.",
+		holds: func(h *Health) bool { return h.Idle },
+	},
+	{
+		Reason: ReasonScaledToZero, State: HealthReady, Summary: "scaled to zero",
+		Text:  "The service [sleeps](autoscaling.md#scale-to-zero) until its next request.",
+		holds: func(h *Health) bool { return h.Healthy == 0 && h.Dormant > 0 },
+	},
+	{
+		Reason: ReasonNoInstances, State: HealthDown, Summary: "no instances",
+		Text:   "No instance is assigned or registered.",
+		Advice: "`fairlead explain NAME`",
+		holds:  func(h *Health) bool { return h.Healthy == 0 },
+	},
+}
+
+// Conditions returns the conditions that hold, in the order of [HealthConditions].
+func (h *Health) Conditions() []HealthCondition {
+	return filter(HealthConditions, func(c HealthCondition) bool { return c.holds(h) })
+}
+
+// State returns the state and reason of the first condition that holds. Without one, the service is ready.
+func (h *Health) State() (HealthState, HealthReason) {
+	conditions := h.Conditions()
+	if len(conditions) == 0 {
+		return HealthReady, ""
+	}
+	switch c := conditions[0]; {
+	case c.State != HealthImpaired:
+		return c.State, c.Reason
+	case h.mayServe():
+		return HealthDegraded, c.Reason
+	default:
+		return HealthDown, c.Reason
+	}
+}
+
+// Summary returns a few words for the reason, or the reason itself if it comes from a later release.
+func (r HealthReason) Summary() string {
+	for _, c := range HealthConditions {
+		if c.Reason == r {
+			return c.Summary
+		}
+	}
+	return string(r)
+}
+
+func (h *Health) mayServe() bool { return h.Healthy+h.Unknown+h.Recovering > 0 }
+
+func (h *Health) failsEverywhere() bool { return h.Unhealthy > 0 && !h.mayServe() }
+
+func (h *Health) onlyStandbys() bool { return h.Standby > 0 && h.Desired() == 0 }
+
+// stoppedEverywhere is false while another source of a stopped workload has a healthy instance.
+func (h *Health) stoppedEverywhere() bool { return h.Stopped && h.Healthy == 0 }
