@@ -142,8 +142,9 @@ format: ## format Go files with gofumpt
 	$(TOOL) gofumpt -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$' | grep -v connect/)
 
 .PHONY: generate
-generate: ## generate code from api/*.proto, and the references of commands and conditions
+generate: ## generate code from api/*.proto and the template, and the references of commands and conditions
 	$(TOOL) buf generate
+	go run ./scripts/templatecodec
 	go run ./cmd/fairlead reference > docs/reference/cli.md
 	go run ./cmd/fairlead get schema > docs/reference/service.schema.json
 	go run ./scripts/conditions

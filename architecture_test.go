@@ -37,12 +37,12 @@ var allowed = map[string]string{
 	"agent":    "base schema stream prober/netprobe gateway host/instancenet host/sockdiag",
 	"relay":    "base schema stream agent/downstream",
 	"prober":   "base schema discovery/eligibility",
-	"host":     "base schema migrate/earlierlogs prober/netprobe deploy/image deploy/sourcedir " + workloadTypes,
+	"host":     "base schema migrate/earlierlogs prober/netprobe deploy/image deploy/sourcedir",
 
 	// The control plane.
 	"control":   "base schema store bucket",
 	"deploy":    framework,
-	"discovery": framework + " stream " + workloadTypes,
+	"discovery": framework + " stream " + deployRecords,
 	"region":    framework + " stream deploy",
 	"access":    framework + " stream deploy discovery",
 	"backup":    framework + " stream deploy discovery access region migrate",
@@ -50,12 +50,12 @@ var allowed = map[string]string{
 	"daemon":    framework + " stream deploy discovery access region migrate backup api console gateway agent relay prober host",
 
 	"cli": "base schema bucket stream agent host prober/netprobe console migrate backup/backupfile backup/backupset backup/restic daemon/options " +
-		"deploy/manifest deploy/compose deploy/exposure deploy/image deploy/sourcedir " + workloadTypes,
+		"deploy/manifest deploy/compose deploy/exposure deploy/image deploy/sourcedir " + deployRecords,
 }
 
 const (
 	framework     = "base schema store bucket control"
-	workloadTypes = "deploy/service deploy/job deploy/workloadpb deploy/saga deploy/autoscale"
+	deployRecords = "deploy/service deploy/job deploy/workloadpb deploy/saga deploy/autoscale"
 )
 
 // unrestricted lists the areas that are not part of a role.
@@ -67,7 +67,7 @@ func within(name string, subtrees string) bool {
 
 // pure packages hold the core rules. They depend on no third-party module.
 var pure = []string{
-	"view", "schema/routing", "schema/rules", "schema/slo", "schema/fleet",
+	"view", "schema/routing", "schema/rules", "schema/slo", "schema/fleet", "schema/workload", "schema/condition",
 	"deploy/saga", "deploy/judge", "deploy/rollout", "deploy/service", "deploy/explain",
 	"discovery/assemble", "discovery/eligibility", "discovery/registry",
 	"stream/admission", "stream/outlier", "stream/retrypolicy", "gateway/dispatch", "schema/policy", "deploy/exposure",

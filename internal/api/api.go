@@ -58,6 +58,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -66,13 +67,13 @@ import (
 type Logs interface {
 	// Logs passes log lines to emit until none remain or, if q.Follow is set, until ctx is done. It
 	// stops at the first error from emit.
-	Logs(ctx context.Context, q service.LogQuery, emit func(service.LogBatch) error) error
+	Logs(ctx context.Context, q workload.LogQuery, emit func(workload.LogBatch) error) error
 }
 
 // Sessions performs actions on hosts; see [hostrpc.Server].
 type Sessions interface {
 	OpenSession(ctx context.Context, host string, start *fairleadv1.SessionStart) (*hostrpc.Session, error)
-	AssignCommand(host string, a service.Assignment) (*fairleadv1.AssignCommand, error)
+	AssignCommand(host string, a workload.Assignment) (*fairleadv1.AssignCommand, error)
 	RunsOneOff(host, workload, revisionUID string) bool
 	OneOffWithVolume(host, volume string) (workload string)
 }

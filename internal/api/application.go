@@ -14,8 +14,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -74,15 +75,15 @@ func (b *batch) undo(u service.Undo) (*pb.WorkloadRollback, error) {
 			}
 		}
 		return out, stage()
-	case kind == service.JobWorkload:
-		spec := &pb.JobSpec{Template: workloadpb.TemplateProto(*u.History[u.Back].Template)}
+	case kind == workload.JobWorkload:
+		spec := &pb.JobSpec{Template: templatepb.TemplateProto(*u.History[u.Back].Template)}
 		procedure, request = fairleadv1connect.JobAPIServiceDeployJobProcedure, &pb.DeployJobRequest{Job: u.Name, ExpectedGeneration: u.Generation, Spec: spec}
 	default:
 		out.Revision = u.History[u.Back].Revision
 		request = &pb.RollbackServiceRequest{Service: u.Name, To: out.Revision}
 	}
 	out.RenewedSecrets = u.Renewal.Secrets
-	out.Warnings = conditionsProto(u.History[0].Template.SecretsRolledBack(u.Restored(), u.Name, false))
+	out.Warnings = conditionsProto(service.SecretsRolledBack(*u.History[0].Template, u.Restored(), u.Name, false))
 	return out, b.change(kind.Noun()+" "+u.Name, procedure, request, noDetails, stage)
 }
 
@@ -138,7 +139,7 @@ func (a *serviceAPI) retry(ctx context.Context, r desired.Request) (generation i
 			if m := members.Find(r.Service); m != nil {
 				for _, other := range members.FailedWith(m) {
 					if err == nil && !other.Undoing && b.user.check(b.ctx, rbac.DeployServices, other.Name) == nil {
-						_, err = retry(desired.Request{Service: other.Name, Author: r.Author}, other.Template.Kind == service.JobWorkload)
+						_, err = retry(desired.Request{Service: other.Name, Author: r.Author}, other.Template.Kind == workload.JobWorkload)
 					}
 				}
 			}

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -40,9 +41,9 @@ func TestRollbackApplication_NeedsThePermissionForEachWorkload(t *testing.T) {
 	for _, name := range []string{"shop-a", "shop-b"} {
 		d := service.Desired{Service: name, Generation: 2, Instances: 1}
 		for n := int32(1); n <= 2; n++ {
-			d.Template, d.Release = service.Template{Application: "shop", Command: []string{service.RevisionName("v", n)}}, service.Release{Number: n}
+			d.Template, d.Release = workload.Template{Application: "shop", Command: []string{workload.RevisionName("v", n)}}, service.Release{Number: n}
 			r := service.Revision{
-				Name: service.RevisionName(name, n), Service: name, Number: n, State: service.RevisionServing,
+				Name: workload.RevisionName(name, n), Service: name, Number: n, State: service.RevisionServing,
 				Template: d.Template, Digest: d.Template.Digest(w.st.Incarnation()), PartOf: d.Release,
 			}
 			w.put(service.KindRevision.Name, r.Name, r)
@@ -82,7 +83,7 @@ func TestRollbackApplication_DeployerCannotWithdrawTheRemovalOfAnAccount(t *test
 		denied  bool
 	}{{"root", payDeployer, true}, {"root", rbac.Grant{Role: rbac.Admin}, false}, {"", payDeployer, false}} {
 		w := newFixture(t, memory.Open(memory.Options{}))
-		next := service.Template{Application: "pay", Kind: service.JobWorkload, Command: []string{"new"}}
+		next := workload.Template{Application: "pay", Kind: workload.JobWorkload, Command: []string{"new"}}
 		earlier := next
 		earlier.User, earlier.Command = tc.account, []string{"old"}
 		w.put(job.KindJob.Name, "pay-job", job.Job{Name: "pay-job", Generation: 2, Spec: job.Spec{Template: next}, Deployment: job.Deployment{
@@ -123,7 +124,7 @@ func TestDeploy_ScopeLimitsTheEffectOnAnApplication(t *testing.T) {
 func TestAuthorize_DeployerCannotFailTheRemovalOfAnAccount(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
-	next := service.Template{Application: "pay", Kind: service.JobWorkload}
+	next := workload.Template{Application: "pay", Kind: workload.JobWorkload}
 	root := next
 	root.User = "root"
 	for name, stage := range map[string]job.Stage{"pay-waiting": job.StageWaiting, "pay-running": job.StageRunning, "pay-failed": job.StageFailed} {
@@ -135,7 +136,7 @@ func TestAuthorize_DeployerCannotFailTheRemovalOfAnAccount(t *testing.T) {
 	w.put(job.KindRun.Name, "pay-running/pay-running-00002", job.Run{DeployDigest: "x"})
 	for name, program := range map[string]string{"pay-db": "db", "pay-replica": "db", "pay-other": "other"} {
 		w.put(service.KindDesired.Name, name, service.Desired{
-			Service: name, Template: service.Template{Application: "pay"}, Release: service.Release{Number: 2, Program: program},
+			Service: name, Template: workload.Template{Application: "pay"}, Release: service.Release{Number: 2, Program: program},
 		})
 	}
 	for _, tc := range []struct {

@@ -10,7 +10,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -73,7 +73,7 @@ func TestArtifacts_DigestDoesNotGiveAccess(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	image := &pb.Template{Container: &pb.Container{Image: service.UploadedImage(digest(manifest))}}
+	image := &pb.Template{Container: &pb.Container{Image: workload.UploadedImage(digest(manifest))}}
 	expect("as a layer", image, digest("shop"), false)
 
 	if upload(bob, "shop", "fake") == nil {

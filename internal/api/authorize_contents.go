@@ -17,9 +17,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -194,24 +195,24 @@ func (p *permissions) checkCreate(ctx context.Context, name string, creates bool
 }
 
 var attachmentPermissions = map[string]rbac.Permission{
-	service.AttachedSecret: rbac.ReadSecrets, service.AttachedPullSecret: rbac.ReadSecrets,
-	service.AttachedVolume: rbac.DeployServices, service.AttachedQueue: rbac.WriteQueues,
+	workload.AttachedSecret: rbac.ReadSecrets, workload.AttachedPullSecret: rbac.ReadSecrets,
+	workload.AttachedVolume: rbac.DeployServices, workload.AttachedQueue: rbac.WriteQueues,
 }
 
-func (p *permissions) checkAttachment(ctx context.Context, a service.Attachment) error {
+func (p *permissions) checkAttachment(ctx context.Context, a workload.Attachment) error {
 	return p.check(ctx, attachmentPermissions[a.Kind], strings.TrimPrefix(a.Name, service.BucketVolumePrefix))
 }
 
 // checkTemplate authorizes the template of a deploy. loadCurrent returns the previous one.
 func (p *permissions) checkTemplate(ctx context.Context, m *fairleadv1.Template, loadCurrent func() (service.Desired, error)) error {
-	t := workloadpb.TemplateFromProto(m)
+	t := templatepb.TemplateFromProto(m)
 	return cmp.Or(p.checkAccount(t), p.checkAccess(ctx, t, loadCurrent))
 }
 
 // checkAccess authorizes what a workload would have access to. The caller needs no permission for
 // the application, attachments and registry that it has now, which loadCurrent returns. That lets an
 // administrator share a secret with another team's service.
-func (p *permissions) checkAccess(ctx context.Context, t service.Template, loadCurrent func() (service.Desired, error)) error {
+func (p *permissions) checkAccess(ctx context.Context, t workload.Template, loadCurrent func() (service.Desired, error)) error {
 	if err := p.checkJoin(ctx, t.Application, loadCurrent); err != nil {
 		return err
 	}
@@ -235,7 +236,7 @@ func (p *permissions) checkAccess(ctx context.Context, t service.Template, loadC
 
 // checkHostAccess requires OperateCluster for host access that the workload lacks now, because what that reaches
 // belongs to the machine and to no scope.
-func (p *permissions) checkHostAccess(t service.Template, loadCurrent func() (service.Desired, error)) error {
+func (p *permissions) checkHostAccess(t workload.Template, loadCurrent func() (service.Desired, error)) error {
 	if len(t.HostAccess) == 0 || p.grants.Allow(rbac.OperateCluster, rbac.Object{}) {
 		return nil
 	}
@@ -254,7 +255,7 @@ func (p *permissions) checkHostAccess(t service.Template, loadCurrent func() (se
 }
 
 // checkAttachments requires a permission for each of t's attachments that the workload's last deploy lacks.
-func (p *permissions) checkAttachments(ctx context.Context, t service.Template, loadCurrent func() (service.Desired, error)) error {
+func (p *permissions) checkAttachments(ctx context.Context, t workload.Template, loadCurrent func() (service.Desired, error)) error {
 	for _, a := range t.Attachments() {
 		denial := p.checkAttachment(ctx, a)
 		if denial == nil {
@@ -270,7 +271,7 @@ func (p *permissions) checkAttachments(ctx context.Context, t service.Template, 
 }
 
 // localRegistries returns the loopback registries of t's images.
-func (p *permissions) localRegistries(t service.Template) (registries []string) {
+func (p *permissions) localRegistries(t workload.Template) (registries []string) {
 	for _, c := range t.Containers() {
 		if registry := p.registry.LocalRegistry(c.Container.Image); registry != "" {
 			registries = append(registries, registry)
@@ -281,7 +282,7 @@ func (p *permissions) localRegistries(t service.Template) (registries []string) 
 
 // checkAccount requires RunAsRoot for a process that runs under a chosen account. Only the host knows
 // what that account can do, so every account is treated like root.
-func (p *permissions) checkAccount(t service.Template) error {
+func (p *permissions) checkAccount(t workload.Template) error {
 	if t.Account() == "" || p.grants.AllowAny(rbac.RunAsRoot) {
 		return nil
 	}

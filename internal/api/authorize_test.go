@@ -30,8 +30,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -55,9 +56,9 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.configure(func(c *Config) { c.Region = "eu" })
-	shared := service.Template{
-		Secrets: []service.SecretRef{{Name: "db", Key: "user"}}, Queue: "orders",
-		Container: service.Container{Image: "app", PullSecret: "registry"}, Volumes: []service.VolumeMount{{Name: "media", ReadOnly: true}, {Name: "uploads"}},
+	shared := workload.Template{
+		Secrets: []workload.SecretRef{{Name: "db", Key: "user"}}, Queue: "orders",
+		Container: workload.Container{Image: "app", PullSecret: "registry"}, Volumes: []workload.VolumeMount{{Name: "media", ReadOnly: true}, {Name: "uploads"}},
 	}
 	w.put(service.KindDesired.Name, "pay-api", service.Desired{Generation: 3, Attachments: shared.Attachments()})
 	w.put(service.KindDesired.Name, "pay-old", service.Desired{Generation: 3, Attachments: shared.Attachments(), Deleted: true})
@@ -65,15 +66,15 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	w.put(service.KindHostName.Name, "*.shop.example.com", service.HostNameClaim{Service: "web"})
 	w.put(service.KindHostName.Name, "pay.shop.example.com", service.HostNameClaim{Service: "pay-api"})
 	for name, user := range map[string]string{"pay-api-00001": "root", "pay-api-00002": ""} {
-		w.put(service.KindRevision.Name, name, service.Revision{Service: "pay-api", Name: name, Template: service.Template{User: user}})
+		w.put(service.KindRevision.Name, name, service.Revision{Service: "pay-api", Name: name, Template: workload.Template{User: user}})
 	}
 	// Of what its revisions use, this service has kept only one key of the secret.
-	kept := service.Template{Secrets: shared.Secrets}
+	kept := workload.Template{Secrets: shared.Secrets}
 	w.put(service.KindDesired.Name, "pay-cut", service.Desired{Generation: 5, Attachments: kept.Attachments()})
 	w.put(service.KindCatalog.Name, "pay-cut", service.Catalog{Latest: "pay-cut-volume"})
-	for name, template := range map[string]service.Template{
+	for name, template := range map[string]workload.Template{
 		"pay-cut-kept": kept, "pay-cut-own": {Queue: "pay-q"}, "pay-cut-queue": {Queue: "orders"}, "pay-cut-volume": {Volumes: shared.Volumes},
-		"pay-cut-key": {Secrets: []service.SecretRef{{Name: "db", Key: "password"}}}, "pay-cut-app": {Application: "shop"},
+		"pay-cut-key": {Secrets: []workload.SecretRef{{Name: "db", Key: "password"}}}, "pay-cut-app": {Application: "shop"},
 	} {
 		w.put(service.KindRevision.Name, name, service.Revision{Service: "pay-cut", Name: name, Template: template})
 	}
@@ -81,10 +82,10 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 		w.put(job.KindJob.Name, name, job.Job{Deployment: job.Deployment{Stage: stage, Earlier: []job.EarlierTemplate{{Template: shared}}}})
 	}
 	w.put(job.KindJob.Name, "pay-attached", job.Job{Spec: job.Spec{Template: shared}})
-	w.put(job.KindJob.Name, "pay-root", job.Job{Spec: job.Spec{Template: service.Template{User: "root"}}})
+	w.put(job.KindJob.Name, "pay-root", job.Job{Spec: job.Spec{Template: workload.Template{User: "root"}}})
 	w.put(service.KindHostName.Name, "login.corp.example.com", service.HostNameClaim{Service: "web"})
 	w.put(service.KindHostName.Name, "old.bank.example.com", service.HostNameClaim{Service: "pay-api"})
-	w.put(service.KindDesired.Name, "pay-local", service.Desired{Generation: 1, Template: service.Template{Container: service.Container{Image: "localhost:5000/a"}}})
+	w.put(service.KindDesired.Name, "pay-local", service.Desired{Generation: 1, Template: workload.Template{Container: workload.Container{Image: "localhost:5000/a"}}})
 	bankDeployer := rbac.Grant{Role: rbac.Deployer, Services: []string{"bank-*"}, Domains: []string{"bank.example.com"}}
 	if err := errors.Join(
 		w.set("bank", &fairleadv1.UserSpec{Grants: users.GrantsProto(rbac.Grants{bankDeployer})}),
@@ -99,13 +100,13 @@ func TestAuthorize_UserCannotReachOtherObjects(t *testing.T) {
 	); err != nil {
 		t.Fatal(err)
 	}
-	w.put(service.KindRevision.Name, "pay-can-00001", service.Revision{Service: "pay-can", Name: "pay-can-00001", Template: service.Template{User: "root"}})
+	w.put(service.KindRevision.Name, "pay-can-00001", service.Revision{Service: "pay-can", Name: "pay-can-00001", Template: workload.Template{User: "root"}})
 	w.put(service.KindCatalog.Name, "pay-can", service.Catalog{Rollout: service.Rollout{Phase: service.PhaseProgressing, Baseline: "pay-can-00001"}})
 	w.put(service.KindCatalog.Name, "pay-api", service.Catalog{Latest: "pay-api-00001"})
 	// Each of these serves as root. The first three have given that account up.
 	for name, user := range map[string]string{"pay-starting": "", "pay-failed": "", "pay-retried": "", "pay-as-root": "root"} {
-		w.put(service.KindDesired.Name, name, service.Desired{Generation: 3, Template: service.Template{User: user}})
-		w.put(service.KindRevision.Name, name+"-00001", service.Revision{Service: name, Name: name + "-00001", Template: service.Template{User: "root"}})
+		w.put(service.KindDesired.Name, name, service.Desired{Generation: 3, Template: workload.Template{User: user}})
+		w.put(service.KindRevision.Name, name+"-00001", service.Revision{Service: name, Name: name + "-00001", Template: workload.Template{User: "root"}})
 		w.put(service.KindCatalog.Name, name, service.Catalog{Traffic: []service.TrafficShare{{Revision: name + "-00001", Percent: 100}}})
 	}
 	for name, generation := range map[string]int32{"pay-failed": 3, "pay-retried": 2} {
@@ -367,9 +368,9 @@ func TestDeploy_RecordsAttachmentsAndDropsFormerOwner(t *testing.T) {
 func TestDeploy_DoesNotSilentlyGiveATeamWhatWasDetached(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
-	secret := []service.SecretRef{{Name: "db", Env: "DB", Optional: true}}
+	secret := []workload.SecretRef{{Name: "db", Env: "DB", Optional: true}}
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "pay-api", Template: &fairleadv1.Template{Command: []string{"sleep"}}})
-	w.put(service.KindRevision.Name, "pay-api-00001", service.Revision{Service: "pay-api", Name: "pay-api-00001", Template: service.Template{Secrets: secret}})
+	w.put(service.KindRevision.Name, "pay-api-00001", service.Revision{Service: "pay-api", Name: "pay-api-00001", Template: workload.Template{Secrets: secret}})
 	w.put(service.KindCatalog.Name, "pay-api", service.Catalog{Traffic: []service.TrafficShare{{Revision: "pay-api-00001", Percent: 100}}})
 	request := &fairleadv1.DeployRequest{Service: "pay-api", ExpectedGeneration: 1, Template: &fairleadv1.Template{
 		Command: []string{"sleep"}, Secrets: []*fairleadv1.SecretRef{{Name: "db", Env: "DB", Optional: true}},
@@ -406,7 +407,7 @@ func TestDeploy_DoesNotLoseVariablesToAnAbandonedRelease(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	set := func(key string) {
-		if _, _, err := w.config.Secrets.Set(w.ctx, "", "web.env", service.SecretValues{key: []byte("x")}, service.Author{}); err != nil {
+		if _, _, err := w.config.Secrets.Set(w.ctx, "", "web.env", workload.SecretValues{key: []byte("x")}, service.Author{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -423,8 +424,8 @@ func TestDeploy_DoesNotLoseVariablesToAnAbandonedRelease(t *testing.T) {
 		}
 	}
 	check("after setting the secret", "")
-	w.put(service.KindRevision.Name, "web-00002", service.Revision{Service: "web", Name: "web-00002", Template: service.Template{
-		Secrets: []service.SecretRef{{Name: "web.env", AllKeys: true, ResolvedVersion: 2}},
+	w.put(service.KindRevision.Name, "web-00002", service.Revision{Service: "web", Name: "web-00002", Template: workload.Template{
+		Secrets: []workload.SecretRef{{Name: "web.env", AllKeys: true, ResolvedVersion: 2}},
 	}})
 	check("after a failed release", "SecretAbandoned")
 	if err := w.api.deps.checkUnforcedDeploy(w.ctx, request, "web.env"); err != nil {
@@ -432,7 +433,7 @@ func TestDeploy_DoesNotLoseVariablesToAnAbandonedRelease(t *testing.T) {
 	}
 	for rolledBack, want := range map[bool]string{false: "", true: "SecretAbandoned"} {
 		w.put(job.KindJob.Name, "nightly", job.Job{Deployment: job.Deployment{Release: service.Release{Rollback: rolledBack}}})
-		if err := w.api.deps.checkJobSecrets(w.ctx, "nightly", workloadpb.TemplateFromProto(request.Template)); errcode.ReasonOf(err) != want {
+		if err := w.api.deps.checkJobSecrets(w.ctx, "nightly", templatepb.TemplateFromProto(request.Template)); errcode.ReasonOf(err) != want {
 			t.Errorf("a job, rolled back = %t: %v, want the reason %q", rolledBack, err, want)
 		}
 	}
@@ -448,9 +449,9 @@ func TestDeployJob_EndsATeamsAccess(t *testing.T) {
 		if err := w.set("pay", &fairleadv1.UserSpec{Grants: users.GrantsProto(rbac.Grants{payDeployer})}); err != nil {
 			t.Fatal(err)
 		}
-		spec := job.Spec{RunOnDeploy: true, Template: service.Template{Command: []string{"true"}}}
+		spec := job.Spec{RunOnDeploy: true, Template: workload.Template{Command: []string{"true"}}}
 		old := spec
-		old.Template.Secrets = []service.SecretRef{{Name: name, Env: "DB", Optional: true}}
+		old.Template.Secrets = []workload.SecretRef{{Name: name, Env: "DB", Optional: true}}
 		w.put(job.KindJob.Name, "pay-job", job.Job{Name: "pay-job", Generation: 1, Spec: old})
 		w.setSource("pay-job", ownership.Job)
 		remove := func(phase job.Phase) error {
@@ -475,12 +476,12 @@ func TestDeployJob_EndsATeamsAccess(t *testing.T) {
 func TestDeployJob_FindsTheRunOfAFormerUserAfterARollback(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
-	spec := job.Spec{Template: service.Template{Command: []string{"true"}}}
+	spec := job.Spec{Template: workload.Template{Command: []string{"true"}}}
 	if _, _, err := w.api.deps.writer.DeployJob(w.ctx, desired.Request{Service: "pay-job"}, spec); err != nil {
 		t.Fatal(err)
 	}
 	r := job.Run{Job: "pay-job", Name: "pay-job-00001", Phase: job.Pending}
-	r.Spec.Template.Secrets = []service.SecretRef{{Name: "db"}}
+	r.Spec.Template.Secrets = []workload.SecretRef{{Name: "db"}}
 	for tenant, want := range map[string]string{"": "", "deleted": "AttachmentInUse"} {
 		r.Tenant = tenant
 		w.put(job.KindRun.Name, r.Key(), r)
@@ -493,7 +494,7 @@ func TestDeployJob_FindsTheRunOfAFormerUserAfterARollback(t *testing.T) {
 func TestDeployJob_RefusesTheNameOfARun(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
-	spec := job.Spec{Template: service.Template{Command: []string{"true"}}}
+	spec := job.Spec{Template: workload.Template{Command: []string{"true"}}}
 	for name, want := range map[string]string{"dev-00002": "", "dev-20260102t030405": "", "dev-2": ownership.Job} {
 		_, _, err := w.api.deps.writer.DeployJob(w.ctx, desired.Request{Service: name}, spec)
 		if source, _ := ownership.Owner(w.ctx, w.api.deps.authorizer.store, name); (errcode.CodeOf(err) == errcode.Invalid) != (want == "") || source != want {

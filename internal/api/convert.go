@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -20,7 +21,7 @@ func serviceProto(d service.Desired) *fairleadv1.Service {
 		Service:             d.Service,
 		Generation:          d.Generation,
 		Deleted:             d.Deleted,
-		Template:            workloadpb.TemplateProto(d.Template),
+		Template:            templatepb.TemplateProto(d.Template),
 		Instances:           int32(d.Instances),
 		Autoscaling:         workloadpb.AutoscalingProto(d.Autoscaling),
 		PreviousAutoscaling: workloadpb.AutoscalingProto(d.PreviousAutoscaling),

@@ -8,8 +8,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -102,7 +102,7 @@ func TestDeleteRevision_KeepsFailedDesiredRevision(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, sqliteStore(t))
 	w.seedTwoRevisions()
-	template := workloadpb.TemplateFromProto(w.desiredState().GetTemplate())
+	template := templatepb.TemplateFromProto(w.desiredState().GetTemplate())
 	w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", LastRevision: 3, Latest: "hello-00001"})
 	w.put(service.KindRevision.Name, "hello-00002", service.Revision{Name: "hello-00002", Service: "hello", Number: 2, State: service.RevisionFailed, Digest: template.Digest(w.st.Incarnation())})
 	wantError(t, w.deleteRevision("hello-00002"), errcode.Conflict, "would be deployed again")

@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -47,7 +48,7 @@ type execWorkload struct {
 // execPlan is where and how a command runs.
 type execPlan struct {
 	host     string
-	template service.Template
+	template workload.Template
 	object   string // for the audit record
 	start    *pb.SessionStart
 	notice   string
@@ -190,7 +191,7 @@ func (a *execAPI) planExec(ctx context.Context, w execWorkload, cmd *pb.ExecComm
 }
 
 // checkExecAttachments requires the permissions that deploying t would, if the workload's last deploy has fewer attachments.
-func (a *execAPI) checkExecAttachments(ctx context.Context, workload string, t service.Template) error {
+func (a *execAPI) checkExecAttachments(ctx context.Context, workload string, t workload.Template) error {
 	return a.authorizer.permissions(ctx).checkAttachments(ctx, t, func() (service.Desired, error) {
 		d, _, found, err := records.Get(ctx, a.Store, service.KindDesired, workload)
 		if found || err != nil {
@@ -202,7 +203,7 @@ func (a *execAPI) checkExecAttachments(ctx context.Context, workload string, t s
 }
 
 // awaitDetachment returns the denial once the user may no longer use one of t's attachments, or nil when ctx ends.
-func (a *execAPI) awaitDetachment(ctx context.Context, workload string, t service.Template) error {
+func (a *execAPI) awaitDetachment(ctx context.Context, workload string, t workload.Template) error {
 	for retry.Sleep(ctx, streamRecheckInterval) {
 		if err := a.checkExecAttachments(ctx, workload, t); errors.Is(err, errcode.Forbidden) {
 			return err
@@ -212,7 +213,7 @@ func (a *execAPI) awaitDetachment(ctx context.Context, workload string, t servic
 }
 
 // checkExecAccount requires the permission that choosing the template's code would.
-func (a *execAPI) checkExecAccount(ctx context.Context, t service.Template) error {
+func (a *execAPI) checkExecAccount(ctx context.Context, t workload.Template) error {
 	err := a.authorizer.permissions(ctx).checkAccount(t)
 	if denied, ok := errors.AsType[*errcode.Error](err); ok {
 		denied.Hint = "ask an administrator to run the command"
@@ -220,7 +221,7 @@ func (a *execAPI) checkExecAccount(ctx context.Context, t service.Template) erro
 	return err
 }
 
-func checkSidecar(t service.Template, name string) error {
+func checkSidecar(t workload.Template, name string) error {
 	var names []string
 	for _, s := range t.Sidecars {
 		if !s.Init {
@@ -236,7 +237,7 @@ func checkSidecar(t service.Template, name string) error {
 
 // selectInstance returns the running instance with the given ID or slot or, if that is empty, the best one: live
 // rather than not, and then of the main revision.
-func (w execWorkload) selectInstance(hosts []fleet.HostState, wanted string) (best *fleet.Instance, t service.Template, _ error) {
+func (w execWorkload) selectInstance(hosts []fleet.HostState, wanted string) (best *fleet.Instance, t workload.Template, _ error) {
 	name, bestRank, problem := w.main.Service, 0, error(nil)
 	hint := "to run the command in a new instance, use `fairlead run " + name + "`"
 	for _, h := range hosts {

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -24,7 +25,7 @@ func (h fixedHosts) States() []fleet.HostState { return h }
 func TestExec_SelectsAndAuthorizesInstance(t *testing.T) {
 	t.Parallel()
 	revision := func(name, user string) service.Revision {
-		return service.Revision{Name: name, Service: "web", UID: name, Template: service.Template{User: user}}
+		return service.Revision{Name: name, Service: "web", UID: name, Template: workload.Template{User: user}}
 	}
 	instance := func(id, revision string, state fleet.InstanceState) *fleet.Instance {
 		return &fleet.Instance{ID: id, Slot: id + ".0", Service: "web", Revision: revision, RevisionUID: revision, State: state}
@@ -61,7 +62,7 @@ func TestExec_EndsOnceAnAttachmentIsRemoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &fixture{t: t, ctx: t.Context(), st: tabletest.Open(t, memory.Open(memory.Options{}))}
 		defer w.st.Close()
-		a, shared := &execAPI{&deps{Config: Config{Store: w.st}}}, service.Template{Volumes: []service.VolumeMount{{Name: "media"}}}
+		a, shared := &execAPI{&deps{Config: Config{Store: w.st}}}, workload.Template{Volumes: []workload.VolumeMount{{Name: "media"}}}
 		ctx, cancel := context.WithTimeout(asUser(w.ctx, payDeployer), time.Hour)
 		defer cancel()
 		w.put(service.KindDesired.Name, "pay-api", service.Desired{Attachments: shared.Attachments()})

@@ -43,6 +43,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
@@ -88,7 +89,7 @@ type fixture struct {
 	stops    []service.PendingStop
 	retryAt  time.Time
 	alerts   condition.Alerts // returned for every service
-	lines    []service.LogLine
+	lines    []workload.LogLine
 }
 
 func newFixture(t *testing.T, underlying store.Store) *fixture {
@@ -144,11 +145,11 @@ func (r gatewayReader) States() []routing.GatewayState {
 	return r.w.gateways
 }
 
-func (w *fixture) Logs(_ context.Context, q service.LogQuery, emit func(service.LogBatch) error) error {
+func (w *fixture) Logs(_ context.Context, q workload.LogQuery, emit func(workload.LogBatch) error) error {
 	if q.Tail != 100 && q.Instance == "" {
 		return fmt.Errorf("tail is %d", q.Tail)
 	}
-	return emit(service.LogBatch{Lines: w.lines})
+	return emit(workload.LogBatch{Lines: w.lines})
 }
 
 func (w *fixture) ClusterState() *service.ClusterState { return w.cluster.Load() }

@@ -18,7 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -126,7 +126,7 @@ func TestGate_DoesNotCompressStreams(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 	text := strings.Repeat("x", 100_000)
-	w.lines = []service.LogLine{{Text: text}}
+	w.lines = []workload.LogLine{{Text: text}}
 	const message = `{"service":"hello"}`
 	req, _ := http.NewRequestWithContext(w.ctx, http.MethodPost, w.url+fairleadv1connect.ServiceAPIServiceStreamLogsProcedure,
 		strings.NewReader(string([]byte{0, 0, 0, 0, byte(len(message))})+message))

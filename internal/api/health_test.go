@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -91,7 +92,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 		"identity revoked with mTLS": {func(w *fixture) {
 			revoke(w)
 			w.put(service.KindRevision.Name, "hello-00001", service.Revision{
-				Name: "hello-00001", Service: "hello", State: service.RevisionServing, Template: service.Template{MTLS: true},
+				Name: "hello-00001", Service: "hello", State: service.RevisionServing, Template: workload.Template{MTLS: true},
 				Slots: []service.Slot{{ID: "a", Host: "h1"}, {ID: "b", Host: "h1"}},
 			})
 		}, down, service.ReasonIdentityRevoked, 0},

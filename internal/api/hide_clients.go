@@ -9,7 +9,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // hideClients edits a response that lists the clients of a service or the users of a secret, so that it names only
@@ -22,10 +22,10 @@ func (p *permissions) hideClients(ctx context.Context, response proto.Message) {
 	// A client is a service with its own identity, or has the name MACHINE or MACHINE/WORKLOAD.
 	shownName := func(role, name string) string {
 		if role == string(identity.Service) && !mayRead(name) {
-			return service.HiddenText
+			return workload.HiddenText
 		}
-		if machine, workload, found := strings.Cut(name, "/"); found && !mayRead(workload) {
-			return machine + "/" + service.HiddenText
+		if machine, workloadName, found := strings.Cut(name, "/"); found && !mayRead(workloadName) {
+			return machine + "/" + workload.HiddenText
 		}
 		return name
 	}
@@ -52,7 +52,7 @@ func (p *permissions) hideClients(ctx context.Context, response proto.Message) {
 			}
 		case *pb.SecretUser:
 			if !mayRead(m.GetService()) {
-				m.Service, m.Revision = service.HiddenText, ""
+				m.Service, m.Revision = workload.HiddenText, ""
 			}
 		}
 	})

@@ -11,8 +11,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // hideCredentials edits the templates in a response that belong to workloads that the caller may not deploy. workload
@@ -31,7 +31,7 @@ func checkNothingHidden(request proto.Message) (err error) {
 	eachTemplate(request, "", func(t *pb.Template, _ string) {
 		if hasHiddenText(t.ProtoReflect()) {
 			err = errcode.New(errcode.Invalid, "export it as a user who may deploy the workload, or write the real value",
-				"an argument, variable or probe is %s, as in what a viewer exports", service.HiddenText)
+				"an argument, variable or probe is %s, as in what a viewer exports", workload.HiddenText)
 		}
 	})
 	return err
@@ -41,7 +41,7 @@ func hasHiddenText(m protoreflect.Message) (found bool) {
 	check := func(v protoreflect.Value) bool {
 		switch v := v.Interface().(type) {
 		case string:
-			found = found || strings.HasSuffix(v, service.HiddenText)
+			found = found || strings.HasSuffix(v, workload.HiddenText)
 		case protoreflect.Message:
 			found = found || hasHiddenText(v)
 		}
@@ -96,7 +96,7 @@ func eachTemplate(m proto.Message, workload string, visit func(t *pb.Template, w
 func withoutCredentials(m proto.Message) proto.Message {
 	if exec, ok := m.(*pb.ExecRequest); ok && exec.GetCommand() != nil {
 		exec = proto.CloneOf(exec)
-		exec.Command.Arguments = service.HideCredentials(exec.GetCommand().GetArguments())
+		exec.Command.Arguments = workload.HideCredentials(exec.GetCommand().GetArguments())
 		return exec
 	}
 	hasTemplate := false

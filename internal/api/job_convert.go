@@ -5,6 +5,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -15,7 +16,7 @@ func jobProto(j jobcontroller.JobStatus, usage map[string]*fairleadv1.ResourceUs
 		UnfinishedRuns: int32(j.UnfinishedRuns), Conditions: conditionsProto(j.Conditions), Usage: usage[j.Name],
 	}
 	if j.FailedWithRelease() {
-		out.LastSuccessfulTemplate = workloadpb.TemplateProto(j.EffectiveSpec().Template)
+		out.LastSuccessfulTemplate = templatepb.TemplateProto(j.EffectiveSpec().Template)
 	}
 	if j.LatestRun != nil {
 		out.LatestRun = runSummaryProto(*j.LatestRun)

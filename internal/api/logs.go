@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -33,8 +34,8 @@ type lineSelection interface {
 	GetGrep() string
 }
 
-func newLogQuery(req lineSelection) (service.LogQuery, error) {
-	q := service.LogQuery{Tail: int(req.GetTailLines()), Grep: req.GetGrep()}
+func newLogQuery(req lineSelection) (workload.LogQuery, error) {
+	q := workload.LogQuery{Tail: int(req.GetTailLines()), Grep: req.GetGrep()}
 	if q.Tail < 0 {
 		return q, errcode.New(errcode.Invalid, "", "invalid number of log lines %d: must not be negative", q.Tail)
 	}
@@ -45,7 +46,7 @@ func newLogQuery(req lineSelection) (service.LogQuery, error) {
 		q.Tail = cmp.Or(q.Tail, math.MaxInt32)
 	}
 	q.Tail = cmp.Or(q.Tail, defaultTailLines)
-	_, err := service.CompileLogPattern(q.Grep)
+	_, err := workload.CompileLogPattern(q.Grep)
 	return q, err
 }
 
@@ -59,7 +60,7 @@ func (a *serviceAPI) StreamLogs(ctx context.Context, req *fairleadv1.StreamLogsR
 	if err := stream.Send(&fairleadv1.StreamLogsResponse{}); err != nil {
 		return err
 	}
-	return a.Logs.Logs(ctx, q, func(batch service.LogBatch) error {
+	return a.Logs.Logs(ctx, q, func(batch workload.LogBatch) error {
 		out := &fairleadv1.StreamLogsResponse{SkippedHosts: batch.SkippedHosts}
 		for _, l := range batch.Lines {
 			out.Entries = append(out.Entries, &fairleadv1.LogEntry{
@@ -71,7 +72,7 @@ func (a *serviceAPI) StreamLogs(ctx context.Context, req *fairleadv1.StreamLogsR
 	})
 }
 
-func (a *serviceAPI) serviceLogQuery(ctx context.Context, req *fairleadv1.StreamLogsRequest) (service.LogQuery, error) {
+func (a *serviceAPI) serviceLogQuery(ctx context.Context, req *fairleadv1.StreamLogsRequest) (workload.LogQuery, error) {
 	d, _, err := a.state.Desired(ctx, req.GetService())
 	q, invalid := newLogQuery(req)
 	if err := cmp.Or(err, invalid); err != nil {
@@ -116,10 +117,10 @@ func withAllHosts(hosts []string, cluster *service.ClusterState) []string {
 }
 
 // checkLogsExist returns notFound if all hosts agree that they have no logs of what q names.
-func (d *deps) checkLogsExist(ctx context.Context, q service.LogQuery, notFound error) error {
+func (d *deps) checkLogsExist(ctx context.Context, q workload.LogQuery, notFound error) error {
 	q.Follow, q.Previous, q.Since, q.Grep, q.Tail = false, false, time.Time{}, "", 1
 	mayExist := errors.New("the logs may exist")
-	err := d.Logs.Logs(ctx, q, func(batch service.LogBatch) error {
+	err := d.Logs.Logs(ctx, q, func(batch workload.LogBatch) error {
 		if len(batch.Lines)+len(batch.SkippedHosts) > 0 {
 			return mayExist
 		}
@@ -143,7 +144,7 @@ func (a *jobAPI) StreamRunLogs(
 		return err
 	}
 	sentUntil := map[string]time.Time{} // by instance
-	send := func(batch service.LogBatch) error {
+	send := func(batch workload.LogBatch) error {
 		out := &fairleadv1.StreamRunLogsResponse{SkippedHosts: batch.SkippedHosts}
 		for _, l := range batch.Lines {
 			if l.Time.After(sentUntil[l.Instance]) {
@@ -167,7 +168,7 @@ func (a *jobAPI) StreamRunLogs(
 }
 
 // runLogQuery returns the query for a request, and whether it names a run that has not finished.
-func (a *jobAPI) runLogQuery(ctx context.Context, req *fairleadv1.StreamRunLogsRequest) (q service.LogQuery, unfinished bool, err error) {
+func (a *jobAPI) runLogQuery(ctx context.Context, req *fairleadv1.StreamRunLogsRequest) (q workload.LogQuery, unfinished bool, err error) {
 	if q, err = newLogQuery(req); err != nil {
 		return q, false, err
 	}
@@ -195,7 +196,7 @@ func (a *jobAPI) runLogQuery(ctx context.Context, req *fairleadv1.StreamRunLogsR
 }
 
 // selectAllRuns adds to q the runs that a job has had.
-func (a *jobAPI) selectAllRuns(ctx context.Context, name string, q *service.LogQuery) error {
+func (a *jobAPI) selectAllRuns(ctx context.Context, name string, q *workload.LogQuery) error {
 	j, jobErr := a.Jobs.GetJob(ctx, name)
 	runs, runsErr := a.Jobs.ListRuns(ctx, name)
 	cluster, err := a.state.ClusterState(ctx)
@@ -210,7 +211,7 @@ func (a *jobAPI) selectAllRuns(ctx context.Context, name string, q *service.LogQ
 }
 
 // followLogs sends a run's log lines until the run has finished.
-func (a *jobAPI) followLogs(parent context.Context, q service.LogQuery, send func(service.LogBatch) error) error {
+func (a *jobAPI) followLogs(parent context.Context, q workload.LogQuery, send func(workload.LogBatch) error) error {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
 	go func() {

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -47,7 +48,7 @@ func (w nameFixture) must(err error) {
 }
 
 func (w nameFixture) create(source string) (err error) {
-	template := service.Template{Command: []string{"true"}}
+	template := workload.Template{Command: []string{"true"}}
 	switch source {
 	case ownership.Host:
 		_, err = w.api.resources.services.Deploy(w.ctx, &fairleadv1.DeployRequest{

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -23,7 +24,7 @@ func (w *fixture) seedServing() {
 		Service: "hello", ObservedGeneration: 1, Latest: "hello-00001", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100, Group: "hello-00001"}},
 	})
 	w.put(service.KindRevision.Name, "hello-00001", service.Revision{
-		Name: "hello-00001", Service: "hello", State: service.RevisionServing, Template: service.Template{Concurrency: 10},
+		Name: "hello-00001", Service: "hello", State: service.RevisionServing, Template: workload.Template{Concurrency: 10},
 		Slots:   []service.Slot{{ID: "hello-00001.0", Host: "h1"}},
 		Leaving: []service.Slot{{ID: "hello-00001.1", Host: "h1"}},
 	})

@@ -3,7 +3,7 @@ package api
 import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // checkPreviewMayChange refuses a new value for a secret in a request that deploys without traffic. The serving
@@ -11,7 +11,7 @@ import (
 func checkPreviewMayChange(req *pb.ApplyResourcesRequest, secret string) error {
 	isPreview := false
 	for _, d := range req.GetDeploys() {
-		if (service.Template{Application: d.GetTemplate().GetApplication()}).HoldsMountedFiles(secret) {
+		if (workload.Template{Application: d.GetTemplate().GetApplication()}).HoldsMountedFiles(secret) {
 			return nil
 		}
 		isPreview = isPreview || d.GetNoTraffic()

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // lastOutputTimeout limits how long the end of a release command's output may delay the report of its result.
@@ -70,14 +71,14 @@ func (o *releaseOutput) stop() {
 
 // query selects the output of the revision's release command. ok is false if that has no host. A traffic change has no
 // revision, and selects the deferred command that started last.
-func (o *releaseOutput) query(ctx context.Context, revision string) (q service.LogQuery, ok bool) {
+func (o *releaseOutput) query(ctx context.Context, revision string) (q workload.LogQuery, ok bool) {
 	revisions, _ := o.api.state.Revisions(ctx, o.service)
 	if revision == "" && len(revisions) > 0 {
 		revision = slices.MaxFunc(revisions, func(a, b service.Revision) int { return cmp.Compare(a.Release.Generation, b.Release.Generation) }).Name
 	}
 	for _, r := range revisions {
 		if host := r.Release.Slot.Host; r.Name == revision && host != "" {
-			return service.LogQuery{
+			return workload.LogQuery{
 				Service: o.service, Revision: r.Name, RevisionUIDs: []string{r.UID}, Hosts: []string{host},
 				Task: new(int32), Tail: math.MaxInt32,
 			}, true
@@ -87,14 +88,14 @@ func (o *releaseOutput) query(ctx context.Context, revision string) (q service.L
 }
 
 // read sends the lines that have not been sent yet. It ends if the host disconnects, since lines would be missed.
-func (o *releaseOutput) read(ctx context.Context, q service.LogQuery) error {
+func (o *releaseOutput) read(ctx context.Context, q workload.LogQuery) error {
 	authorize := func() error { return o.api.authorizer.permissions(ctx).check(ctx, rbac.ReadLogs, o.service) }
 	if err := authorize(); err != nil {
 		return err
 	}
 	q.Since = o.last
 	repeated := o.sentAtLast
-	return o.api.Logs.Logs(ctx, q, func(batch service.LogBatch) error {
+	return o.api.Logs.Logs(ctx, q, func(batch workload.LogBatch) error {
 		var lines []string
 		for _, l := range batch.Lines {
 			if repeated > 0 && l.Time.Equal(q.Since) {

@@ -31,7 +31,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -51,7 +53,7 @@ type batch struct {
 
 	audited   []context.Context // one for each change, with its record
 	ends      []func(error)
-	templates []service.Template // whose artifacts must be stored
+	templates []workload.Template // whose artifacts must be stored
 	written   []*pb.ResourceResult
 }
 
@@ -385,7 +387,7 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 			if err := cmp.Or(b.checkVolumesKept(d), b.checkUnforcedDeploy(b.ctx, d, declared...)); err != nil && !req.GetForce() {
 				return err
 			}
-			template := workloadpb.TemplateFromProto(d.GetTemplate())
+			template := templatepb.TemplateFromProto(d.GetTemplate())
 			if err := b.writer.OwnVolumes(b.ctx, d.GetService(), template, req.GetForce()); err != nil {
 				return err
 			}
@@ -405,7 +407,7 @@ func (b *batch) applyWorkloads(req *pb.ApplyResourcesRequest, out *pb.ApplyResou
 // checkVolumesKept refuses to mount a new, empty volume in place of one that the service writes to, as a renaming would.
 func (b *batch) checkVolumesKept(req *pb.DeployRequest) error {
 	current, _, _, _ := records.Get(b.ctx, b.Store, service.KindDesired, req.GetService()) // the deploy reports an error
-	for _, next := range workloadpb.TemplateFromProto(req.GetTemplate()).AllVolumes() {
+	for _, next := range templatepb.TemplateFromProto(req.GetTemplate()).AllVolumes() {
 		for _, old := range current.Template.AllVolumes() {
 			if current.Deleted || old.ReadOnly || old.Path != next.Path || slices.Contains(current.Template.VolumeNames(), next.Name) {
 				continue
@@ -518,11 +520,11 @@ func (b *batch) dropFailover(name string) error {
 // pruneOne stages the deletion that r names, and completes r. hasData is set for a secret, a workload
 // that writes to a volume, and a job with unfinished runs.
 func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err error) {
-	writes := func(t service.Template) bool {
+	writes := func(t workload.Template) bool {
 		if names := t.VolumeNames(); len(names) > 0 {
 			r.Notes = append(r.Notes, conditionsProto(alert.List{alert.New("VolumesKept", "The data in its volumes is kept: {volumes}.", names)})...)
 		}
-		return slices.ContainsFunc(t.AllVolumes(), func(v service.VolumeMount) bool { return !v.ReadOnly })
+		return slices.ContainsFunc(t.AllVolumes(), func(v workload.VolumeMount) bool { return !v.ReadOnly })
 	}
 	switch r.Action = pb.ResourceResult_ACTION_DELETING; r.Kind {
 	case resource.SecretMember:

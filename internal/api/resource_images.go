@@ -9,7 +9,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 )
 
 // inspectImages answers a request that has InspectImages. Each workload is authorized like its deploy, because
@@ -24,7 +24,7 @@ func (b *batch) inspectImages(req *pb.ApplyResourcesRequest) (*pb.ApplyResources
 			return nil
 		}
 		return b.change(name, procedure, request, noDetails, func() error {
-			digest, settings, err := b.writer.InspectImage(b.ctx, workloadpb.TemplateFromProto(t))
+			digest, settings, err := b.writer.InspectImage(b.ctx, templatepb.TemplateFromProto(t))
 			config, encodeErr := json.Marshal(settings)
 			out.Images[name] = &pb.InspectedImage{Digest: digest, Config: string(config)}
 			return cmp.Or(err, encodeErr)

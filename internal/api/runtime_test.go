@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -17,7 +18,7 @@ func TestDeploy_InheritsRuntime(t *testing.T) {
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.put(service.KindHost.Name, "prod-1", fleet.Host{Name: "prod-1", Kubernetes: true})
 	w.put(service.KindHost.Name, "a", fleet.Host{Name: "a"})
-	w.put(service.KindDesired.Name, "pods", service.Desired{Service: "pods", Generation: 1, Template: service.Template{Runtime: "prod-1"}})
+	w.put(service.KindDesired.Name, "pods", service.Desired{Service: "pods", Generation: 1, Template: workload.Template{Runtime: "prod-1"}})
 	w.mustDeploy(&pb.DeployRequest{Service: "old"})
 	if err := w.set("", &pb.DefaultRuntimeSpec{Runtime: "prod-1"}); err != nil {
 		t.Fatal(err)

@@ -15,8 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -52,11 +52,11 @@ func (a *serviceAPI) GetService(ctx context.Context, req *fairleadv1.GetServiceR
 		out.LastSuccessful = base
 	}
 	if staged && !d.Deleted {
-		out.ServingTemplate = workloadpb.TemplateProto(serving.Template)
+		out.ServingTemplate = templatepb.TemplateProto(serving.Template)
 	}
 	if tag := req.GetPreviewTag(); tag != "" && !d.Deleted {
 		if r, found := service.PreviewBase(catalog, revisions, tag); found {
-			out.PreviewTemplate = workloadpb.TemplateProto(r.Template)
+			out.PreviewTemplate = templatepb.TemplateProto(r.Template)
 		}
 	}
 	return out, nil
@@ -129,8 +129,8 @@ func (a *serviceAPI) summaryProto(s *service.Snapshot, source string, ix *exposu
 	if !s.Revision(out.Revision).Exists() { // the first release is pending, or has failed
 		t = d.Template
 	}
-	out.Image, out.Resources = t.Container.PinnedImage(), workloadpb.ResourcesProto(instanceLimits(t))
-	out.Volumes = wire.MapSlice(t.AllVolumes(), workloadpb.VolumeMountProto)
+	out.Image, out.Resources = t.Container.PinnedImage(), templatepb.ResourcesProto(instanceLimits(t))
+	out.Volumes = wire.MapSlice(t.AllVolumes(), templatepb.VolumeMountProto)
 	out.Url, out.Access = a.access.describe(ix.Access(s))
 	if s.Desired.Exists() {
 		out.Rollout = state.ProgressState(d, c, wire.MapSlice(s.Sagas, func(r service.Doc[saga.Record]) saga.Record { return r.Value }))

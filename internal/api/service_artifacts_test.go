@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/artifact"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func digestOf(b []byte) string {
@@ -110,7 +111,7 @@ func TestCollectArtifacts_DeletesUnusedAfterGrace(t *testing.T) {
 			}
 		}
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", Template: &fairleadv1.Template{Command: []string{"./x"}, Artifact: digests[0]}})
-		w.put(service.KindRevision.Name, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", Template: service.Template{Artifact: digests[1]}})
+		w.put(service.KindRevision.Name, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", Template: workload.Template{Artifact: digests[1]}})
 
 		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c.Deleted != 0 || err != nil {
 			t.Errorf("Collect within the grace period = %+v, %v", c, err)
@@ -158,7 +159,7 @@ func TestCollectArtifacts_OldestUnusedFirstOverLimit(t *testing.T) {
 			}
 		}
 		// A revision references the oldest artifact, so the size limit does not apply to it.
-		w.put(service.KindRevision.Name, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", State: service.RevisionRetired, Template: service.Template{Artifact: digests[0]}})
+		w.put(service.KindRevision.Name, "hello-00009", service.Revision{Name: "hello-00009", Service: "hello", State: service.RevisionRetired, Template: workload.Template{Artifact: digests[0]}})
 		w.api.Artifacts.MaxTotalSize = 25
 		collect := func(after time.Duration, want artifact.CollectResult) {
 			t.Helper()

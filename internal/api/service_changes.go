@@ -19,7 +19,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -34,9 +36,9 @@ func (a *serviceAPI) Deploy(ctx context.Context, req *fairleadv1.DeployRequest) 
 
 // deploy also gives a new service the protection that routes declare for its name, in the same transaction.
 func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *fairleadv1.DeployRequest) (resp *fairleadv1.DeployResponse, err error) {
-	name, template := req.GetService(), workloadpb.TemplateFromProto(req.GetTemplate())
+	name, template := req.GetService(), templatepb.TemplateFromProto(req.GetTemplate())
 	var routes []declaredRoute
-	if naming.CheckServiceName(name) == nil && template.Kind != service.PoolWorkload {
+	if naming.CheckServiceName(name) == nil && template.Kind != workload.PoolWorkload {
 		exists, owner, err := (&serviceSettings{a.deps}).exists(ctx, name)
 		if err == nil && (owner == "" || owner == ownership.Host && !exists) {
 			routes, err = a.routesProtecting(ctx, name)
@@ -69,7 +71,7 @@ func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *f
 func (a *serviceAPI) storeDeployment(ctx context.Context, request desired.Request, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
 	d := desired.Deployment{
 		DeployEdit: service.DeployEdit{
-			Template: workloadpb.TemplateFromProto(req.GetTemplate()), Instances: int(req.GetInstances()),
+			Template: templatepb.TemplateFromProto(req.GetTemplate()), Instances: int(req.GetInstances()),
 			HostNames: req.GetHostNames(), NoTraffic: req.GetNoTraffic(), Tag: req.GetTag(), DependsOn: req.GetDependsOn(),
 			Labels: req.GetLabels(), Annotations: req.GetAnnotations(), Visibility: service.StatedVisibility(req.GetClusterLocal(), req.GetPublic()),
 			Autoscaling: workloadpb.AutoscalingFromProto(req.GetAutoscaling()), ZeroInstances: req.GetZeroInstances(),

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -26,10 +27,10 @@ func (w *fixture) seedTwoRevisions() {
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", Template: &fairleadv1.Template{Command: []string{"one"}}})
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", ExpectedGeneration: 1, Template: &fairleadv1.Template{Command: []string{"two"}}})
 	for n, command := range []string{"one", "two"} {
-		name := service.RevisionName("hello", int32(n+1))
+		name := workload.RevisionName("hello", int32(n+1))
 		w.put(service.KindRevision.Name, name, service.Revision{
 			Name: name, Service: "hello", Number: int32(n + 1), State: service.RevisionServing,
-			Template: service.Template{Command: []string{command}}, Slots: []service.Slot{{ID: name + ".0", Host: "h1"}},
+			Template: workload.Template{Command: []string{command}}, Slots: []service.Slot{{ID: name + ".0", Host: "h1"}},
 		})
 	}
 	w.catalog("hello-00002", service.PastPrimary{Revision: "hello-00001", Ended: time.Unix(60, 0)})

@@ -14,9 +14,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -32,7 +33,7 @@ func (d *deps) checkUnforcedDeploy(ctx context.Context, req *pb.DeployRequest, d
 	if !found || current.Deleted {
 		return nil
 	}
-	next := workloadpb.TemplateFromProto(req.GetTemplate())
+	next := templatepb.TemplateFromProto(req.GetTemplate())
 	err := cmp.Or(d.checkReattachment(ctx, current, next), d.checkServiceSecrets(ctx, name, next, declared), d.checkMTLSTraffic(ctx, name, req.GetTraffic()))
 	if err == nil && next.MTLS && !current.Template.MTLS {
 		err = d.checkMTLSClients(ctx, name)
@@ -42,8 +43,8 @@ func (d *deps) checkUnforcedDeploy(ctx context.Context, req *pb.DeployRequest, d
 
 // checkReattachment refuses an attachment that a deploy has removed from a revision that still serves, if that gives it back
 // to a team. The team can cause a rollback, after which the next deploy starts from that revision's template.
-func (d *deps) checkReattachment(ctx context.Context, current service.Desired, next service.Template) error {
-	if !slices.ContainsFunc(next.Attachments(), func(a service.Attachment) bool { return !slices.Contains(current.Attachments, a) }) {
+func (d *deps) checkReattachment(ctx context.Context, current service.Desired, next workload.Template) error {
+	if !slices.ContainsFunc(next.Attachments(), func(a workload.Attachment) bool { return !slices.Contains(current.Attachments, a) }) {
 		return nil
 	}
 	c, revisions := d.readRevisions(ctx, current.Service)
@@ -61,7 +62,7 @@ func (d *deps) checkReattachment(ctx context.Context, current service.Desired, n
 
 // isShared reports whether someone who may deploy a workload lacks the permission for a. That includes tenant, the last scoped
 // user who changed it, whose code may still be running after their role has been taken away.
-func (d *deps) isShared(ctx context.Context, workload, tenant string, a service.Attachment) (bool, error) {
+func (d *deps) isShared(ctx context.Context, workload, tenant string, a workload.Attachment) (bool, error) {
 	team := func(grants ...rbac.Grant) *permissions {
 		return &permissions{authorizer: d.authorizer, grants: grants, owners: map[string]string{}}
 	}
@@ -77,8 +78,8 @@ func (d *deps) isShared(ctx context.Context, workload, tenant string, a service.
 }
 
 // checkServiceSecrets applies checkLostVariables to the secrets whose latest version belongs to a revision that does not serve.
-func (d *deps) checkServiceSecrets(ctx context.Context, name string, next service.Template, declared []string) error {
-	return d.checkLostVariables(ctx, next, declared, func(latest service.SecretSelector) bool {
+func (d *deps) checkServiceSecrets(ctx context.Context, name string, next workload.Template, declared []string) error {
+	return d.checkLostVariables(ctx, next, declared, func(latest workload.SecretSelector) bool {
 		c, revisions := d.readRevisions(ctx, name)
 		return slices.ContainsFunc(revisions, func(r service.Revision) bool {
 			return !c.Serves(r.Name) && slices.Contains(r.Template.SecretSelectors(), latest)
@@ -87,8 +88,8 @@ func (d *deps) checkServiceSecrets(ctx context.Context, name string, next servic
 }
 
 // checkJobSecrets applies checkLostVariables to a job whose last release has failed or been rolled back.
-func (d *deps) checkJobSecrets(ctx context.Context, name string, next service.Template, declared ...string) error {
-	return d.checkLostVariables(ctx, next, declared, func(service.SecretSelector) bool {
+func (d *deps) checkJobSecrets(ctx context.Context, name string, next workload.Template, declared ...string) error {
+	return d.checkLostVariables(ctx, next, declared, func(workload.SecretSelector) bool {
 		j, _, _, _ := records.Get(ctx, d.Store, job.KindJob, name) // the deploy reports an error
 		return j.Deployment.Release.Rollback || j.FailedWithRelease()
 	})
@@ -96,13 +97,13 @@ func (d *deps) checkJobSecrets(ctx context.Context, name string, next service.Te
 
 // checkLostVariables refuses to take variables from an inherited template because an abandoned release has changed their secret.
 // A Compose file sets the secret and the program together, but only the program is rolled back.
-func (d *deps) checkLostVariables(ctx context.Context, t service.Template, declared []string, abandoned func(service.SecretSelector) bool) error {
+func (d *deps) checkLostVariables(ctx context.Context, t workload.Template, declared []string, abandoned func(workload.SecretSelector) bool) error {
 	for _, ref := range t.ResolvedSecrets() {
 		if !ref.AllKeys || ref.Version != 0 || ref.Path != "" || slices.Contains(declared, ref.Name) {
 			continue
 		}
 		s, _ := d.Secrets.Get(ctx, ref.Name) // the deploy reports an error
-		if lost := s.KeysLostSince(ref.ResolvedVersion); len(lost) > 0 && abandoned(service.SecretSelector{Name: ref.Name, Version: s.Latest}) {
+		if lost := s.KeysLostSince(ref.ResolvedVersion); len(lost) > 0 && abandoned(workload.SecretSelector{Name: ref.Name, Version: s.Latest}) {
 			hint := fmt.Sprintf("apply a file that sets it, or choose its version: --secret-env %s:%d keeps them, and --secret-env %[1]s does not",
 				ref.Name, ref.ResolvedVersion)
 			return errcode.New(errcode.Conflict, hint, "secret %s was changed for a release that failed or was rolled back, and no longer has %s",

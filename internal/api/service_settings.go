@@ -28,6 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -126,7 +127,7 @@ func policyProto(p policy.Policy) *pb.ServicePolicy {
 
 func exposureProto(e policy.Exposure) *pb.Exposure {
 	m := &pb.Exposure{HostNames: e.HostNames, ClusterLocal: e.ClusterLocal, RequestTimeout: wire.DurationProto(e.RequestTimeout), Idempotent: e.Idempotent}
-	if m.TcpPort = wire.ClampInt32(e.TCPPort); e.Concurrency != service.DefaultConcurrency {
+	if m.TcpPort = wire.ClampInt32(e.TCPPort); e.Concurrency != workload.DefaultConcurrency {
 		m.Concurrency = wire.ClampInt32(e.Concurrency)
 	}
 	return m

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
@@ -368,7 +369,7 @@ func TestMTLS_SourceDoesNotGetTrafficFromClientsThatCannotUseIt(t *testing.T) {
 	hosts := func(weight string) string { return `{"name": "hosts", "weight": ` + weight + `, "deployed": {}}` }
 	w.wantShares("create", w.declare("hello", listing(vm("a", 1), hosts("0"))), "a=100 hosts=0")
 	w.healthy("a", "hosts")
-	w.put(service.KindDesired.Name, "hello", service.Desired{Service: "hello", Generation: 1, Template: service.Template{MTLS: true}})
+	w.put(service.KindDesired.Name, "hello", service.Desired{Service: "hello", Generation: 1, Template: workload.Template{MTLS: true}})
 	w.configure(func(c *Config) {
 		c.Views = fixedClients{listed: routing.Subscriptions{Subscribers: []routing.Subscription{{Name: "a1/shop", Library: "consul"}}}}
 	})
@@ -389,7 +390,7 @@ func TestMTLS_TrafficDoesNotMoveToItWhileClientsAreUnknown(t *testing.T) {
 	w := newSourcesFixture(t)
 	w.seedTwoRevisions()
 	w.put(service.KindRevision.Name, "hello-00001", service.Revision{
-		Name: "hello-00001", Service: "hello", Number: 1, State: service.RevisionServing, Template: service.Template{Command: []string{"one"}, MTLS: true},
+		Name: "hello-00001", Service: "hello", Number: 1, State: service.RevisionServing, Template: workload.Template{Command: []string{"one"}, MTLS: true},
 	})
 	w.configure(func(c *Config) { c.Views = fixedClients{disconnected: 1} }) // as after an election
 	split := &pb.SetTrafficRequest{Service: "hello", Traffic: []*pb.TrafficTarget{{Revision: "hello-00001", Percent: 10}, {Percent: 90}}}

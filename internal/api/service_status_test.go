@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -219,7 +220,7 @@ func TestStreamLogs_SendsEntries(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, w *fixture) {
 		w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
-		w.lines = []service.LogLine{{Instance: "i", Revision: "hello-00001", Text: "GET /\xe9"}}
+		w.lines = []workload.LogLine{{Instance: "i", Revision: "hello-00001", Text: "GET /\xe9"}}
 		s, err := w.services.StreamLogs(w.ctx, &fairleadv1.StreamLogsRequest{Service: "hello"})
 		if err != nil {
 			t.Fatal(err)

@@ -2,7 +2,7 @@ package api
 
 import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Usage reports the CPU and memory that hosts have recently measured.
@@ -20,14 +20,14 @@ func (noUsage) WorkloadUsage(string) map[string]*fairleadv1.ResourceUsage { retu
 
 // instanceLimits returns the CPU and memory limits of a whole instance. It has a limit only if each of its
 // long-running containers does.
-func instanceLimits(t service.Template) service.Resources {
+func instanceLimits(t workload.Template) workload.Resources {
 	add := func(a, b int64) int64 {
 		if a == 0 || b == 0 {
 			return 0
 		}
 		return a + b
 	}
-	total := service.Resources{MilliCPU: t.Resources.MilliCPU, MemoryBytes: t.Resources.MemoryBytes}
+	total := workload.Resources{MilliCPU: t.Resources.MilliCPU, MemoryBytes: t.Resources.MemoryBytes}
 	for _, s := range t.Sidecars {
 		if !s.Init {
 			total.MilliCPU, total.MemoryBytes = add(total.MilliCPU, s.Resources.MilliCPU), add(total.MemoryBytes, s.Resources.MemoryBytes)

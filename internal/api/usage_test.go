@@ -7,6 +7,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -26,11 +27,11 @@ func TestListServices_DescribesTheActiveRevisionAndItsUsage(t *testing.T) {
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello"})
 	w.mustDeploy(&fairleadv1.DeployRequest{Service: "other"})
 	w.put(service.KindCatalog.Name, "hello", service.Catalog{Service: "hello", Traffic: []service.TrafficShare{{Revision: "hello-00001", Percent: 100}}})
-	w.put(service.KindRevision.Name, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", Template: service.Template{
-		Container: service.Container{Image: "web:1", Digest: "sha256:1"}, Resources: service.Resources{MilliCPU: 500, MemoryBytes: 100},
-		Sidecars: []service.Sidecar{
+	w.put(service.KindRevision.Name, "hello-00001", service.Revision{Name: "hello-00001", Service: "hello", Template: workload.Template{
+		Container: workload.Container{Image: "web:1", Digest: "sha256:1"}, Resources: workload.Resources{MilliCPU: 500, MemoryBytes: 100},
+		Sidecars: []workload.Sidecar{
 			{Name: "setup", Init: true},
-			{Name: "proxy", Resources: service.Resources{MemoryBytes: 20}, Volumes: []service.VolumeMount{{Name: "cache"}}},
+			{Name: "proxy", Resources: workload.Resources{MemoryBytes: 20}, Volumes: []workload.VolumeMount{{Name: "cache"}}},
 		},
 	}})
 	list, err := w.services.ListServices(w.ctx, &fairleadv1.ListServicesRequest{})

@@ -14,6 +14,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -110,7 +111,7 @@ func (v Volumes) Copy(ctx context.Context, include func(name string) bool, send 
 func (v Volumes) copyFromHost(ctx context.Context, host string, names []string, send func(*pb.CopyVolumesResponse) error) error {
 	due := slices.Clone(names)
 	var sendErr error
-	err := v.api.perform(ctx, host, &pb.VolumeCommand{Action: service.VolumeBackUp, Volumes: names}, nil, func(out *pb.SessionOutput) error {
+	err := v.api.perform(ctx, host, &pb.VolumeCommand{Action: workload.VolumeBackUp, Volumes: names}, nil, func(out *pb.SessionOutput) error {
 		next := out.GetNextVolume()
 		switch i := slices.Index(due, next.GetVolume()); {
 		case i >= 0:
@@ -162,7 +163,7 @@ func (v Volumes) Swap(ctx context.Context, name string, archive io.Reader, send 
 	begin := sync.OnceValue(func() error {
 		return send(&pb.CopyVolumesResponse{NextVolume: &pb.VolumeCopy{Volume: name, Host: host, Method: pb.VolumeCopy_METHOD_IDLE}})
 	})
-	command := &pb.VolumeCommand{Volume: name, Action: service.VolumeSwap, LimitBytes: limit}
+	command := &pb.VolumeCommand{Volume: name, Action: workload.VolumeSwap, LimitBytes: limit}
 	return host, v.api.perform(ctx, host, command, inputOf(archive), func(out *pb.SessionOutput) error {
 		if err := begin(); err != nil {
 			return err
@@ -173,7 +174,7 @@ func (v Volumes) Swap(ctx context.Context, name string, archive io.Reader, send 
 
 // Rehearse makes a host unpack an archive as if to import it, and then delete it.
 func (v Volumes) Rehearse(ctx context.Context, host, name string, archive io.Reader) error {
-	return v.api.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: service.VolumeRehearseImport}, inputOf(archive), nil)
+	return v.api.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: workload.VolumeRehearseImport}, inputOf(archive), nil)
 }
 
 // RetireHost retires a host, and revokes its identity.

@@ -6,6 +6,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -36,7 +37,7 @@ func (a volumeAPI) SetVolumeLimit(ctx context.Context, req *pb.SetVolumeLimitReq
 	case !s.hasData(name):
 		return nil, errcode.New(errcode.Conflict, "first start a workload that mounts it, or import it", "volume %s has not been created yet", name)
 	default:
-		command := &pb.VolumeCommand{Volume: name, Action: service.VolumeLimit, LimitBytes: limit}
+		command := &pb.VolumeCommand{Volume: name, Action: workload.VolumeLimit, LimitBytes: limit}
 		if err := a.perform(ctx, v.Host, command, nil, nil); err != nil {
 			return nil, err
 		}

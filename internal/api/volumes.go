@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -40,7 +41,7 @@ type volumeState struct {
 	*service.ClusterState
 	declared  map[string]bool     // by a host that is not retired
 	users     map[string][]string // the sorted workloads that mount each volume, or may return to doing so
-	templates []service.Template
+	templates []workload.Template
 	revisions []service.Revision
 	sessions  Sessions // may be nil
 }
@@ -85,10 +86,10 @@ func (s *volumeState) hasData(name string) bool {
 
 // checkManaged returns an error unless Fairlead may have, or create, the data of the named volume.
 func (s *volumeState) checkManaged(name string) error {
-	if err := service.CheckVolumeName(name); err != nil {
+	if err := workload.CheckVolumeName(name); err != nil {
 		return err
 	}
-	if !service.CanManageVolume(name) || s.declared[name] && !s.Volume(name).Managed {
+	if !workload.CanManageVolume(name) || s.declared[name] && !s.Volume(name).Managed {
 		return errcode.New(errcode.Invalid, "use the tools of its storage, on a host that declares it",
 			"volume %s is not managed: hosts declare it with --volume", name).WithReason("VolumeNotManaged")
 	}
@@ -159,7 +160,7 @@ func (a volumeAPI) ListVolumes(ctx context.Context, _ *pb.ListVolumesRequest) (*
 
 // hostToMeasure returns a host that has the volume's files, or "". Network storage is not measured, because listing it can cost money.
 func (s *volumeState) hostToMeasure(v *pb.VolumeStatus) string {
-	if (service.VolumeMount{Name: v.Name}).OnNetwork() {
+	if (workload.VolumeMount{Name: v.Name}).OnNetwork() {
 		return ""
 	}
 	if v.Host != "" || v.Managed {
@@ -185,7 +186,7 @@ func (a volumeAPI) measure(ctx context.Context, s *volumeState, volumes []*pb.Vo
 			continue
 		}
 		group.Go(func() error {
-			return a.perform(ctx, host, &pb.VolumeCommand{Volume: v.Name, Action: service.VolumeMeasure}, nil, func(out *pb.SessionOutput) error {
+			return a.perform(ctx, host, &pb.VolumeCommand{Volume: v.Name, Action: workload.VolumeMeasure}, nil, func(out *pb.SessionOutput) error {
 				if size, err := strconv.ParseInt(string(out.GetData()), 10, 64); err == nil {
 					v.SizeBytes = &size
 				}
@@ -241,7 +242,7 @@ func (a volumeAPI) ExportVolume(ctx context.Context, req *pb.ExportVolumeRequest
 	if err := cmp.Or(s.checkManaged(name), s.checkAvailable(name)); err != nil {
 		return err
 	}
-	cmd := &pb.VolumeCommand{Volume: name, Action: service.VolumeExport, Force: req.GetForce()}
+	cmd := &pb.VolumeCommand{Volume: name, Action: workload.VolumeExport, Force: req.GetForce()}
 	return a.perform(ctx, s.HostOfVolume(name), cmd, nil, func(out *pb.SessionOutput) error {
 		return stream.Send(&pb.ExportVolumeResponse{Data: out.GetData(), Notice: out.GetNotice()})
 	})
@@ -313,7 +314,7 @@ func (a volumeAPI) deleteData(ctx context.Context, host, name string) error {
 		return cs != nil && slices.Contains(cs.Hosts[host].ManagedVolumes, name)
 	}
 	wasListed := listed()
-	if err := a.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: service.VolumeDelete}, nil, nil); err != nil {
+	if err := a.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: workload.VolumeDelete}, nil, nil); err != nil {
 		return err
 	}
 	for start := time.Now(); time.Since(start) < 5*volumeReportDelay; retry.Sleep(context.WithoutCancel(ctx), 50*time.Millisecond) {
@@ -372,7 +373,7 @@ func (a volumeAPI) importVolume(ctx context.Context, req *pb.ImportVolumeRequest
 	if err != nil {
 		return "", err
 	}
-	command := &pb.VolumeCommand{Volume: name, Action: service.VolumeImport, Force: force, Restart: req.GetRestart(), LimitBytes: limit}
+	command := &pb.VolumeCommand{Volume: name, Action: workload.VolumeImport, Force: force, Restart: req.GetRestart(), LimitBytes: limit}
 	err = a.perform(ctx, host, command, input, nil)
 	if errcode.CodeOf(err) == errcode.Exhausted {
 		return "", fmt.Errorf("host %s: %w", host, err)

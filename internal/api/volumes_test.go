@@ -10,21 +10,23 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 func TestVolumes_RefusesASecondWriter(t *testing.T) {
 	t.Parallel()
-	type mount = service.VolumeMount
-	template := func(v mount) service.Template {
+	type mount = workload.VolumeMount
+	template := func(v mount) workload.Template {
 		v.Path = "/data"
 		digest := "sha256:0000000000000000000000000000000000000000000000000000000000000000"
-		return service.Template{Container: service.Container{Image: "db", Digest: digest}, Volumes: []mount{v}}
+		return workload.Template{Container: workload.Container{Image: "db", Digest: digest}, Volumes: []mount{v}}
 	}
 	deploy := func(name string, v mount, edit func(*fairleadv1.DeployRequest)) func(*fixture) error {
 		return func(w *fixture) error {
-			m := &fairleadv1.DeployRequest{Service: name, Template: workloadpb.TemplateProto(template(v))}
+			m := &fairleadv1.DeployRequest{Service: name, Template: templatepb.TemplateProto(template(v))}
 			if name == "db" {
 				m.ExpectedGeneration, m.Force = 1, true
 			}
@@ -78,7 +80,7 @@ func TestVolumes_RefusesASecondWriter(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newFixture(t, memory.Open(memory.Options{}))
-			w.mustDeploy(&fairleadv1.DeployRequest{Service: "db", Template: workloadpb.TemplateProto(template(data))})
+			w.mustDeploy(&fairleadv1.DeployRequest{Service: "db", Template: templatepb.TemplateProto(template(data))})
 			w.put(service.KindRevision.Name, "db-00001", service.Revision{
 				Name: "db-00001", Service: "db", Number: 1, State: service.RevisionServing, Template: template(data),
 			})

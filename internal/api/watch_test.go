@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
 
@@ -355,7 +356,7 @@ func TestWatch_FollowsAnEarlierDeployThatContinues(t *testing.T) {
 			r.ID = "hello.s1"
 			w.put(service.KindDesired.Name, "hello", d)
 			w.put(service.KindCatalog.Name, "hello", c)
-			w.put(service.KindRevision.Name, r.Subject, service.Revision{Template: service.Template{Command: []string{tc.command}}})
+			w.put(service.KindRevision.Name, r.Subject, service.Revision{Template: workload.Template{Command: []string{tc.command}}})
 			w.put(service.KindSaga.Name, "hello.s1", r)
 			p := w.watchKind(2, tc.kind)
 			if tc.steps != "" {

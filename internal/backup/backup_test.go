@@ -35,6 +35,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
@@ -114,7 +115,7 @@ func TestBackup_RebuildsRegion(t *testing.T) {
 	version := write(t, old.Store, "future-kind", "x", "value")
 	write(t, old.Store, leader.Kind.Name, "epoch", map[string]int{"number": 7})
 	for _, program := range []string{"used", "lost"} {
-		write(t, old.Store, service.KindRevision.Name, program, service.Revision{Template: service.Template{Source: digestOf(program)}})
+		write(t, old.Store, service.KindRevision.Name, program, service.Revision{Template: workload.Template{Source: digestOf(program)}})
 	}
 	blobs := map[string]string{artifact.BlobName(digestOf("used")): "used", "audit/1": "segment", artifact.BlobName(digestOf("unused")): "unused"}
 	for name, content := range blobs {
@@ -255,7 +256,7 @@ func TestCorruptArtifact_FailsBackupAndIsRestored(t *testing.T) {
 	t.Parallel()
 	ctx, d, digest := t.Context(), dataDir(t.TempDir()), digestOf("program")
 	s, stop := d.open(t, "eu")
-	write(t, s.Store, service.KindRevision.Name, "web-00001", service.Revision{Template: service.Template{Source: digest}})
+	write(t, s.Store, service.KindRevision.Name, "web-00001", service.Revision{Template: workload.Template{Source: digest}})
 	must(s.Bucket.Put(ctx, artifact.BlobName(digest), strings.NewReader("program"), true))
 	file := create(t, s)
 	must(s.Bucket.Put(ctx, artifact.BlobName(digest), strings.NewReader("damaged"), false))
@@ -274,7 +275,7 @@ func TestRestore_DoesNotReuseSecretVersions(t *testing.T) {
 	t.Parallel()
 	set := func(s *Source, name, value string) int {
 		secrets := secret.Store{Records: s.Store, Keyring: s.Keyring}
-		result, _, err := secrets.Set(t.Context(), "", name, service.SecretValues{"key": []byte(value)}, service.Author{})
+		result, _, err := secrets.Set(t.Context(), "", name, workload.SecretValues{"key": []byte(value)}, service.Author{})
 		check(err)
 		return result.Latest
 	}

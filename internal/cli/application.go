@@ -13,8 +13,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // applicationFlags place a service, pool or job in an application.
@@ -103,7 +104,7 @@ func (m member) running() *pb.Template {
 func (m member) programs() []string {
 	all := []string{deploymentCondition(m.job).GetDetails()[job.DetailProgram]}
 	for _, t := range []*pb.Template{m.running(), m.template} {
-		all = append(all, t.GetContainer().GetImage(), workloadpb.TemplateFromProto(t).Program())
+		all = append(all, t.GetContainer().GetImage(), templatepb.TemplateFromProto(t).Program())
 	}
 	return nonEmpty(all)
 }
@@ -148,7 +149,7 @@ func (inv *invocation) withSiblings(cl *client, req *pb.DeployRequest) (_ *pb.Ap
 		switch s := cmp.Or(m.service.GetLastSuccessful(), m.service.GetService()); {
 		case t == nil || !slices.ContainsFunc(m.programs(), func(p string) bool { return slices.Contains(self.programs(), p) }):
 			continue
-		case workloadpb.TemplateFromProto(t).IsDatabase():
+		case templatepb.TemplateFromProto(t).IsDatabase():
 			note += m.name + " runs the same program, but is left as it is, because it may be a database.\n"
 			continue
 		case m.job != nil:
@@ -202,14 +203,14 @@ func (cmd *deployCmd) deployTogether(c *invocation, cl *client, req *pb.DeployRe
 
 // includesSiblings reports whether req also gives its program to the application's workloads that run the same one.
 func (cmd *deployCmd) includesSiblings(req *pb.DeployRequest) bool {
-	t := workloadpb.TemplateFromProto(req.GetTemplate())
+	t := templatepb.TemplateFromProto(req.GetTemplate())
 	keepsImage := t.IsContainer() && cmd.Program.Image == nil
 	return t.Application != "" && !cmd.Only && !cmd.NoTraffic && !keepsImage
 }
 
 // mentionSiblings points to `rollback --app` if other workloads run the program that a service leaves for target.
 func (inv *invocation) mentionSiblings(cl *client, before *pb.Service, target string) {
-	application, left := before.GetTemplate().GetApplication(), workloadpb.TemplateFromProto(before.GetTemplate()).Program()
+	application, left := before.GetTemplate().GetApplication(), templatepb.TemplateFromProto(before.GetTemplate()).Program()
 	if application == "" || left == "" {
 		return
 	}
@@ -223,7 +224,7 @@ func (inv *invocation) mentionSiblings(cl *client, before *pb.Service, target st
 	all, _ := inv.members(cl, application)
 	var behind []string
 	for _, m := range all {
-		if workloadpb.TemplateFromProto(m.template).Program() == left && m.name != before.GetService() {
+		if templatepb.TemplateFromProto(m.template).Program() == left && m.name != before.GetService() {
 			behind = append(behind, m.name)
 		}
 	}
@@ -282,7 +283,7 @@ func rollbackText(w *pb.WorkloadRollback) string {
 		return "is left as it is, because its earlier version has no mutual TLS. To roll it back anyway: fairlead rollback " + w.GetName() + " --to REVISION"
 	case string(service.KeptHoldsData):
 		text := "is left as it is, because an earlier version may not be able to read its volume"
-		if w.GetKind() != string(service.JobWorkload) {
+		if w.GetKind() != string(workload.JobWorkload) {
 			text += ". To roll it back anyway: fairlead rollback " + w.GetName()
 		}
 		return text

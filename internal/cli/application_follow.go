@@ -13,8 +13,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 )
 
 // appliedMembers returns the workloads of an accepted request.
@@ -204,7 +204,7 @@ func (cmd *retryCmd) retryRelease(c *invocation, cl *client) (handled bool, _ er
 
 // leftBehind names the workloads that keep asking for a program which the retried ones give up.
 func leftBehind(before, retried []member) (names []string) {
-	program := func(t *pb.Template) string { return workloadpb.TemplateFromProto(t).Program() }
+	program := func(t *pb.Template) string { return templatepb.TemplateFromProto(t).Program() }
 	isRetried := func(m member) bool {
 		return slices.ContainsFunc(retried, func(r member) bool { return r.name == m.name })
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 )
 
 // This file tells the user about the workloads of an application that a command leaves as they are. The command has
@@ -37,7 +37,7 @@ func (set manifestSet) mentionOrphans(c *invocation, cl *client, applied []membe
 // mentionStragglers names the workloads that still run the program from which a service's traffic has moved.
 // before is the service as it was until then.
 func (inv *invocation) mentionStragglers(cl *client, before *pb.GetServiceResponse) {
-	program := func(m member) string { return workloadpb.TemplateFromProto(m.running()).Program() }
+	program := func(m member) string { return templatepb.TemplateFromProto(m.running()).Program() }
 	old := member{name: before.GetService().GetService(), template: before.GetService().GetTemplate(), service: before}
 	if old.template.GetApplication() == "" || program(old) == "" {
 		return

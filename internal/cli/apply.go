@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // fileFlags select a set of manifests.
@@ -186,7 +187,7 @@ var errIncomplete = errcode.New(errcode.Invalid, "", "the manifests need secrets
 
 // checkNoTraffic refuses --no-traffic for workloads whose new code would run at once.
 func (cmd *applyCmd) checkNoTraffic(set manifestSet) error {
-	isPool := func(s *manifestService) bool { return s.Template("").Kind == service.PoolWorkload }
+	isPool := func(s *manifestService) bool { return s.Template("").Kind == workload.PoolWorkload }
 	switch {
 	case !cmd.NoTraffic:
 	case cmd.Verify || cmd.Prune:

@@ -110,7 +110,7 @@ func (u *uploader) hostArchitectures(selector map[string]string) (all []string) 
 }
 
 // image builds or reads an image for the hosts that match selector, and uploads what the server lacks. It returns
-// the digest for [service.UploadedImage]. Equal sources are processed once. src must have passed check.
+// the digest for [workload.UploadedImage]. Equal sources are processed once. src must have passed check.
 func (u *uploader) image(src *imageSource, selector map[string]string) (string, error) {
 	e := &image.Exporter{Architectures: u.hostArchitectures(selector), Stored: func(b image.Blob) bool {
 		missing, err := u.missing(u.ctx, []blob{{digest: b.Digest, size: b.Size}})

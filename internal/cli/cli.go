@@ -18,9 +18,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Exit codes.
@@ -326,7 +326,7 @@ func usageHint(kctx *kong.Context, err error, args []string) string {
 		}
 		if positional++; positional == 2 {
 			i += at + 1
-			return "  put the command after --: fairlead " + service.ShellQuote(args[:i]) + " -- " + service.ShellQuote(args[i:])
+			return "  put the command after --: fairlead " + workload.ShellQuote(args[:i]) + " -- " + workload.ShellQuote(args[i:])
 		}
 	}
 	return fmt.Sprintf("Try `%s --help`. The command to run must come after --.", help)

@@ -15,9 +15,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 )
 
 // composeFlags select a Compose project, as those of `docker compose` do.
@@ -61,7 +61,7 @@ func (set *manifestSet) keepSettings(c *invocation, cl *client, s *manifest.Serv
 		s.KeepMTLS(deployed)
 		return nil
 	}
-	if set.compose.FitPorts(s, workloadpb.TemplateFromProto(liveTemplate(deployed))) {
+	if set.compose.FitPorts(s, templatepb.TemplateFromProto(liveTemplate(deployed))) {
 		set.resources = slices.DeleteFunc(set.resources, func(r *fairleadv1.Resource) bool { return r.GetName() == s.Name && r.GetService() != nil })
 	}
 	if err := set.compose.Keep(s, deployed); err != nil {

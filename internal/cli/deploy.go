@@ -23,6 +23,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 type deployCmd struct {
@@ -62,11 +64,11 @@ type deployCmd struct {
 	Queue *string `group:"Worker pool" placeholder:"QUEUE" help:"Queue from which workers lease tasks, created if needed. An empty value detaches it."`
 }
 
-func (cmd *deployCmd) kind() service.WorkloadKind {
+func (cmd *deployCmd) kind() workload.WorkloadKind {
 	if cmd.Pool {
-		return service.PoolWorkload
+		return workload.PoolWorkload
 	}
-	return service.ServiceWorkload
+	return workload.ServiceWorkload
 }
 
 // Run uploads the program, submits the deploy and waits for the rollout. The deploy is rejected if
@@ -85,7 +87,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 			"cannot use --no-mtls: the region requires mTLS")
 	}
 	if cmd.Readiness != nil && *cmd.Readiness == "follow" && cmd.Replacement.Handover == nil {
-		cmd.Replacement.Handover = new(service.HandoverExclusive) // the old primary must make way
+		cmd.Replacement.Handover = new(workload.HandoverExclusive) // the old primary must make way
 	}
 	var notice strings.Builder // printed only if the deploy is accepted
 	base, err := cmd.baseSettings(c, cl, &notice)
@@ -158,7 +160,7 @@ func deployContext(ctx context.Context, req *fairleadv1.DeployRequest) context.C
 func (inv *invocation) buildAndUpload(cl *client, f *programFlags, build func(source string) (*fairleadv1.Template, *artifact, error)) error {
 	local, err := f.localImage(inv.env.Getenv)
 	if local != nil && err == nil {
-		f.Image, err = new(service.UploadedImage("")), local.check()
+		f.Image, err = new(workload.UploadedImage("")), local.check()
 	}
 	src := &sourceArchive{}
 	if f.Source != nil && *f.Source != "" && err == nil {
@@ -180,7 +182,7 @@ func (inv *invocation) buildAndUpload(cl *client, f *programFlags, build func(so
 	case local != nil:
 		digest, err := u.image(local, t.GetHostSelector())
 		if err == nil {
-			f.Image = new(service.UploadedImage(digest))
+			f.Image = new(workload.UploadedImage(digest))
 			_, _, err = build("")
 		}
 		return err
@@ -189,7 +191,7 @@ func (inv *invocation) buildAndUpload(cl *client, f *programFlags, build func(so
 }
 
 func readyTimeout(t *fairleadv1.Template) time.Duration {
-	return workloadpb.TemplateFromProto(t).EffectiveReadyTimeout()
+	return templatepb.TemplateFromProto(t).EffectiveReadyTimeout()
 }
 
 // checkFlags validates the flags locally.
@@ -199,7 +201,7 @@ func (cmd *deployCmd) checkFlags(c *invocation) error {
 	}
 	if len(cmd.Command) > 0 && !slices.Contains(c.env.Args, "--") {
 		return errcode.New(errcode.Invalid, fmt.Sprintf("%s %s -- %s",
-			cmd.kind().Command("deploy"), cmd.Name, service.ShellQuote(cmd.Command)),
+			cmd.kind().Command("deploy"), cmd.Name, workload.ShellQuote(cmd.Command)),
 			"the command must come after --")
 	}
 	if err := checkLabelFlags(cmd.Label, "--visibility or --instances"); err != nil {
@@ -278,7 +280,7 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		base = nil // the deletion may finish before the request arrives
 	}
 	generation := base.GetGeneration()
-	t := workloadpb.TemplateFromProto(base.GetTemplate())
+	t := templatepb.TemplateFromProto(base.GetTemplate())
 	executable, err := cmd.editTemplate(&t, source)
 	if err != nil {
 		return nil, nil, err
@@ -289,7 +291,7 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		return nil, nil, err
 	}
 	req := &fairleadv1.DeployRequest{
-		Service: cmd.Name, ExpectedGeneration: generation, Template: workloadpb.TemplateProto(t),
+		Service: cmd.Name, ExpectedGeneration: generation, Template: templatepb.TemplateProto(t),
 		HostNames: base.GetHostNames(), ClusterLocal: base.GetClusterLocal(),
 		Labels: map[string]string{}, Annotations: base.GetAnnotations(),
 		NoTraffic: cmd.NoTraffic, RunRelease: cmd.RunRelease, Tag: cmd.Tag, Force: cmd.Force,
@@ -311,7 +313,7 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 }
 
 // editTemplate applies the flags to t and validates it. It returns the executable to upload, if any.
-func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executable *artifact, err error) {
+func (cmd *deployCmd) editTemplate(t *workload.Template, source string) (executable *artifact, err error) {
 	t.Metadata.Name = "" // a name belongs to one revision
 	if t.Kind = cmd.kind(); cmd.Pool {
 		setIfGiven(&t.Queue, cmd.Queue)
@@ -330,7 +332,7 @@ func (cmd *deployCmd) editTemplate(t *service.Template, source string) (executab
 
 // resolveLocalFiles resolves the paths in t that refer to this machine, and validates t. words are the
 // arguments after --. It returns the executable to upload, if any.
-func resolveLocalFiles(t *service.Template, words []string) (executable *artifact, err error) {
+func resolveLocalFiles(t *workload.Template, words []string) (executable *artifact, err error) {
 	if !t.IsContainer() && t.Source == "" {
 		if t.Dir, err = absoluteHostDir(t.Dir); err != nil {
 			return nil, err
@@ -347,9 +349,9 @@ func resolveLocalFiles(t *service.Template, words []string) (executable *artifac
 
 // selectKind sets --pool if base, which may be nil, is a pool. It checks the flags that depend on the kind.
 func (cmd *deployCmd) selectKind(base *fairleadv1.Service) error {
-	kind := service.WorkloadKind(base.GetTemplate().GetKind())
-	if cmd.Pool = cmd.Pool || kind == service.PoolWorkload && !base.GetDeleted(); base != nil {
-		current := service.Desired{Service: cmd.Name, Deleted: base.GetDeleted(), Template: service.Template{Kind: kind}}
+	kind := workload.WorkloadKind(base.GetTemplate().GetKind())
+	if cmd.Pool = cmd.Pool || kind == workload.PoolWorkload && !base.GetDeleted(); base != nil {
+		current := service.Desired{Service: cmd.Name, Deleted: base.GetDeleted(), Template: workload.Template{Kind: kind}}
 		if err := current.CheckKind(cmd.kind(), "deploy"); err != nil {
 			return err
 		}

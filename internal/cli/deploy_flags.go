@@ -14,8 +14,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -58,7 +58,7 @@ type programFlags struct {
 }
 
 // apply sets what t runs. words are the arguments after --, and source is the digest of --source.
-func (f programFlags) apply(t *service.Template, words []string, source string) error {
+func (f programFlags) apply(t *workload.Template, words []string, source string) error {
 	if err := f.selectProgram(t, source); err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 	if f.IgnoreImageVolume != nil {
 		t.Container.IgnoredVolumes = nonEmpty(f.IgnoreImageVolume)
 	}
-	_ = t.EditContainers(func(_ string, c *service.Template) error { // as in a manifest, they share the secret
+	_ = t.EditContainers(func(_ string, c *workload.Template) error { // as in a manifest, they share the secret
 		setIfGiven(&c.Container.PullSecret, f.PullSecret)
 		return nil
 	})
@@ -95,10 +95,10 @@ func (f programFlags) apply(t *service.Template, words []string, source string) 
 }
 
 // editBackupCommands applies the --backup-command flags to the mounts that editVolumes has left.
-func editBackupCommands(t *service.Template, flags []string) error {
+func editBackupCommands(t *workload.Template, flags []string) error {
 	for _, flag := range flags {
 		name, script, ok := strings.Cut(flag, "=")
-		i := slices.IndexFunc(t.Volumes, func(v service.VolumeMount) bool { return v.Name == name })
+		i := slices.IndexFunc(t.Volumes, func(v workload.VolumeMount) bool { return v.Name == name })
 		if !ok || i < 0 {
 			return naming.Invalidf("use VOLUME=COMMAND, with the full name of a volume that the main container mounts",
 				"invalid --backup-command: the workload does not mount %q", name)
@@ -112,7 +112,7 @@ func editBackupCommands(t *service.Template, flags []string) error {
 var volumeFlagSyntax = regexp.MustCompile(`^(?:(\w[^:]*(?::[^:]+)??):([^:]+)(:ro|:rw|:shared)?|(/.*|[^:]+)-)$`)
 
 // editVolumes applies the --volume flags. A replaced mount keeps its position.
-func editVolumes(t *service.Template, flags []string) error {
+func editVolumes(t *workload.Template, flags []string) error {
 	t.Volumes = slices.Clone(t.Volumes)
 	for _, flag := range flags {
 		m := volumeFlagSyntax.FindStringSubmatch(flag)
@@ -120,8 +120,8 @@ func editVolumes(t *service.Template, flags []string) error {
 			return naming.Invalidf("use NAME:PATH[:ro|:shared], or PATH- to remove it; to mount a host's directory, "+
 				"start the host with --volume NAME=DIR", "invalid --volume value %q", flag)
 		}
-		mount := service.VolumeMount{Name: m[1], Path: cmp.Or(m[2], m[4]), ReadOnly: m[3] == ":ro", Shared: m[3] == ":shared"}
-		samePath := func(v service.VolumeMount) bool { return path.Clean(v.Path) == path.Clean(mount.Path) }
+		mount := workload.VolumeMount{Name: m[1], Path: cmp.Or(m[2], m[4]), ReadOnly: m[3] == ":ro", Shared: m[3] == ":shared"}
+		samePath := func(v workload.VolumeMount) bool { return path.Clean(v.Path) == path.Clean(mount.Path) }
 		switch i := slices.IndexFunc(t.Volumes, samePath); {
 		case mount.Name == "":
 			t.Volumes = slices.DeleteFunc(t.Volumes, samePath)
@@ -139,7 +139,7 @@ func editVolumes(t *service.Template, flags []string) error {
 
 // selectProgram applies --image and --source, and clears the settings that only made sense for the
 // previous kind of program.
-func (f programFlags) selectProgram(t *service.Template, source string) error {
+func (f programFlags) selectProgram(t *workload.Template, source string) error {
 	image := t.Container.Image
 	if source != "" {
 		image = ""
@@ -154,7 +154,7 @@ func (f programFlags) selectProgram(t *service.Template, source string) error {
 			return naming.Invalidf("mount it again with --volume "+v.Name+":PATH, or remove it with --volume "+v.Path+"-",
 				"a change between a process and an image would leave the volume %s unmounted", v.Name)
 		}
-		t.Command, t.Artifact, t.Source, t.Container, t.Volumes = nil, "", "", service.Container{}, nil
+		t.Command, t.Artifact, t.Source, t.Container, t.Volumes = nil, "", "", workload.Container{}, nil
 		t.Dir, t.User, t.SourceParts = "", "", nil
 	}
 	if f.Image != nil {
@@ -185,7 +185,7 @@ type environmentFlags struct {
 	SecretEnv []string `sep:"none" placeholder:"NAME[:VERSION]" help:"Make each key a variable; NAME- removes them. --env and --secret win. Repeatable."`
 }
 
-func (f environmentFlags) apply(t *service.Template) error {
+func (f environmentFlags) apply(t *workload.Template) error {
 	env := map[string]string{}
 	maps.Copy(env, t.Env)
 	var fromFiles map[string]string
@@ -212,7 +212,7 @@ func (f environmentFlags) apply(t *service.Template) error {
 		return err
 	}
 	t.Env = env
-	t.Secrets = slices.DeleteFunc(t.Secrets, func(s service.SecretRef) bool {
+	t.Secrets = slices.DeleteFunc(t.Secrets, func(s workload.SecretRef) bool {
 		_, replaced := env[s.Env]
 		return replaced && !s.AllKeys
 	})
@@ -251,15 +251,15 @@ var secretFlagSyntax = regexp.MustCompile(`^([^=]+)(?:-|=([^/:]+)(?:/([^/:]+))?(
 
 // editSecrets applies one --secret flag. A replaced reference keeps its position, so that repeating
 // a flag creates no revision.
-func editSecrets(t *service.Template, flag string) error {
+func editSecrets(t *workload.Template, flag string) error {
 	m := secretFlagSyntax.FindStringSubmatch(flag)
 	if m == nil {
 		target, _, _ := strings.Cut(flag, "=") // the rest may be a secret value, given by mistake
 		return naming.Invalidf("use ENV=NAME[/KEY][:VERSION] or PATH=NAME[/KEY][:VERSION], or ENV- to remove it",
 			"invalid --secret value for %q", target)
 	}
-	target, ref := m[1], service.SecretRef{Name: m[2], Key: m[3]}
-	sameTarget := func(s service.SecretRef) bool { return cmp.Or(s.Path, s.Env) == target }
+	target, ref := m[1], workload.SecretRef{Name: m[2], Key: m[3]}
+	sameTarget := func(s workload.SecretRef) bool { return cmp.Or(s.Path, s.Env) == target }
 	if ref.Name == "" {
 		t.Secrets = slices.DeleteFunc(t.Secrets, sameTarget)
 		return nil
@@ -282,20 +282,20 @@ func editSecrets(t *service.Template, flag string) error {
 var secretEnvFlagSyntax = regexp.MustCompile(`^([^=/:]+?)(?:(-)|:(?:latest|([1-9][0-9]{0,8})))?$`)
 
 // editSecretEnv applies one --secret-env flag. As in editSecrets, a replaced reference keeps its position.
-func editSecretEnv(t *service.Template, flag string) error {
+func editSecretEnv(t *workload.Template, flag string) error {
 	m := secretEnvFlagSyntax.FindStringSubmatch(flag)
 	if m == nil { // it is not quoted, because it may be a secret value
 		return naming.Invalidf("use NAME[:VERSION], or NAME- to remove it; for one key, use --secret", "invalid --secret-env value")
 	}
 	version, _ := strconv.Atoi(m[3]) // zero for the latest
-	same := func(s service.SecretRef) bool { return s.AllKeys && s.Path == "" && s.Name == m[1] }
+	same := func(s workload.SecretRef) bool { return s.AllKeys && s.Path == "" && s.Name == m[1] }
 	switch i := slices.IndexFunc(t.Secrets, same); {
 	case m[2] != "":
 		t.Secrets = slices.DeleteFunc(t.Secrets, same)
 	case i >= 0:
 		t.Secrets[i].Version, t.Secrets[i].ResolvedVersion = version, 0
 	default:
-		t.Secrets = append(t.Secrets, service.SecretRef{Name: m[1], AllKeys: true, Version: version})
+		t.Secrets = append(t.Secrets, workload.SecretRef{Name: m[1], AllKeys: true, Version: version})
 	}
 	return nil
 }
@@ -313,12 +313,12 @@ type limitFlags struct {
 	ShmSize      *string  `placeholder:"SIZE" help:"Size of a container's /dev/shm, whose contents count toward --memory. Default (0): 64Mi."`
 }
 
-func (f limitFlags) apply(t *service.Template) error {
+func (f limitFlags) apply(t *workload.Template) error {
 	r := &t.Resources
 	setIfGiven(&r.MaxProcesses, f.MaxProcesses)
 	t.Runtime = cmp.Or(f.Runtime, t.Runtime)
 	if f.HostAccess != nil {
-		t.HostAccess = service.NormalizeHostAccess(strings.Fields(strings.ReplaceAll(*f.HostAccess, ",", " ")))
+		t.HostAccess = workload.NormalizeHostAccess(strings.Fields(strings.ReplaceAll(*f.HostAccess, ",", " ")))
 	}
 	selector := map[string]string{}
 	maps.Copy(selector, t.HostSelector)
@@ -354,7 +354,7 @@ type requestFlags struct {
 	Affinity       *bool          `name:"session-affinity" negatable:"" help:"Keep the requests of a session on one instance, with a cookie."`
 }
 
-func (f requestFlags) apply(t *service.Template) {
+func (f requestFlags) apply(t *workload.Template) {
 	setIfGiven(&t.Protocol, f.Protocol)
 	setIfGiven(&t.MTLS, f.MTLS)
 	setIfGiven(&t.ServicePort, f.ServicePort)
@@ -365,7 +365,7 @@ func (f requestFlags) apply(t *service.Template) {
 	f.applyPorts(t)
 }
 
-func (f requestFlags) applyPorts(t *service.Template) {
+func (f requestFlags) applyPorts(t *workload.Template) {
 	setIfGiven(&t.AllPorts, f.AllPorts)
 	if !t.AllPorts {
 		t.AllPortsCallers = nil
@@ -375,7 +375,7 @@ func (f requestFlags) applyPorts(t *service.Template) {
 	}
 	for _, port := range f.FurtherPort {
 		if port != 0 {
-			t.FurtherPorts = service.WithFurtherPort(t.FurtherPorts, uint32(port))
+			t.FurtherPorts = workload.WithFurtherPort(t.FurtherPorts, uint32(port))
 		}
 	}
 }
@@ -387,7 +387,7 @@ type replacementFlags struct {
 	Handover     *string        `placeholder:"MODE" help:"Set to 'exclusive' to stop the old revision before starting the new one, queuing requests in between. Default (empty): the revisions overlap, unless a volume allows one writer."`
 }
 
-func (f replacementFlags) apply(t *service.Template) {
+func (f replacementFlags) apply(t *workload.Template) {
 	setIfGiven(&t.ReadyTimeout, f.ReadyTimeout)
 	setIfGiven(&t.Drain, f.Drain)
 	setIfGiven(&t.GracePeriod, f.GracePeriod)

@@ -11,8 +11,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
@@ -21,12 +21,12 @@ func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 		t.Fatal(err)
 	}
 	digest := "sha256:" + strings.Repeat("a", 64)
-	executable := service.Template{Command: []string{"web"}, Artifact: digest, Env: map[string]string{"A": "1"}}
-	source := service.Template{Command: []string{"./run"}, Source: digest, Secrets: []service.SecretRef{{Name: "db", Env: "S"}}}
-	image := service.Template{User: "1:2", Container: service.Container{Image: "web", Digest: digest, Port: 80}}
+	executable := workload.Template{Command: []string{"web"}, Artifact: digest, Env: map[string]string{"A": "1"}}
+	source := workload.Template{Command: []string{"./run"}, Source: digest, Secrets: []workload.SecretRef{{Name: "db", Env: "S"}}}
+	image := workload.Template{User: "1:2", Container: workload.Container{Image: "web", Digest: digest, Port: 80}}
 	type changes = map[string]string // nil if the flags are invalid
 	for _, c := range []struct {
-		base  service.Template
+		base  workload.Template
 		flags string
 		want  changes
 	}{
@@ -79,7 +79,7 @@ func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 			t.Fatal(err)
 		}
 		base := &fairleadv1.Service{
-			Template: workloadpb.TemplateProto(c.base), Instances: 2, HostNames: []string{"a.example"}, ClusterLocal: true,
+			Template: templatepb.TemplateProto(c.base), Instances: 2, HostNames: []string{"a.example"}, ClusterLocal: true,
 			Labels: map[string]string{"team": "a"}, Annotations: map[string]string{"note": "b"},
 		}
 		uploaded := ""
@@ -112,7 +112,7 @@ func TestDeployFlags_EnvFileKeepsQuotedDollarSigns(t *testing.T) {
 	if err := os.WriteFile(file, []byte("A='"+value+"'\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	var got service.Template
+	var got workload.Template
 	if err := (environmentFlags{EnvFile: []string{file}}).apply(&got); err != nil || got.Env["A"] != value {
 		t.Errorf("A = %q, %v; want %q", got.Env["A"], err, value)
 	}
@@ -133,7 +133,7 @@ func TestDeploy_DoesNotDependOnTheRecordOfAServiceThatIsBeingDeleted(t *testing.
 func TestSelectProgram_ForgetsThePartsOfARemovedSource(t *testing.T) {
 	digest := "sha256:" + strings.Repeat("a", 64)
 	for name, flags := range map[string]programFlags{"--image web": {Image: new("web")}, "--source=": {Source: new("")}} {
-		template := service.Template{Source: digest, SourceParts: []string{digest}}
+		template := workload.Template{Source: digest, SourceParts: []string{digest}}
 		if err := flags.selectProgram(&template, ""); err != nil || len(template.Artifacts()) > 0 {
 			t.Errorf("%s: artifacts = %v, error = %v; want none", name, template.Artifacts(), err)
 		}

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 type probeFlags struct {
@@ -18,7 +18,7 @@ type probeFlags struct {
 	Liveness  *string `name:"liveness-probe" placeholder:"PROBE" help:"Check that restarts an instance when it fails."`
 }
 
-func (f probeFlags) apply(t *service.Template) error {
+func (f probeFlags) apply(t *workload.Template) error {
 	p := &t.Probes
 	switch {
 	case f.ReadyPath == nil:

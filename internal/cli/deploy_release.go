@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 type releaseFlags struct {
@@ -12,7 +12,7 @@ type releaseFlags struct {
 	ReleaseTimeout *time.Duration `placeholder:"DURATION" help:"Maximum time for the release command. Default: 1h."`
 }
 
-func (f releaseFlags) apply(t *service.Template) {
+func (f releaseFlags) apply(t *workload.Template) {
 	if f.Release != nil {
 		if t.ReleaseCommand = splitCommand(*f.Release); len(t.ReleaseCommand) == 0 {
 			t.ReleaseTimeout = 0

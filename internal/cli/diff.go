@@ -12,7 +12,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 )
 
 type diffCmd struct {
@@ -125,8 +125,8 @@ func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv bool,
 
 // compareSecrets returns the secrets whose newer versions would change the named workload.
 func compareSecrets(inv *invocation, cl *client, name string, base, requested *fairleadv1.Template) (diffs []manifest.Difference, _ error) {
-	t := workloadpb.TemplateFromProto(requested)
-	keepsTemplate := t.Metadata.Name == "" && t.Equal(workloadpb.TemplateFromProto(base))
+	t := templatepb.TemplateFromProto(requested)
+	keepsTemplate := t.Metadata.Name == "" && t.Equal(templatepb.TemplateFromProto(base))
 	for _, ref := range t.AllSecrets() {
 		resp, err := cl.secrets.GetSecret(inv.ctx, &fairleadv1.GetSecretRequest{Name: ref.Name})
 		if err = apiError(err); errors.Is(err, errcode.NotFound) || errors.Is(err, errcode.Forbidden) {

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 type getCmd struct {
@@ -269,7 +270,7 @@ func (cmd *getCmd) showWorkload(c *invocation, cl *client, name string) error {
 	switch {
 	case settingsErr != nil:
 		return settingsErr
-	case cmd.Settings && s.GetTemplate().GetKind() == string(service.PoolWorkload):
+	case cmd.Settings && s.GetTemplate().GetKind() == string(workload.PoolWorkload):
 		return noSettingsError(name, "pool")
 	case c.out.format == "yaml" && s == nil:
 		return manifest.ExportResource(c.out, settings)
@@ -355,7 +356,7 @@ func listServices(inv *invocation, cl *client, terms []string, application strin
 	}
 	resp.Services = slices.DeleteFunc(resp.Services, func(s *fairleadv1.ServiceSummary) bool {
 		return !selector.Matches(s.GetLabels()) || application != "" && s.GetApplication() != application ||
-			onlyPools && s.GetKind() != string(service.PoolWorkload)
+			onlyPools && s.GetKind() != string(workload.PoolWorkload)
 	})
 	return printMessage(inv.out, resp, func(m *fairleadv1.ListServicesResponse) {
 		heading, ifEmpty := "SERVICE HEALTH REVISION HEALTHY ROLLOUT SOURCE URL",
@@ -388,7 +389,7 @@ func listServices(inv *invocation, cl *client, terms []string, application strin
 // printService prints a service's desired state.
 func printService(p *printer, s *fairleadv1.Service) {
 	rows := append([][2]string{
-		{service.WorkloadKind(s.GetTemplate().GetKind()).Noun(), s.GetService()},
+		{workload.WorkloadKind(s.GetTemplate().GetKind()).Noun(), s.GetService()},
 		{"generation", fmt.Sprintf("%d, by %s at %s", s.GetGeneration(), orDash(s.GetUpdatedBy()), formatTime(s.GetUpdatedAt()))},
 	}, manifest.Fields(s)...)
 	if s.GetDeleted() {

@@ -10,7 +10,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 type hostsCmd struct {
@@ -113,7 +113,7 @@ func listHosts(c *invocation, cl *client) error {
 			row := []string{
 				h.GetName(), h.GetZone(), yesNo(h.GetConnected()), lastSeenText(h.GetConnected(), h.GetLastSeenAge()), fmt.Sprint(h.GetInstances()),
 				orDash(h.GetState()), formatBytes(h.GetFreeBytes()),
-				service.FormatMemory(h.GetReservedMemoryBytes()) + "/" + service.FormatMemory(h.GetMemoryBytes()),
+				workload.FormatMemory(h.GetReservedMemoryBytes()) + "/" + workload.FormatMemory(h.GetMemoryBytes()),
 				fmt.Sprintf("%dm/%dm", h.GetReservedMilliCpu(), h.GetMilliCpu()), orDash(operatorLabels(h.GetLabels())),
 			}
 			if h.GetKubernetes() { // its cluster has the zones and capacity

@@ -5,7 +5,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 type secretSetRegistryCmd struct {
@@ -24,7 +24,7 @@ func (cmd *secretSetRegistryCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return err
 	}
-	return setSecret(c, cl, cmd.Name, service.SecretValues{service.PullSecretKey: creds})
+	return setSecret(c, cl, cmd.Name, workload.SecretValues{workload.PullSecretKey: creds})
 }
 
 // shortImage abbreviates the digest in an image reference.

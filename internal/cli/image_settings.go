@@ -17,6 +17,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // imageUser is the request for a service, pool or job that may run an image.
@@ -25,7 +27,7 @@ type imageUser struct {
 	template **pb.Template // in the request
 	deployed *pb.Template  // nil for a new workload
 	alone    *pb.ApplyResourcesRequest
-	fits     func(service.Template) error
+	fits     func(workload.Template) error
 }
 
 // serviceImageUser describes req, which changes base. base is nil for a new service.
@@ -39,7 +41,7 @@ func serviceImageUser(req *pb.DeployRequest, base *pb.Service) imageUser {
 	}
 	return imageUser{
 		req.GetService(), &req.Template, base.GetTemplate(), &pb.ApplyResourcesRequest{Deploys: []*pb.DeployRequest{req}},
-		func(t service.Template) error {
+		func(t workload.Template) error {
 			return cmp.Or(count.CheckInstanceCount(t), workloadpb.StrategyFromProto(req.GetStrategy()).ValidateFor(t))
 		},
 	}
@@ -49,7 +51,7 @@ func serviceImageUser(req *pb.DeployRequest, base *pb.Service) imageUser {
 func jobImageUser(req *pb.DeployJobRequest, base *pb.Job) imageUser {
 	return imageUser{
 		req.GetJob(), &req.Spec.Template, base.GetSpec().GetTemplate(), &pb.ApplyResourcesRequest{Jobs: []*pb.DeployJobRequest{req}},
-		func(t service.Template) error {
+		func(t workload.Template) error {
 			spec := workloadpb.JobSpecFromProto(req.GetSpec())
 			spec.Template = t
 			return spec.Validate()
@@ -74,7 +76,7 @@ func (set manifestSet) useImages(c *invocation, cl *client) error {
 func (inv *invocation) useImages(cl *client, set *manifestSet, users ...imageUser) error {
 	reader := imageReader{cl: cl, known: map[[2]string]*pb.InspectedImage{}}
 	for _, u := range users {
-		t, deployed := workloadpb.TemplateFromProto(*u.template), workloadpb.TemplateFromProto(u.deployed)
+		t, deployed := templatepb.TemplateFromProto(*u.template), templatepb.TemplateFromProto(u.deployed)
 		same, fromCompose := sameImage(t, deployed), set != nil && set.compose != nil
 		switch {
 		case !t.IsContainer():
@@ -82,7 +84,7 @@ func (inv *invocation) useImages(cl *client, set *manifestSet, users ...imageUse
 			change := compose.ImageChange{Name: u.name, Deployed: deployed, Template: t, Fits: u.fits}
 			for _, other := range users {
 				if other.name != u.name {
-					change.OtherVolumes = append(change.OtherVolumes, workloadpb.TemplateFromProto(*other.template).VolumeNames()...)
+					change.OtherVolumes = append(change.OtherVolumes, templatepb.TemplateFromProto(*other.template).VolumeNames()...)
 				}
 			}
 			var err error
@@ -95,7 +97,7 @@ func (inv *invocation) useImages(cl *client, set *manifestSet, users ...imageUse
 			if err != nil {
 				return fmt.Errorf("%s: %w", u.name, err)
 			}
-			*u.template = workloadpb.TemplateProto(t)
+			*u.template = templatepb.TemplateProto(t)
 			for _, note := range notes {
 				fmt.Fprintf(inv.env.Stderr, "%s: %s\n", u.name, sanitize(note))
 			}
@@ -114,8 +116,8 @@ func (inv *invocation) useImages(cl *client, set *manifestSet, users ...imageUse
 
 // checkVolumes refuses a deploy whose instances would lose the files in an image's VOLUME.
 func (r imageReader) checkVolumes(ctx context.Context, u imageUser, fromManifest bool) error {
-	t := workloadpb.TemplateFromProto(*u.template)
-	deployed := maps.Collect(workloadpb.TemplateFromProto(u.deployed).Containers())
+	t := templatepb.TemplateFromProto(*u.template)
+	deployed := maps.Collect(templatepb.TemplateFromProto(u.deployed).Containers())
 	accepted := u.deployed.GetContainer().GetIgnoredVolumes()
 	for name, c := range t.Containers() {
 		before := deployed[name]
@@ -145,13 +147,13 @@ func (r imageReader) checkVolumes(ctx context.Context, u imageUser, fromManifest
 }
 
 // sameImage reports whether t is certain to run the deployed image.
-func sameImage(t, deployed service.Template) bool {
+func sameImage(t, deployed workload.Template) bool {
 	pinned := t.Container.PinnedImage()
 	return strings.Contains(pinned, "@") && pinned == deployed.Container.PinnedImage()
 }
 
 // keepsMounts reports whether t provides for every path that the deployed template does.
-func keepsMounts(t, deployed service.Template) bool {
+func keepsMounts(t, deployed workload.Template) bool {
 	paths := map[string]struct{}{}
 	for _, v := range deployed.Volumes {
 		paths[v.Path] = struct{}{}
@@ -169,7 +171,7 @@ type imageReader struct {
 }
 
 // read inspects the image of c, which is one of u's containers.
-func (r imageReader) read(ctx context.Context, u imageUser, c service.Container) (digest string, settings image.Settings, _ error) {
+func (r imageReader) read(ctx context.Context, u imageUser, c workload.Container) (digest string, settings image.Settings, _ error) {
 	key := [2]string{c.PinnedImage(), c.PullSecret}
 	if r.known[key] == nil {
 		req := proto.CloneOf(u.alone)

@@ -12,9 +12,10 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 type jobDeployCmd struct {
@@ -114,7 +115,7 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 func (cmd *jobDeployCmd) checkFlags(c *invocation) error {
 	switch {
 	case len(cmd.Command) > 0 && !slices.Contains(c.env.Args, "--"):
-		return naming.Invalidf(fmt.Sprintf("fairlead job deploy %s -- %s", cmd.Name, service.ShellQuote(cmd.Command)),
+		return naming.Invalidf(fmt.Sprintf("fairlead job deploy %s -- %s", cmd.Name, workload.ShellQuote(cmd.Command)),
 			"the command must come after --")
 	case cmd.HistoryLimit != nil && *cmd.HistoryLimit < 1:
 		return naming.Invalidf("set --history-limit to 1 or more", "invalid history limit %d", *cmd.HistoryLimit)
@@ -151,8 +152,8 @@ func (cmd *jobDeployCmd) buildSpec(base *fairleadv1.JobSpec, source string) (*fa
 	spec.Labels = map[string]string{}
 	maps.Copy(spec.Labels, base.GetLabels())
 
-	t := workloadpb.TemplateFromProto(spec.GetTemplate())
-	t.Kind = service.JobWorkload
+	t := templatepb.TemplateFromProto(spec.GetTemplate())
+	t.Kind = workload.JobWorkload
 	setIfGiven(&t.GracePeriod, cmd.GracePeriod)
 	setIfGiven(&t.Application, cmd.Application.App)
 	err := cmp.Or(editMap(spec.Labels, "--label", cmd.Label), cmd.Schedule.apply(spec),
@@ -161,7 +162,7 @@ func (cmd *jobDeployCmd) buildSpec(base *fairleadv1.JobSpec, source string) (*fa
 		return nil, nil, err
 	}
 	executable, err := resolveLocalFiles(&t, cmd.Command)
-	spec.Template = workloadpb.TemplateProto(t)
+	spec.Template = templatepb.TemplateProto(t)
 	return spec, executable, cmp.Or(err, workloadpb.JobSpecFromProto(spec).Validate())
 }
 

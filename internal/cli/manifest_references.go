@@ -8,6 +8,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // checkReferences warns about each secret and revision that the services need and that does not exist,
@@ -64,18 +65,18 @@ func isHiddenSecret(c *invocation, cl *client, name string) bool {
 }
 
 // secretRefs returns the service's references to secrets, including its pull secret.
-func (s *manifestService) secretRefs() []service.SecretRef {
+func (s *manifestService) secretRefs() []workload.SecretRef {
 	t := s.Template(s.digest)
 	refs := t.AllSecrets()
 	for _, name := range t.PullSecrets() {
-		refs = append(refs, service.SecretRef{Name: name})
+		refs = append(refs, workload.SecretRef{Name: name})
 	}
 	return refs
 }
 
 // missingPart describes what ref selects but a secret would lack once added is set, or returns "".
 // stored and added may be nil.
-func missingPart(ref service.SecretRef, stored *fairleadv1.Secret, added service.SecretValues) string {
+func missingPart(ref workload.SecretRef, stored *fairleadv1.Secret, added workload.SecretValues) string {
 	var keys []string
 	for _, v := range stored.GetVersions() {
 		if ref.Version == 0 || ref.Version == int(v.GetVersion()) {

@@ -10,7 +10,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // workloadVerbs are the commands that accept any workload, as NAME or as KIND/NAME.
@@ -20,7 +20,7 @@ var workloadVerbs = []string{"status", "logs", "events", "restart", "delete"}
 // returns "" if the name is unknown or cannot be looked up.
 func identify(inv *invocation, cl *client, name string) string {
 	if deployed, _ := inv.findService(cl, name); deployed != nil {
-		return service.WorkloadKind(deployed.GetService().GetTemplate().GetKind()).Noun()
+		return workload.WorkloadKind(deployed.GetService().GetTemplate().GetKind()).Noun()
 	}
 	if found, _ := inv.findJob(cl, name); found != nil {
 		return "job"

@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // strategyFlags override the service's rollout strategy for one deploy.
@@ -99,7 +100,7 @@ var errNotVerifiable = naming.Invalidf("turn it on with --auto-rollback or fairl
 	"cannot use --verify: automatic rollback is off, so no revision would be watched")
 
 // checkVerifiable returns an error if --verify would have no result to wait for.
-func (f followFlags) checkVerifiable(s service.Strategy, t service.Template) error {
+func (f followFlags) checkVerifiable(s service.Strategy, t workload.Template) error {
 	if f.Verify && !isWatched(s, t) {
 		return errNotVerifiable
 	}
@@ -107,7 +108,7 @@ func (f followFlags) checkVerifiable(s service.Strategy, t service.Template) err
 }
 
 // isWatched reports whether a new revision's requests can roll it back.
-func isWatched(s service.Strategy, t service.Template) bool {
+func isWatched(s service.Strategy, t workload.Template) bool {
 	watched := !t.Exclusive()
 	setIfGiven(&watched, s.AutoRollback)
 	return watched

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -241,7 +242,7 @@ func (f *rolloutFollower) readTraffic(result *fairleadv1.DeploymentResult) {
 		}
 	}
 	result.Serving, result.Traffic = c.ObservedTrafficSummary(obstacles), resp.GetTraffic()
-	if kind := service.WorkloadKind(resp.GetKind()); kind == service.PoolWorkload {
+	if kind := workload.WorkloadKind(resp.GetKind()); kind == workload.PoolWorkload {
 		result.Serving = c.Summary(kind)
 	}
 	result.Url, result.Access = resp.GetUrl(), resp.GetAccess()

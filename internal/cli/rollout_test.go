@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // scriptedRollout serves a canary with steps of 5% and 50%, which spends a minute in each of its states
@@ -149,7 +150,7 @@ func TestDeploy_StrategyFlagsKeepTheStoredStrategy(t *testing.T) {
 	p := startFakeServer(t)
 	stored := service.Strategy{Canary: []int{10}, MaxSurge: "2"}
 	err := p.put(service.KindDesired.Name, "web", service.Desired{
-		Service: "web", Generation: 1, Instances: 1, Template: service.Template{Command: []string{"one"}}, Strategy: stored,
+		Service: "web", Generation: 1, Instances: 1, Template: workload.Template{Command: []string{"one"}}, Strategy: stored,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -68,6 +68,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -193,7 +194,7 @@ type fakeServer struct {
 	mu             sync.Mutex
 	instances      []fleet.Instance
 	deployed       []fleet.Instance // of finished deploys; those of a service in instances replace them
-	lines          []service.LogLine
+	lines          []workload.LogLine
 	lag            time.Duration
 	lostSeconds    int // seconds of evidence missing from a replay
 	differences    []inventory.Difference
@@ -467,7 +468,7 @@ func (p *fakeServer) DrainHost(context.Context, string, bool) error {
 }
 
 // Logs emits the recorded lines and, if q.Follow is set, new ones as they are added.
-func (p *fakeServer) Logs(ctx context.Context, q service.LogQuery, emit func(service.LogBatch) error) error {
+func (p *fakeServer) Logs(ctx context.Context, q workload.LogQuery, emit func(workload.LogBatch) error) error {
 	for from := -1; ; {
 		p.mu.Lock()
 		if from < 0 {
@@ -475,7 +476,7 @@ func (p *fakeServer) Logs(ctx context.Context, q service.LogQuery, emit func(ser
 		}
 		lines, written := p.lines[from:], p.written
 		p.mu.Unlock()
-		if err := emit(service.LogBatch{Lines: lines}); err != nil {
+		if err := emit(workload.LogBatch{Lines: lines}); err != nil {
 			return err
 		}
 		from += len(lines)
@@ -680,8 +681,8 @@ func (p *fakeServer) do(args []string) error {
 	case "add-volume": // SERVICE: as if it had been deployed from an image, which would need a registry
 		var d service.Desired
 		err := p.read(service.KindDesired.Name, args[1], &d)
-		d.Template.Container = service.Container{Image: "store"}
-		d.Template.Volumes = []service.VolumeMount{{Name: "data", Path: "/data"}}
+		d.Template.Container = workload.Container{Image: "store"}
+		d.Template.Volumes = []workload.VolumeMount{{Name: "data", Path: "/data"}}
 		return cmp.Or(err, p.put(service.KindDesired.Name, args[1], d))
 	case "add-instance":
 		p.mu.Lock()
@@ -721,7 +722,7 @@ func (p *fakeServer) do(args []string) error {
 	case "log":
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.lines = append(p.lines, service.LogLine{Instance: args[1], Revision: "hello-00001", Text: args[2], Time: time.Unix(int64(len(p.lines)), 0)})
+		p.lines = append(p.lines, workload.LogLine{Instance: args[1], Revision: "hello-00001", Text: args[2], Time: time.Unix(int64(len(p.lines)), 0)})
 		close(p.written)
 		p.written = make(chan struct{})
 		return nil

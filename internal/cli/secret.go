@@ -12,7 +12,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 type secretCmd struct {
@@ -28,7 +28,7 @@ type secretSetCmd struct {
 
 func (cmd *secretSetCmd) Run(c *invocation, cl *client) error {
 	name, err := c.expandSecretName(cl, cmd.Name)
-	if err = cmp.Or(err, service.CheckSecretName(name)); err != nil {
+	if err = cmp.Or(err, workload.CheckSecretName(name)); err != nil {
 		return err
 	}
 	values, err := cmd.readValues(c.env.Stdin)
@@ -38,7 +38,7 @@ func (cmd *secretSetCmd) Run(c *invocation, cl *client) error {
 	return setSecret(c, cl, name, values)
 }
 
-func setSecret(c *invocation, cl *client, secret string, values service.SecretValues) error {
+func setSecret(c *invocation, cl *client, secret string, values workload.SecretValues) error {
 	req := &fairleadv1.SetSecretRequest{Name: secret, Values: values}
 	return callAndPrint(c, cl.secrets.SetSecret, req, func(m *fairleadv1.SetSecretResponse) {
 		version := latestSecretVersion(m.GetSecret()).GetVersion()
@@ -56,8 +56,8 @@ func setSecret(c *invocation, cl *client, secret string, values service.SecretVa
 	})
 }
 
-func (cmd *secretSetCmd) readValues(stdin io.Reader) (service.SecretValues, error) {
-	values, files := service.SecretValues{}, cmd.FromFile
+func (cmd *secretSetCmd) readValues(stdin io.Reader) (workload.SecretValues, error) {
+	values, files := workload.SecretValues{}, cmd.FromFile
 	if cmd.FromEnvFile != "" {
 		text, err := readSecretFile(cmd.FromEnvFile, stdin)
 		if err != nil {
@@ -115,15 +115,15 @@ func readSecretFile(name string, stdin io.Reader) ([]byte, error) {
 		defer f.Close()
 		in = f
 	}
-	data, err := io.ReadAll(io.LimitReader(in, service.MaxSecretBytes+1))
+	data, err := io.ReadAll(io.LimitReader(in, workload.MaxSecretBytes+1))
 	switch {
 	case err != nil:
 		return nil, errcode.New(errcode.Invalid, "", "cannot read the secret: %w", err)
 	case len(data) == 0:
 		return nil, errcode.New(errcode.Invalid, hint, "%s is empty", name)
-	case len(data) > service.MaxSecretBytes:
+	case len(data) > workload.MaxSecretBytes:
 		return nil, errcode.New(errcode.Invalid, "",
-			"%s is too large: the limit is %s", name, formatBytes(service.MaxSecretBytes))
+			"%s is too large: the limit is %s", name, formatBytes(workload.MaxSecretBytes))
 	}
 	return data, nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 type statusCmd struct {
@@ -36,7 +37,7 @@ func (cmd *statusCmd) Run(c *invocation, cl *client) error {
 }
 
 func printStatus(p *printer, s *fairleadv1.GetStatusResponse) {
-	pool := s.GetKind() == string(service.PoolWorkload)
+	pool := s.GetKind() == string(workload.PoolWorkload)
 	if pool {
 		p.line("%s  worker pool", s.GetService())
 	} else {
@@ -216,11 +217,11 @@ func printRevisions(p *printer, revisions []*fairleadv1.RevisionStatus) {
 		}
 	}
 	if slices.ContainsFunc(revisions, func(r *fairleadv1.RevisionStatus) bool {
-		return cmp.Or(r.GetRuntime(), service.RuntimeHosts) != service.RuntimeHosts
+		return cmp.Or(r.GetRuntime(), workload.RuntimeHosts) != workload.RuntimeHosts
 	}) {
 		header = strings.Replace(header, "STATE", "STATE RUNTIME", 1)
 		for i, r := range revisions {
-			rows[i] = slices.Insert(rows[i], 2, cmp.Or(r.GetRuntime(), service.RuntimeHosts))
+			rows[i] = slices.Insert(rows[i], 2, cmp.Or(r.GetRuntime(), workload.RuntimeHosts))
 		}
 	}
 	p.printTable(header, rows)
@@ -258,7 +259,7 @@ func printInstances(p *printer, instances []*fairleadv1.InstanceStatus, revision
 	if slices.ContainsFunc(instances, func(i *fairleadv1.InstanceStatus) bool { return i.GetPod() != "" }) {
 		header = strings.Replace(header, "PID RESTARTS HOST/ZONE", "POD RESTARTS RUNTIME NODE/ZONE", 1)
 		for n, i := range instances {
-			runtime := service.RuntimeHosts
+			runtime := workload.RuntimeHosts
 			onCluster := func(r *fairleadv1.RevisionStatus) bool { return r.GetRuntime() == i.GetHost() } // a dormant one has no pod
 			if rows[n][3] = orDash(i.GetPod()); i.GetPod() != "" || slices.ContainsFunc(revisions, onCluster) {
 				runtime, rows[n][5] = i.GetHost(), orDash(i.GetNode())+"/"+i.GetZone()

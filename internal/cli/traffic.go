@@ -7,8 +7,8 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 type trafficCmd struct {
@@ -116,7 +116,7 @@ func (cmd *rollbackCmd) Run(c *invocation, cl *client) error {
 	if err != nil && choice.GetGeneration() != 0 {
 		return apiError(err)
 	}
-	printRollbackPlan(c, cmd.Name, service.WorkloadKind(current.GetService().GetTemplate().GetKind()), choice)
+	printRollbackPlan(c, cmd.Name, workload.WorkloadKind(current.GetService().GetTemplate().GetKind()), choice)
 	c.mentionSiblings(cl, current.GetService(), choice.GetRevision())
 	if cmd.DryRun {
 		return nil
@@ -133,7 +133,7 @@ func renewalText(secrets []string) string {
 	return "with the current value of " + strings.Join(secrets, " and ")
 }
 
-func printRollbackPlan(inv *invocation, name string, kind service.WorkloadKind, choice *fairleadv1.RollbackServiceResponse) {
+func printRollbackPlan(inv *invocation, name string, kind workload.WorkloadKind, choice *fairleadv1.RollbackServiceResponse) {
 	sanitizeFields(choice)
 	out := inv.out
 	if !out.isTable() { // keep stdout machine-readable
@@ -144,7 +144,7 @@ func printRollbackPlan(inv *invocation, name string, kind service.WorkloadKind, 
 		out.line("Rollback target for %s is %s: %s; a copy of it is deployed, %s", name, choice.GetRevision(), choice.GetReason(), renewalText(secrets))
 		return
 	}
-	if kind == service.PoolWorkload || choice.GetGeneration() == 0 { // or a source
+	if kind == workload.PoolWorkload || choice.GetGeneration() == 0 { // or a source
 		out.line("Rollback target for %s is %s: %s", name, choice.GetRevision(), choice.GetReason())
 		return
 	}

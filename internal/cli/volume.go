@@ -17,7 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 )
 
 // volumeChunkBytes limits the data in one message of an import, so that the message fits a 32 KiB buffer.
@@ -262,7 +262,7 @@ func hostOfUnusedCopy(list *pb.ListVolumesResponse, name string) (host string) {
 
 // noteKeptVolumes tells the user that deleting a workload with this template has left its volumes.
 func noteKeptVolumes(c *invocation, t *pb.Template) {
-	if names := workloadpb.TemplateFromProto(t).VolumeNames(); len(names) > 0 {
+	if names := templatepb.TemplateFromProto(t).VolumeNames(); len(names) > 0 {
 		fmt.Fprintf(c.env.Stderr, "The data in its volumes is kept: %s. See `fairlead volume list`.\n", sanitize(strings.Join(names, ", ")))
 	}
 }

@@ -41,7 +41,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/drill"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -61,6 +60,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/stream/acks"
 	"github.com/fairlead-platform/fairlead/internal/stream/admission"
@@ -109,7 +109,7 @@ func (c *controlRole) wireComponents() {
 			return api.WithErrorCode(c.api.Artifacts.Authorize(ctx, host, digest))
 		},
 		JobTasks: func(grant fleet.Placement) hostrpc.JobTasks {
-			if grant.QueueID == service.ReleaseQueueID {
+			if grant.QueueID == workload.ReleaseQueueID {
 				return c.deploy
 			}
 			return c.jobs
@@ -122,7 +122,7 @@ func (c *controlRole) wireComponents() {
 		ObsoleteSlots: func(persisted view.Epoch, stored []fleet.Instance) []string {
 			return c.deploy.ObsoleteSlots(persisted, stored)
 		},
-		AssignmentOf: func(i fleet.Instance) (service.Assignment, bool) { return c.deploy.AssignmentOf(i) },
+		AssignmentOf: func(i fleet.Instance) (workload.Assignment, bool) { return c.deploy.AssignmentOf(i) },
 	})
 	restoring := &restore.Phase{DB: c.db}
 	c.gateways = routestream.New(routestream.Config{

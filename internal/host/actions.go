@@ -9,8 +9,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // maxChunkBytes limits the data in one message of an action. For a message above 32 KiB, gRPC clears a buffer of 1 MiB.
@@ -27,7 +27,7 @@ func (c *controlClient) perform(ctx context.Context, start *pb.SessionStart, str
 		return c.supervisor.runOnce(ctx, assignmentFromProto(start.GetNewInstance()), cmd)
 	case start.GetExec() != nil:
 		return c.supervisor.exec(ctx, start, stream)
-	case start.GetVolume().GetAction() == service.VolumeBackUp:
+	case start.GetVolume().GetAction() == workload.VolumeBackUp:
 		return 0, volumeBackup{c.launcher.volumes, stream}.run(ctx, start.GetVolume().GetVolumes())
 	case start.GetVolume() != nil:
 		return 0, c.launcher.volumes.perform(ctx, start.GetVolume(), stream, stream.notify)

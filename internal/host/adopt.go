@@ -12,13 +12,13 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // adoptInstances takes over the instances that a previous host process left running. It records those
@@ -104,7 +104,7 @@ func (sv *supervisor) adoptRunning(f foundInstance) {
 		if r.Boot != podBootID || r.Assignment.Slot == "" || r.OneOff { // a deleted pod lingers, and is reported in its former slot
 			r.Assignment.Slot = "stray-" + r.ID
 		}
-		stop := &service.Stop{Slot: r.Assignment.Slot, RevisionUID: r.Assignment.RevisionUID, Reason: "the process belongs to no slot"}
+		stop := &workload.Stop{Slot: r.Assignment.Slot, RevisionUID: r.Assignment.RevisionUID, Reason: "the process belongs to no slot"}
 		s = newSlot(slotRecord{Assignment: r.Assignment, Stop: stop})
 		sv.table.slots[s.name] = s
 	} else if f.restored {
@@ -116,7 +116,7 @@ func (sv *supervisor) adoptRunning(f foundInstance) {
 	inst := sv.addAdoptedLocked(s, f)
 	inst.unreachable = exposeErr
 	// Its shim reaches the node proxy by the former path. A task is left to finish.
-	if r.HostDir != "" && r.Assignment.Template.Kind != service.JobWorkload && !sameDirectory(r.HostDir, sv.cfg.Dir) {
+	if r.HostDir != "" && r.Assignment.Template.Kind != workload.JobWorkload && !sameDirectory(r.HostDir, sv.cfg.Dir) {
 		inst.disruption = "the host's data directory was moved"
 	}
 	sv.startMonitoring(inst)
@@ -209,7 +209,7 @@ func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
 }
 
 // wantsLocked reports whether an instance that was started for a should still run in the slot.
-func (s *slot) wantsLocked(a service.Assignment) bool {
+func (s *slot) wantsLocked(a workload.Assignment) bool {
 	current := s.rec.Assignment
 	return s.rec.Stop == nil && !s.asleep() && a.RestartGeneration == current.RestartGeneration && sameRevisionUID(a, current)
 }

@@ -16,10 +16,10 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -151,7 +151,7 @@ func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "host")
 	r := startHostIn(t, dir, func(c *host.Config) { c.KeepInstances = true })
 	server := hosttest.TemplateOf(hosttest.Serves).Command
-	r.assign(t, service.Template{Command: append([]string{"sh", "-c", `trap "echo fatal; exit 7" USR1; "$@" & wait`, "sh"}, server...)})
+	r.assign(t, workload.Template{Command: append([]string{"sh", "-c", `trap "echo fatal; exit 7" USR1; "$@" & wait`, "sh"}, server...)})
 	pid := int(r.awaitLive(t).GetPid())
 	shim := host.ShimOf(pid)
 	r.shutdown(t)
@@ -165,7 +165,7 @@ func TestAdopt_ReportsExitDuringHostDowntime(t *testing.T) {
 	if next := r.awaitLive(t); next.GetRestarts() != 1 || !strings.HasPrefix(next.GetPreviousExit(), "exit status 7") {
 		t.Errorf("successor = %v, want one restart after exit status 7", next)
 	}
-	lines, err := r.Logs(&pb.LogRequest{Service: "hello", Previous: true, Retained: []string{assignment(service.Template{}).RevisionUID}})
+	lines, err := r.Logs(&pb.LogRequest{Service: "hello", Previous: true, Retained: []string{assignment(workload.Template{}).RevisionUID}})
 	if err != nil || len(lines) == 0 || string(lines[0].GetText()) != "fatal" {
 		t.Errorf("previous log = %v, %v; want fatal", lines, err)
 	}

@@ -20,7 +20,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // errCorruptArtifact means that a cached file does not match its digest, or cannot be read.
@@ -45,7 +45,7 @@ func newArtifactCache(dir string, fetch func(context.Context, string, io.Writer)
 // get returns the path of an artifact, downloading it if it is missing or corrupt. It hashes a cached
 // file only at its first use by this process, and after its size or modification time has changed.
 func (a *artifactCache) get(ctx context.Context, digest string) (string, error) {
-	if service.CheckDigest(digest) != nil { // a valid digest is safe to use as a file name
+	if workload.CheckDigest(digest) != nil { // a valid digest is safe to use as a file name
 		return "", errcode.New(errcode.Invalid, "", "invalid artifact %q: not a sha256 digest", digest)
 	}
 	path := filepath.Join(a.dir, strings.TrimPrefix(digest, "sha256:"))
@@ -151,7 +151,7 @@ func (a *artifactCache) download(ctx context.Context, digest, path string) error
 }
 
 // digestsOf returns the digests of the executables, source archives and images that templates use.
-func digestsOf(templates []service.Template) map[string]bool {
+func digestsOf(templates []workload.Template) map[string]bool {
 	digests := map[string]bool{}
 	for _, t := range templates {
 		for _, c := range t.Containers() {

@@ -9,12 +9,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // assign saves the leader's order to run an instance in a slot, and starts or updates that slot.
-func (sv *supervisor) assign(a service.Assignment) error {
+func (sv *supervisor) assign(a workload.Assignment) error {
 	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" {
 		return errcode.New(errcode.Invalid, "", "cannot assign slot %q of revision %q: missing or invalid slot, service or revision name", a.Slot, a.Revision)
 	}
@@ -36,7 +36,7 @@ func (sv *supervisor) assign(a service.Assignment) error {
 }
 
 // saveAssignment is the part of assign that needs handoverMu.
-func (sv *supervisor) saveAssignment(a service.Assignment) error {
+func (sv *supervisor) saveAssignment(a workload.Assignment) error {
 	initial := sv.table.inherit(a)
 	for _, st := range a.Replaces { // saved first, so that a reboot cannot start them beside their successor
 		if err := sv.files.saveStop(st); err != nil {
@@ -79,13 +79,13 @@ func (sv *supervisor) saveAssignment(a service.Assignment) error {
 
 // successorOf returns the assignment that has taken over from a's slot, or nil. One that has been stopped does not
 // count, because a restored store may then assign the earlier slot again.
-func (t *slotTable) successorOf(a service.Assignment) *service.Assignment {
+func (t *slotTable) successorOf(a workload.Assignment) *workload.Assignment {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.successorOfLocked(a)
 }
 
-func (t *slotTable) successorOfLocked(a service.Assignment) *service.Assignment {
+func (t *slotTable) successorOfLocked(a workload.Assignment) *workload.Assignment {
 	for _, s := range t.slots {
 		if s.rec.Assignment.Supersedes(a) && (s.rec.Stop == nil || slices.ContainsFunc(s.instances, (*instance).running)) {
 			return new(s.rec.Assignment)
@@ -132,7 +132,7 @@ func (sv *supervisor) slotRecordFor(initial slotRecord) (next slotRecord, unchan
 
 // stopSlot saves a request to stop a slot's instances, without waiting for them to stop. It ignores a
 // request for an unknown slot or for a revision that the slot does not run.
-func (sv *supervisor) stopSlot(st service.Stop) error {
+func (sv *supervisor) stopSlot(st workload.Stop) error {
 	defer sv.table.awaitLaunch(st.Slot)
 	sv.handoverMu.RLock()
 	defer sv.handoverMu.RUnlock()
@@ -154,7 +154,7 @@ func (sv *supervisor) stopSlot(st service.Stop) error {
 const stoppedMode = os.ModeSticky
 
 // saveStop is the part of stopSlot that concerns the slot itself. It needs handoverMu.
-func (sf *slotFiles) saveStop(st service.Stop) error {
+func (sf *slotFiles) saveStop(st workload.Stop) error {
 	return sf.update(st.Slot, func(r *slotRecord) bool {
 		if r.Stop != nil || st.RevisionUID != r.Assignment.RevisionUID {
 			return false
@@ -168,7 +168,7 @@ func (sf *slotFiles) saveStop(st service.Stop) error {
 func (sv *supervisor) stopSlots(ids []string, reason string) {
 	for _, id := range ids {
 		_, r := sv.table.lookup(id)
-		if err := sv.stopSlot(service.Stop{Slot: id, RevisionUID: r.Assignment.RevisionUID, Reason: reason}); err != nil {
+		if err := sv.stopSlot(workload.Stop{Slot: id, RevisionUID: r.Assignment.RevisionUID, Reason: reason}); err != nil {
 			sv.log.Error("cannot stop a slot", "slot", id, "error", err)
 		}
 	}
@@ -176,9 +176,9 @@ func (sv *supervisor) stopSlots(ids []string, reason string) {
 
 // sameRevisionUID reports whether two assignments are for the same revision. Names are not enough,
 // because a recreated service reuses them.
-func sameRevisionUID(a, b service.Assignment) bool { return a.RevisionUID == b.RevisionUID }
+func sameRevisionUID(a, b workload.Assignment) bool { return a.RevisionUID == b.RevisionUID }
 
-func equalAssignments(a, b service.Assignment) bool {
+func equalAssignments(a, b workload.Assignment) bool {
 	sameTemplate := a.Template.Equal(b.Template)
 	a.Template = b.Template
 	return sameTemplate && reflect.DeepEqual(a, b)

@@ -13,8 +13,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -48,7 +48,7 @@ func TestBallast_AllowsRestartAndStopOnFullDisk(t *testing.T) {
 	if reason := h.UnschedulableReason(); !strings.Contains(reason, "full") {
 		t.Errorf("UnschedulableReason = %q, want a full disk", reason)
 	}
-	if err := r.Stop(service.Stop{Slot: first.GetSlot()}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: first.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
@@ -85,7 +85,7 @@ func TestStop_OnFullDiskOutlastsTheHostProcess(t *testing.T) {
 	first := r.awaitLive(t)
 	_ = syscall.Kill(int(first.GetPid()), syscall.SIGSTOP) // so that it outlives the host process
 	full.Store(true)
-	err = r.Stop(service.Stop{Slot: first.GetSlot()})
+	err = r.Stop(workload.Stop{Slot: first.GetSlot()})
 	full.Store(false)
 	r.shutdown(t)
 	if _ = syscall.Kill(int(first.GetPid()), syscall.SIGCONT); err != nil {
@@ -112,17 +112,17 @@ func testStopOnFailingDisk(t *testing.T, cause syscall.Errno, handover bool) {
 	t.Cleanup(func() { r.shutdown(t) })
 	waitFor(t, "the host runs", h.Running)
 	template := hosttest.TemplateOf(hosttest.Serves)
-	template.Handover = service.HandoverExclusive
+	template.Handover = workload.HandoverExclusive
 	r.assign(t, template)
-	stops := []service.Stop{{Slot: r.awaitLive(t).GetSlot()}}
+	stops := []workload.Stop{{Slot: r.awaitLive(t).GetSlot()}}
 	if handover {
 		next := assignment(hosttest.TemplateOf(hosttest.NeverListens))
 		next.Slot, next.Revision, next.Template.ReadyTimeout = "hello-00002.0", "hello-00002", time.Hour
-		next.Template.Handover, next.Replaces = service.HandoverExclusive, []service.Stop{{Slot: stops[0].Slot, Reason: service.StopOnTrial}}
+		next.Template.Handover, next.Replaces = workload.HandoverExclusive, []workload.Stop{{Slot: stops[0].Slot, Reason: workload.StopOnTrial}}
 		if err := r.Assign(next); err != nil {
 			t.Fatal(err)
 		}
-		stops = append(stops, service.Stop{Slot: next.Slot})
+		stops = append(stops, workload.Stop{Slot: next.Slot})
 	}
 	readOnly.Store(true)
 	for _, stop := range stops {

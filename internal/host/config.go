@@ -15,7 +15,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
@@ -24,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Config configures a Host.
@@ -149,9 +149,9 @@ func (c Config) withDefaults() (Config, error) {
 		return c, errcode.New(errcode.Invalid, "omit --shared-network, or add --no-isolate",
 			"cannot isolate services that share the machine's network, where each could reach or take the others' ports")
 	}
-	if c.UIDFirst != 0 && c.UIDLast-c.UIDFirst < service.UserNumbers-1 {
+	if c.UIDFirst != 0 && c.UIDLast-c.UIDFirst < workload.UserNumbers-1 {
 		return c, errcode.New(errcode.Invalid, "choose a larger --uid-range",
-			"the range of user IDs must have at least %d, one for each workload that a region can have", service.UserNumbers)
+			"the range of user IDs must have at least %d, one for each workload that a region can have", workload.UserNumbers)
 	}
 	if c.UIDFirst <= userns.LastBlockID && c.UIDLast >= userns.FirstBlockID {
 		return c, errcode.New(errcode.Invalid, "choose another --uid-range",

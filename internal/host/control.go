@@ -22,11 +22,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // controlClient keeps a session with the control-plane leader and passes its commands to the host's
@@ -232,33 +232,33 @@ func (c *controlClient) execute(ctx context.Context, cmd *pb.HostCommand) error 
 	switch {
 	case cmd.GetPrepare() != nil:
 		name := cmd.GetPrepare().GetRevision() // that of a revision or a run is WORKLOAD-SUFFIX
-		return c.launcher.prepare(ctx, name[:max(strings.LastIndexByte(name, '-'), 0)], workloadpb.TemplateFromProto(cmd.GetPrepare().GetTemplate()))
+		return c.launcher.prepare(ctx, name[:max(strings.LastIndexByte(name, '-'), 0)], templatepb.TemplateFromProto(cmd.GetPrepare().GetTemplate()))
 	case cmd.GetAssign() != nil:
 		return c.supervisor.assign(assignmentFromProto(cmd.GetAssign()))
 	case cmd.GetStop() != nil:
 		return c.supervisor.stopSlot(stopFromProto(cmd.GetStop()))
 	case cmd.GetRelease() != nil:
-		c.permitExit(service.ExitPermission{Empty: cmd.GetRelease().GetEmpty(), Reason: cmd.GetRelease().GetReason()})
+		c.permitExit(workload.ExitPermission{Empty: cmd.GetRelease().GetEmpty(), Reason: cmd.GetRelease().GetReason()})
 		return nil
 	default:
 		return errcode.New(errcode.Invalid, "", "unknown host command type")
 	}
 }
 
-func stopFromProto(s *pb.StopCommand) service.Stop {
-	return service.Stop{
+func stopFromProto(s *pb.StopCommand) workload.Stop {
+	return workload.Stop{
 		Slot: s.GetSlot(), RevisionUID: s.GetRevisionUid(), Drain: s.GetDrain().AsDuration(), Reason: s.GetReason(),
 	}
 }
 
-func assignmentFromProto(a *pb.AssignCommand) service.Assignment {
-	return service.Assignment{
+func assignmentFromProto(a *pb.AssignCommand) workload.Assignment {
+	return workload.Assignment{
 		Slot: a.GetSlot(), Service: a.GetService(), Revision: a.GetRevision(), RevisionUID: a.GetRevisionUid(), Group: a.GetGroup(),
-		Template: workloadpb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
+		Template: templatepb.TemplateFromProto(a.GetTemplate()), RestartGeneration: a.GetRestartGeneration(), MinReady: a.GetMinReady().AsDuration(),
 		Token: a.GetAssignmentToken(), ProbeHostNames: a.GetProbeHostNames(), Sleep: fleet.SleepGeneration(a.GetSleepGeneration()),
 		Replaces: wire.MapSlice(a.GetReplaces(), stopFromProto), KeepInstance: a.GetKeepInstance(), Budget: wire.Budget(a.GetDisruptionBudget()),
-		UserNumber: service.UserNumber{Holder: a.GetUserHolder(), Index: a.GetUserNumber(), NeedsIsolation: a.GetNeedsIsolation(), WorkloadUID: a.GetWorkloadUid()},
-		Tasks: service.TaskSource{
+		UserNumber: workload.UserNumber{Holder: a.GetUserHolder(), Index: a.GetUserNumber(), NeedsIsolation: a.GetNeedsIsolation(), WorkloadUID: a.GetWorkloadUid()},
+		Tasks: workload.TaskSource{
 			Queue: a.GetTasks().GetQueue(), QueueID: a.GetTasks().GetQueueId(), Count: int(a.GetTasks().GetCount()),
 			Timeout: a.GetTasks().GetTimeout().AsDuration(), ScheduledTime: a.GetTasks().GetScheduledTime(),
 		},
@@ -296,7 +296,7 @@ func (c *controlClient) fetchArtifact(ctx context.Context, digest string, w io.W
 }
 
 // fetchSecret reads values of a secret from the leader.
-func (c *controlClient) fetchSecret(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error) {
+func (c *controlClient) fetchSecret(ctx context.Context, sel workload.SecretSelector) (workload.SecretValues, error) {
 	req := &pb.FetchSecretRequest{Name: sel.Name, Version: int32(sel.Version), Key: sel.Key}
 	resp, err := pb.NewHostControlServiceClient(&c.leader).FetchSecret(ctx, req)
 	return resp.GetValues(), errcode.FromGRPC(err)
@@ -304,7 +304,7 @@ func (c *controlClient) fetchSecret(ctx context.Context, sel service.SecretSelec
 
 // pullCredentials returns the Docker config.json file in the latest version of a pull secret.
 func (c *controlClient) pullCredentials(ctx context.Context, name string) ([]byte, error) {
-	values, err := c.fetchSecret(ctx, service.SecretSelector{Name: name})
+	values, err := c.fetchSecret(ctx, workload.SecretSelector{Name: name})
 	if err != nil {
 		return nil, fmt.Errorf("cannot fetch pull secret %s: %w", name, err)
 	}

@@ -7,12 +7,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -58,7 +58,7 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 		sv.log.Warn("timed out waiting for gateways to acknowledge an instance's removal", "instance", inst.rec.ID, "waited", time.Since(started))
 	}
 	limit := timeout
-	if reason == reasonSleep || reason == service.StopScaledDown {
+	if reason == reasonSleep || reason == workload.StopScaledDown {
 		limit = inst.rec.Assignment.Template.ScaleDownDrainTime()
 	}
 	if !sv.awaitDrained(inst, started.Add(timeout)) {
@@ -176,7 +176,7 @@ func (t *slotTable) mayAwaitConnections(inst *instance, reason string) bool {
 	switch {
 	case s == nil || t.closing || !inst.hasPort():
 		return false
-	case reason == service.StopScaledDown:
+	case reason == workload.StopScaledDown:
 		return true
 	case reason != reasonSleep:
 		overlaps := !exclusive && !s.rec.Assignment.Template.Exclusive() && inst.unreachable == nil // with the slot's next process, as in a restart
@@ -193,7 +193,7 @@ func (t *slotTable) delaysHandover(inst *instance, reason string) bool {
 }
 
 func (t *slotTable) delaysHandoverLocked(inst *instance, reason string) bool {
-	if reason == reasonSleep || reason == service.StopScaledDown {
+	if reason == reasonSleep || reason == workload.StopScaledDown {
 		return false
 	}
 	return inst.rec.Assignment.Template.Exclusive() || t.successorOfLocked(inst.rec.Assignment) != nil

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -52,7 +52,7 @@ func TestDrain_LimitsDrainingRevisions(t *testing.T) {
 		if n == 7 {
 			break
 		}
-		if err := r.Stop(service.Stop{Slot: a.Slot, Drain: time.Hour}); err != nil {
+		if err := r.Stop(workload.Stop{Slot: a.Slot, Drain: time.Hour}); err != nil {
 			t.Fatal(err)
 		}
 		waitFor(t, a.Revision+" drains", func() bool { return r.OutstandingCredits(running()[a.Revision]) == 1 || n == 6 })
@@ -67,28 +67,28 @@ func TestDrain_LimitsDrainingRevisions(t *testing.T) {
 
 func TestDrain_PlannedStopWaitsForDirectConnections(t *testing.T) {
 	t.Parallel()
-	stop := func(reason string) func(*fixture, service.Assignment) error {
-		return func(r *fixture, a service.Assignment) error {
-			return r.Stop(service.Stop{Slot: a.Slot, Drain: a.Template.ScaleDownDrainTime(), Reason: reason})
+	stop := func(reason string) func(*fixture, workload.Assignment) error {
+		return func(r *fixture, a workload.Assignment) error {
+			return r.Stop(workload.Stop{Slot: a.Slot, Drain: a.Template.ScaleDownDrainTime(), Reason: reason})
 		}
 	}
-	sleep := func(r *fixture, a service.Assignment) error {
+	sleep := func(r *fixture, a workload.Assignment) error {
 		a.Sleep = a.Sleep.Sleep()
 		return r.Assign(a)
 	}
-	restart := func(r *fixture, a service.Assignment) error {
+	restart := func(r *fixture, a workload.Assignment) error {
 		a.RestartGeneration++
 		return r.Assign(a)
 	}
 	for _, tt := range []struct {
 		name    string
-		stop    func(*fixture, service.Assignment) error
+		stop    func(*fixture, workload.Assignment) error
 		timeout time.Duration
 		waits   bool
 	}{
-		{"scale-down", stop(service.StopScaledDown), time.Hour, true},
+		{"scale-down", stop(workload.StopScaledDown), time.Hour, true},
 		{"sleep", sleep, time.Hour, true},
-		{"scale-down past the deadline", stop(service.StopScaledDown), time.Millisecond, false},
+		{"scale-down past the deadline", stop(workload.StopScaledDown), time.Millisecond, false},
 		{"sleep past the deadline", sleep, time.Millisecond, false},
 		{"replacement", stop("replaced"), time.Hour, true},
 		{"replacement past the deadline", stop("replaced"), time.Millisecond, false},
@@ -170,10 +170,10 @@ func TestDrain_OfAReplacedProcessContinuesAfterTheHostRestarts(t *testing.T) {
 func TestDrain_GivesCallersOfAnExclusiveTCPServiceTimeToPause(t *testing.T) {
 	t.Parallel()
 	r, a := startHost(t), assignment(tenCreditTemplate())
-	a.Template.Protocol, a.Template.Handover = view.TCP, service.HandoverExclusive
+	a.Template.Protocol, a.Template.Handover = view.TCP, workload.HandoverExclusive
 	r.assign(t, a.Template)
 	first, started := r.awaitLive(t), time.Now()
-	if err := r.Stop(service.Stop{Slot: a.Slot, Reason: "replaced"}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: a.Slot, Reason: "replaced"}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the process exits", func() bool { return host.Exited(int(first.GetPid())) })
@@ -189,7 +189,7 @@ func TestDrain_DirectConnectionsDoNotDelayAHandover(t *testing.T) {
 			t.Parallel()
 			r, old := startHost(t), assignment(tenCreditTemplate())
 			next := old
-			next.Slot, next.Revision, next.Template.Handover = "hello-00002.0", "hello-00002", service.HandoverExclusive
+			next.Slot, next.Revision, next.Template.Handover = "hello-00002.0", "hello-00002", workload.HandoverExclusive
 			if exclusive {
 				old.Template = next.Template
 			}
@@ -200,7 +200,7 @@ func TestDrain_DirectConnectionsDoNotDelayAHandover(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			if next.Replaces = []service.Stop{{Slot: old.Slot, Drain: time.Hour}}; exclusive {
+			if next.Replaces = []workload.Stop{{Slot: old.Slot, Drain: time.Hour}}; exclusive {
 				err = r.Stop(next.Replaces[0])
 			} else {
 				err = r.Assign(next)
@@ -220,12 +220,12 @@ func TestStop_ReportsProcessThatWasBeingLaunched(t *testing.T) {
 	t.Parallel()
 	r := startHost(t)
 	for delay := range 12 {
-		a := assignment(service.Template{Command: []string{"sleep", "60"}})
+		a := assignment(workload.Template{Command: []string{"sleep", "60"}})
 		if err := r.Assign(a); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Duration(delay) * time.Millisecond) // vary the stage of the launch
-		if err := r.Stop(service.Stop{Slot: a.Slot, RevisionUID: a.RevisionUID}); err != nil {
+		if err := r.Stop(workload.Stop{Slot: a.Slot, RevisionUID: a.RevisionUID}); err != nil {
 			t.Fatal(err)
 		}
 		known := len(r.Reports())

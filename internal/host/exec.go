@@ -11,11 +11,11 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // exec runs a user's command in one of the host's instances, and returns its exit code.
@@ -49,7 +49,7 @@ func (sv *supervisor) exec(ctx context.Context, start *pb.SessionStart, stream *
 
 // runOnce runs a user's command as the main process of a new instance, which it then removes. The instance has no
 // slot, and the leader never learns of it. If the host exits first, its shim or the next host process kills it.
-func (sv *supervisor) runOnce(ctx context.Context, a service.Assignment, cmd *driver.Command) (int, error) {
+func (sv *supervisor) runOnce(ctx context.Context, a workload.Assignment, cmd *driver.Command) (int, error) {
 	if err := sv.launcher.prepare(ctx, a.Service, a.Template); err != nil {
 		return 0, err
 	}
@@ -100,11 +100,11 @@ func oneOffResult(exit driver.Exit, lines []string, notify func(string)) (int, e
 		return 0, errcode.New(errcode.Unknown, "", "the command has no exit code: %s", cmp.Or(exit.Detail, "the instance's shim was killed")).
 			WithReason(process.ReasonInstanceExited)
 	case exit.Container != "":
-		return 0, errors.New(strings.ToValidUTF8(service.ExitText(exit.Detail, lines), "?"))
+		return 0, errors.New(strings.ToValidUTF8(workload.ExitText(exit.Detail, lines), "?"))
 	case exit.Signal == 0 && exit.Code == 0:
 		return 0, nil
 	case exit.Detail != "" || exit.OutOfMemory:
-		notify("the instance has ended: " + strings.ToValidUTF8(service.ExitText(cmp.Or(exit.Detail, exit.String()), lines), "?"))
+		notify("the instance has ended: " + strings.ToValidUTF8(workload.ExitText(cmp.Or(exit.Detail, exit.String()), lines), "?"))
 	}
 	return cmp.Or(exit.Code, 128+int(exit.Signal)), nil
 }

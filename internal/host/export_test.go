@@ -20,16 +20,16 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Hooks for tests that drive a host without a control plane.
 
-func (h *Host) Assign(a service.Assignment) error { return h.supervisor.assign(a) }
-func (h *Host) Stop(s service.Stop) error         { return h.supervisor.stopSlot(s) }
+func (h *Host) Assign(a workload.Assignment) error { return h.supervisor.assign(a) }
+func (h *Host) Stop(s workload.Stop) error         { return h.supervisor.stopSlot(s) }
 func (h *Host) Reports() []*pb.InstanceReport {
 	return h.supervisor.table.takeReport(true).GetInstances()
 }

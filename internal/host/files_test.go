@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestStateDir_IsLocked(t *testing.T) {
@@ -81,7 +81,7 @@ func TestStateDir_SkipsCorruptRecord(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if err := f.Write(slotFile("good.0"), slotRecord{Restarts: 3, Assignment: service.Assignment{Slot: "good.0"}}); err != nil {
+	if err := f.Write(slotFile("good.0"), slotRecord{Restarts: 3, Assignment: workload.Assignment{Slot: "good.0"}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(f.Path(slotFile("bad.0")), []byte("{"), 0o600); err != nil {

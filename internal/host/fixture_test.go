@@ -20,8 +20,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/reaper"
 )
@@ -107,15 +107,15 @@ func (w testLog) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func assignment(t service.Template) service.Assignment {
+func assignment(t workload.Template) workload.Assignment {
 	t.GracePeriod = cmp.Or(t.GracePeriod, 500*time.Millisecond)
-	return service.Assignment{
+	return workload.Assignment{
 		Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: t,
-		UserNumber: service.UserNumber{Holder: "test"},
+		UserNumber: workload.UserNumber{Holder: "test"},
 	}
 }
 
-func (r *fixture) assign(t *testing.T, tmpl service.Template) {
+func (r *fixture) assign(t *testing.T, tmpl workload.Template) {
 	t.Helper()
 	if err := r.Assign(assignment(tmpl)); err != nil {
 		t.Fatal(err)

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/grpctest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
@@ -174,7 +174,7 @@ func (r *fixture) setGateways(t *testing.T, gs ...*fakeGateway) {
 	}
 }
 
-func tenCreditTemplate() service.Template {
+func tenCreditTemplate() workload.Template {
 	tmpl := hosttest.TemplateOf(hosttest.Serves)
 	tmpl.Concurrency = 10
 	return tmpl
@@ -216,7 +216,7 @@ func TestStop_WithdrawsAndWaitsForRequests(t *testing.T) {
 	g.mu.Lock()
 	g.busy[inst.GetId()] = 1
 	g.mu.Unlock()
-	if err := r.Stop(service.Stop{Slot: inst.GetSlot(), Drain: time.Minute}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: inst.GetSlot(), Drain: time.Minute}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "idle credits are back", func() bool { return r.OutstandingCredits(inst.GetId()) == 1 })
@@ -248,7 +248,7 @@ func TestStop_ProceedsAfterDrainTimeout(t *testing.T) {
 	g.busy[inst.GetId()] = 1
 	g.mu.Unlock()
 	started := time.Now()
-	if err := r.Stop(service.Stop{Slot: inst.GetSlot(), Drain: 300 * time.Millisecond}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: inst.GetSlot(), Drain: 300 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the instance exits", func() bool { return len(r.Reports()) == 0 })
@@ -267,7 +267,7 @@ func TestStop_WaitsForWithdrawTimeout(t *testing.T) {
 	inst := r.awaitLive(t)
 	waitFor(t, "credits", func() bool { return g.balance(inst.GetId()) == 10 })
 	started := time.Now()
-	if err := r.Stop(service.Stop{Slot: inst.GetSlot(), Drain: time.Millisecond}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: inst.GetSlot(), Drain: time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the instance exits", func() bool { return len(r.Reports()) == 0 })
@@ -286,7 +286,7 @@ func TestPort_IsReservedUntilExitIsAcknowledged(t *testing.T) {
 	waitFor(t, "credits", func() bool { return quiet.balance(inst.GetId()) == 5 && quick.balance(inst.GetId()) == 5 })
 	port := portOf(t, inst)
 	quiet.stop(t) // a disconnect is not an acknowledgement
-	if err := r.Stop(service.Stop{Slot: inst.GetSlot(), Drain: time.Millisecond}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: inst.GetSlot(), Drain: time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the instance exits", func() bool { return len(r.Reports()) == 0 && quick.received("exited") })
@@ -327,7 +327,7 @@ func TestCredits_StalledGatewayDoesNotBlockOthers(t *testing.T) {
 		r.assign(t, tenCreditTemplate())
 		inst := r.awaitLive(t)
 		waitFor(t, "credits", func() bool { return quick.balance(inst.GetId()) > 0 })
-		if err := r.Stop(service.Stop{Slot: inst.GetSlot(), Drain: time.Millisecond}); err != nil {
+		if err := r.Stop(workload.Stop{Slot: inst.GetSlot(), Drain: time.Millisecond}); err != nil {
 			t.Fatal(err)
 		}
 		waitFor(t, "the other gateway receives the withdrawal", func() bool { return quick.received("terminating") })

@@ -5,7 +5,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/logthrottle"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // trialInterval is how often a slot that has a fallback is checked.
@@ -13,7 +13,7 @@ const trialInterval = 250 * time.Millisecond
 
 // inherit returns the first record of a's slot. It has the address of a slot that a replaces, so that
 // clients reach it with the view that they have.
-func (t *slotTable) inherit(a service.Assignment) slotRecord {
+func (t *slotTable) inherit(a workload.Assignment) slotRecord {
 	r := slotRecord{Assignment: a}
 	if len(a.Replaces) == 0 && !a.Template.Exclusive() {
 		return r
@@ -34,7 +34,7 @@ func (t *slotTable) inherit(a service.Assignment) slotRecord {
 		if r.Port == 0 || s.rec.Inheritable {
 			r.Port, r.TunnelPort = s.rec.Port, s.rec.TunnelPort
 		}
-		if st.Reason == service.StopOnTrial && s.rec.Stop == nil {
+		if st.Reason == workload.StopOnTrial && s.rec.Stop == nil {
 			r.Fallback = new(s.rec.Assignment)
 		}
 	}
@@ -57,13 +57,13 @@ func (sv *supervisor) watchTrial(s *slot) {
 		}
 		over := r.Fallback == nil || r.Stop != nil || sv.table.closing
 		sv.table.mu.Unlock()
-		failed := r.Restarts > service.MaxRestartsInRollout || time.Since(started) >= r.Assignment.Template.EffectiveReadyTimeout()
+		failed := r.Restarts > workload.MaxRestartsInRollout || time.Since(started) >= r.Assignment.Template.EffectiveReadyTimeout()
 		var err error
 		switch {
 		case over:
 			return
 		case passed: // the leader may complete the handover
-			err = sv.stopSlot(service.Stop{Slot: r.Fallback.Slot, RevisionUID: r.Fallback.RevisionUID})
+			err = sv.stopSlot(workload.Stop{Slot: r.Fallback.Slot, RevisionUID: r.Fallback.RevisionUID})
 		case failed && !sv.control.managed.Load():
 			err = sv.undoHandover(s)
 		}
@@ -87,14 +87,14 @@ func (sv *supervisor) undoHandover(s *slot) error {
 	a := *r.Fallback
 	sv.log.Warn("the new instance is not ready and the control plane is unreachable; starting the previous one again",
 		"slot", s.name, "previous", a.Slot)
-	a.Replaces = []service.Stop{{
-		Slot: s.name, RevisionUID: r.Assignment.RevisionUID, Drain: failedProbeDrain, Reason: service.StopFailedTrial,
+	a.Replaces = []workload.Stop{{
+		Slot: s.name, RevisionUID: r.Assignment.RevisionUID, Drain: failedProbeDrain, Reason: workload.StopFailedTrial,
 	}}
 	return sv.saveAssignment(a)
 }
 
 // dropFallback saves that the slot which st stops must not be started again as a fallback.
-func (sf *slotFiles) dropFallback(st service.Stop) error {
+func (sf *slotFiles) dropFallback(st workload.Stop) error {
 	var heir *slot
 	sf.table.mu.Lock()
 	for _, s := range sf.table.slots {

@@ -9,8 +9,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -30,10 +30,10 @@ func TestHandover_KeepsTheAddressAndIsUndoneIfItFails(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := startHost(t)
 			old, next := assignment(hosttest.TemplateOf(hosttest.Serves)), assignment(hosttest.TemplateOf(c.successor))
-			old.Template.Handover, next.Template.Handover = service.HandoverExclusive, service.HandoverExclusive
+			old.Template.Handover, next.Template.Handover = workload.HandoverExclusive, workload.HandoverExclusive
 			next.Slot, next.Revision, next.RevisionUID = "hello-00002.0", "hello-00002", "two"
 			next.Template.ReadyTimeout, next.MinReady = c.readyTimeout, time.Hour
-			next.Replaces = []service.Stop{{Slot: old.Slot, Reason: service.StopOnTrial}}
+			next.Replaces = []workload.Stop{{Slot: old.Slot, Reason: workload.StopOnTrial}}
 			r.assign(t, old.Template)
 			first := r.awaitLive(t)
 			if c.crashed {
@@ -64,13 +64,13 @@ func testHandoverIsNotUndone(t *testing.T, lost bool) {
 	r := startHost(t)
 	old, next := assignment(hosttest.TemplateOf(hosttest.Serves)), assignment(hosttest.TemplateOf(hosttest.NeverListens))
 	next.Slot, next.Revision, next.Template.ReadyTimeout = "hello-00002.0", "hello-00002", time.Hour
-	next.Replaces = []service.Stop{{Slot: old.Slot, Reason: service.StopOnTrial}}
+	next.Replaces = []workload.Stop{{Slot: old.Slot, Reason: workload.StopOnTrial}}
 	r.assign(t, old.Template)
 	r.awaitLive(t)
 	file := filepath.Join(r.dir, "slots", next.Slot+".json")
 	err := r.Assign(next)
 	record, readErr := os.ReadFile(file)
-	err = errors.Join(err, readErr, r.Stop(service.Stop{Slot: old.Slot}))
+	err = errors.Join(err, readErr, r.Stop(workload.Stop{Slot: old.Slot}))
 	if r.shutdown(t); err == nil && lost {
 		err = os.WriteFile(file, record, 0o600)
 	}
@@ -84,6 +84,6 @@ func testHandoverIsNotUndone(t *testing.T, lost bool) {
 		t.Fatal(err)
 	}
 	r.await(t, "further restarts of the successor", func(i *pb.InstanceReport) bool {
-		return i.GetSlot() == next.Slot && i.GetRestarts() > service.MaxRestartsInRollout+2
+		return i.GetSlot() == next.Slot && i.GetRestarts() > workload.MaxRestartsInRollout+2
 	})
 }

@@ -24,7 +24,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
@@ -33,6 +32,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/host/users"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // diskCheckInterval is how often the disk is checked, and its reserved space replenished.
@@ -127,7 +127,7 @@ func (h *Host) assemble(cfg Config) error {
 	cfg.Metrics.MustRegister(sv.usage)
 	for name, r := range slots {
 		if info, err := os.Stat(h.dir.Path(slotFile(name))); err == nil && info.Mode()&stoppedMode != 0 && r.Stop == nil {
-			r.Stop = &service.Stop{Slot: name, RevisionUID: r.Assignment.RevisionUID, Reason: "it was stopped while the disk was full"}
+			r.Stop = &workload.Stop{Slot: name, RevisionUID: r.Assignment.RevisionUID, Reason: "it was stopped while the disk was full"}
 		}
 		sv.table.slots[name] = newSlot(r)
 	}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
@@ -16,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // exitLogLines is the number of lines of its log that are reported when an instance exits.
@@ -107,7 +107,7 @@ func (sv *supervisor) startServingLocked(ctx context.Context, inst *instance) {
 			Token:     inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
 		}, inst.wasLive)
 	}
-	if t := inst.rec.Assignment.Template; t.Kind == service.JobWorkload && len(t.Sidecars) > 0 && inst.pod == nil {
+	if t := inst.rec.Assignment.Template; t.Kind == workload.JobWorkload && len(t.Sidecars) > 0 && inst.pod == nil {
 		inst.state = fleet.InstanceLive
 		sv.workers.Go(func() { sv.startTaskContainers(ctx, inst) })
 	} else if inst.rec.Assignment.RunsTasks() || inst.rec.OneOff && inst.pod != nil {
@@ -211,7 +211,7 @@ func (inst *instance) assignmentToken() string {
 
 // renewTokenLocked gives a running instance the assignment's signed token. The leader issues a new
 // token when the host's address or the CA changes.
-func (t *slotTable) renewTokenLocked(inst *instance, a service.Assignment) {
+func (t *slotTable) renewTokenLocked(inst *instance, a workload.Assignment) {
 	if a.Token != inst.assignmentToken() && sameRevisionUID(a, inst.rec.Assignment) {
 		inst.renewedToken.Store(&a.Token)
 		t.pending.markChangedLocked(inst)

@@ -13,14 +13,14 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // download fetches everything that instances of t need.
-func (l *launcher) download(ctx context.Context, t service.Template) error {
+func (l *launcher) download(ctx context.Context, t workload.Template) error {
 	if err := l.secrets.Prepare(ctx, t); err != nil {
 		return err
 	}

@@ -18,7 +18,6 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
@@ -32,6 +31,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/host/users"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Environment variables set for instances.
@@ -67,7 +67,7 @@ type launcher struct {
 }
 
 // driverFor returns the driver that runs a template's instances.
-func (l *launcher) driverFor(t service.Template) driver.Driver {
+func (l *launcher) driverFor(t workload.Template) driver.Driver {
 	if l.pods != nil {
 		return l.pods
 	} else if t.IsContainer() {
@@ -77,7 +77,7 @@ func (l *launcher) driverFor(t service.Template) driver.Driver {
 }
 
 // prepare checks that the template can run here, and downloads what it needs.
-func (l *launcher) prepare(ctx context.Context, workload string, t service.Template) error {
+func (l *launcher) prepare(ctx context.Context, workload string, t workload.Template) error {
 	l.dir.CheckDisk() // an exclusive handover stops the old instance next
 	if err := cmp.Or(l.checkTemplate(t), l.dir.Writable()); err != nil {
 		return err
@@ -97,9 +97,9 @@ func (l *launcher) prepare(ctx context.Context, workload string, t service.Templ
 }
 
 // checkTemplate checks the settings that the launcher applies, rather than the driver.
-func (l *launcher) checkTemplate(t service.Template) error {
+func (l *launcher) checkTemplate(t workload.Template) error {
 	if runtime := t.KubernetesRuntime(); (runtime != "") != (l.pods != nil) || runtime != "" && runtime != l.cfg.Name {
-		return errcode.New(errcode.Invalid, "", "host %s is not part of runtime %s", l.cfg.Name, cmp.Or(runtime, service.RuntimeHosts))
+		return errcode.New(errcode.Invalid, "", "host %s is not part of runtime %s", l.cfg.Name, cmp.Or(runtime, workload.RuntimeHosts))
 	}
 	for k := range t.Env {
 		if k == "" || strings.ContainsAny(k, "=\x00") || strings.Contains(t.Env[k], "\x00") {
@@ -228,17 +228,17 @@ func (l *launcher) environment(r instanceRecord, secretEnv map[string]string) ma
 	maps.Copy(env, secretEnv)
 	env[envRevision], env[driver.EnvInstance] = a.Revision, r.ID
 	switch a.Template.Kind {
-	case service.ServiceWorkload:
+	case workload.ServiceWorkload:
 		env[envService] = a.Service
 		if a.Template.HasMainPort() {
 			env[envPort] = strconv.Itoa(cmp.Or(r.BackendPort, r.Port))
 		}
 		// As in Knative and Cloud Run.
 		env["K_SERVICE"], env["K_CONFIGURATION"], env["K_REVISION"] = a.Service, a.Service, a.Revision
-	case service.PoolWorkload:
+	case workload.PoolWorkload:
 		env[envPool] = a.Service
 		env["CLOUD_RUN_WORKER_POOL"], env["CLOUD_RUN_REVISION"] = a.Service, a.Revision
-	case service.JobWorkload:
+	case workload.JobWorkload:
 		setTaskEnv(env, r)
 	}
 	env[envZone] = l.cfg.Zone
@@ -349,7 +349,7 @@ func (l *launcher) diskCapacity() *pb.HostCapacity {
 
 // prepareInstanceDir checks that the directory for the processes of t is usable, and has room for one
 // copy of their files.
-func (l *launcher) prepareInstanceDir(ctx context.Context, t service.Template) error {
+func (l *launcher) prepareInstanceDir(ctx context.Context, t workload.Template) error {
 	user, err := process.LookupUser(t.User)
 	if err != nil {
 		return err

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -17,13 +17,13 @@ func TestLogs_OutliveTheirRevisionAndTheHostProcess(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	r := startHostIn(t, dir, nil)
-	a := assignment(service.Template{Command: []string{"sh", "-c", "echo boom $DB_PASSWORD; exit 1"}, Env: map[string]string{"DB_PASSWORD": "plumtree"}})
+	a := assignment(workload.Template{Command: []string{"sh", "-c", "echo boom $DB_PASSWORD; exit 1"}, Env: map[string]string{"DB_PASSWORD": "plumtree"}})
 	a.RevisionUID, a.UserNumber.WorkloadUID = "uid1", "first"
 	if err := r.Assign(a); err != nil {
 		t.Fatal(err)
 	}
 	r.await(t, "a restart", func(i *pb.InstanceReport) bool { return i.GetRestarts() > 0 })
-	if err := r.Stop(service.Stop{Slot: a.Slot, RevisionUID: a.RevisionUID}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: a.Slot, RevisionUID: a.RevisionUID}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the slot is empty", func() bool { return len(r.Reports()) == 0 })

@@ -17,11 +17,11 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // managedVolumes creates, copies and deletes the volumes that the host does not declare. It is safe for
@@ -92,7 +92,7 @@ func (m *managedVolumes) saveLocked(known []string) error {
 
 // provide creates the new volumes of an instance that has claimed them and is about to start. The leader assigns an
 // instance only to the host that has, or is to create, its volumes.
-func (m *managedVolumes) provide(t service.Template) error {
+func (m *managedVolumes) provide(t workload.Template) error {
 	mounts := t.AllVolumes()
 	if len(mounts) == 0 {
 		return nil
@@ -102,11 +102,11 @@ func (m *managedVolumes) provide(t service.Template) error {
 	for _, v := range mounts {
 		switch {
 		case m.declared[v.Name] != "" || m.store.Has(v.Name):
-		case !service.CanManageVolume(v.Name):
+		case !workload.CanManageVolume(v.Name):
 			return errcode.New(errcode.Invalid, "", "missing volume: start the host with --volume %s=DIR", v.Name)
 		case slices.Contains(m.known, v.Name):
 			return errcode.New(errcode.Invalid, "", "missing volume: the host no longer has or declares %s; start it with "+
-				"--volume %[1]s=DIR, or %s", v.Name, service.Volume{Managed: true}.LostDataHint(v.Name))
+				"--volume %[1]s=DIR, or %s", v.Name, workload.LostVolumeHint(v.Name))
 		default:
 			if err := m.store.Create(v.Name); err != nil {
 				return fmt.Errorf("cannot create volume %s: %w", v.Name, err)
@@ -128,42 +128,42 @@ const (
 // perform runs a command, whose input and output are on stream.
 func (m *managedVolumes) perform(ctx context.Context, cmd *pb.VolumeCommand, stream io.ReadWriter, notify func(string)) error {
 	name := cmd.GetVolume()
-	if cmd.GetAction() == service.VolumeMeasure && m.pods == nil && (m.declared[name] != "" || m.store.Has(name)) {
+	if cmd.GetAction() == workload.VolumeMeasure && m.pods == nil && (m.declared[name] != "" || m.store.Has(name)) {
 		size, err := m.size(ctx, name)
 		if err == nil {
 			_, err = fmt.Fprint(stream, size)
 		}
 		return err
 	}
-	if !service.CanManageVolume(name) || m.declared[name] != "" {
+	if !workload.CanManageVolume(name) || m.declared[name] != "" {
 		return errcode.New(errcode.Invalid, "", "volume %s is not managed by its host", name)
 	}
 	switch action := cmd.GetAction(); {
-	case m.pods != nil && action != service.VolumeDelete: // only the workload's own image and user can be sure of access to the files
-		return errcode.New(errcode.Invalid, "use a snapshot of its claim, or "+service.VolumeCopyHint,
+	case m.pods != nil && action != workload.VolumeDelete: // only the workload's own image and user can be sure of access to the files
+		return errcode.New(errcode.Invalid, "use a snapshot of its claim, or "+workload.VolumeCopyHint,
 			"cannot %s volume %s on a Kubernetes runtime", action, name)
-	case action == service.VolumeImport && cmd.GetRestart() && cmd.GetForce():
+	case action == workload.VolumeImport && cmd.GetRestart() && cmd.GetForce():
 		return m.replaceInUse(ctx, name, cmd.GetLimitBytes(), stream, nil)
-	case action == service.VolumeSwap && m.store.Has(name):
+	case action == workload.VolumeSwap && m.store.Has(name):
 		return m.replaceInUse(ctx, name, cmd.GetLimitBytes(), stream, stream)
-	case action == service.VolumeRehearseImport:
+	case action == workload.VolumeRehearseImport:
 		return m.rehearseImport(ctx, stream)
-	case action == service.VolumeImport:
+	case action == workload.VolumeImport:
 		return m.replace(ctx, name, cmd.GetForce(), cmd.GetLimitBytes(), stream)
-	case action == service.VolumeDelete && m.pods != nil: // an instance that still waits for the claim is no obstacle
+	case action == workload.VolumeDelete && m.pods != nil: // an instance that still waits for the claim is no obstacle
 		if err := m.pods.DeleteVolume(ctx, name); err != nil {
 			return err
 		}
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		return m.saveLocked(slices.DeleteFunc(slices.Clone(m.known), func(known string) bool { return known == name }))
-	case action == service.VolumeDelete:
+	case action == workload.VolumeDelete:
 		return m.remove(name)
 	case !m.store.Has(name):
 		return errcode.New(errcode.NotFound, "", "the host does not have the data of volume %s", name)
-	case action == service.VolumeExport:
+	case action == workload.VolumeExport:
 		return m.export(ctx, name, cmd.GetForce(), stream, notify)
-	case action == service.VolumeLimit:
+	case action == workload.VolumeLimit:
 		m.mu.Lock() // so that no import replaces the data meanwhile
 		defer m.mu.Unlock()
 		return m.store.SetLimit(name, cmd.GetLimitBytes())
@@ -176,7 +176,7 @@ func (m *managedVolumes) checkUnused(name string, onlyWriters bool, alternative 
 	m.table.mu.Lock()
 	defer m.table.mu.Unlock()
 	for _, r := range m.table.volumeUsersLocked() {
-		if a := r.Assignment; slices.ContainsFunc(a.Template.AllVolumes(), func(v service.VolumeMount) bool {
+		if a := r.Assignment; slices.ContainsFunc(a.Template.AllVolumes(), func(v workload.VolumeMount) bool {
 			return v.Name == name && (!onlyWriters || !v.ReadOnly)
 		}) {
 			return errcode.New(errcode.Conflict, a.Template.StopHint(a.Service)+alternative, "volume %s is in use by %s", name, a.Service).
@@ -295,7 +295,7 @@ func (m *managedVolumes) addProcessVolumes(spec *driver.Spec) error {
 
 // processVolume prepares one mount. Another user cannot enter the host's directory, and so gets a mount that only its
 // instance sees. Removing the instance's directory therefore never reaches the data.
-func (m *managedVolumes) processVolume(v service.VolumeMount, mountPoint string, user *driver.User) (out driver.Volume, err error) {
+func (m *managedVolumes) processVolume(v workload.VolumeMount, mountPoint string, user *driver.User) (out driver.Volume, err error) {
 	dir := m.declared[v.Name]
 	if dir == "" {
 		if dir, err = m.store.Path(v.Name), m.store.InitializeForProcess(v); err != nil {

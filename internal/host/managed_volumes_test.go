@@ -10,7 +10,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // writerFunc is an [io.Writer] that calls a function, and discards the data.
@@ -34,8 +34,8 @@ func TestManagedVolumes_NeverLoseOrInventData(t *testing.T) {
 		}
 		return err
 	}
-	mounting := func(name string) service.Template {
-		return service.Template{Volumes: []service.VolumeMount{{Name: name}}}
+	mounting := func(name string) workload.Template {
+		return workload.Template{Volumes: []workload.VolumeMount{{Name: name}}}
 	}
 	perform := func(action string, force bool, in io.Reader, out io.Writer) error {
 		return m.perform(t.Context(), &pb.VolumeCommand{Volume: "v", Action: action, Force: force}, struct {
@@ -45,7 +45,7 @@ func TestManagedVolumes_NeverLoseOrInventData(t *testing.T) {
 	}
 	var archive bytes.Buffer
 	restore := func(force bool) error {
-		return perform(service.VolumeImport, force, bytes.NewReader(archive.Bytes()), nil)
+		return perform(workload.VolumeImport, force, bytes.NewReader(archive.Bytes()), nil)
 	}
 	expect := func(step string, err, want error) {
 		t.Helper()
@@ -59,20 +59,20 @@ func TestManagedVolumes_NeverLoseOrInventData(t *testing.T) {
 	expect("first use", errors.Join(m.provide(mounting("v")), os.WriteFile(m.store.Path("v")+"/f", nil, 0o600)), nil)
 	expect("declaration that hides it", restart(map[string]string{"v": "/srv"}), errcode.Invalid)
 
-	table.claims = []instanceRecord{{Assignment: service.Assignment{Template: mounting("v")}}}
-	expect("export in use", perform(service.VolumeExport, false, nil, io.Discard), errcode.Conflict)
-	expect("forced export", perform(service.VolumeExport, true, nil, &archive), nil)
+	table.claims = []instanceRecord{{Assignment: workload.Assignment{Template: mounting("v")}}}
+	expect("export in use", perform(workload.VolumeExport, false, nil, io.Discard), errcode.Conflict)
+	expect("forced export", perform(workload.VolumeExport, true, nil, &archive), nil)
 	expect("import in use", restore(true), errcode.Conflict)
-	expect("deletion in use", perform(service.VolumeDelete, true, nil, nil), errcode.Conflict)
+	expect("deletion in use", perform(workload.VolumeDelete, true, nil, nil), errcode.Conflict)
 	table.claims = nil
-	expect("writer starts during an export", perform(service.VolumeExport, false, nil, writerFunc(func() { _ = m.provide(mounting("v")) })), errcode.Conflict)
+	expect("writer starts during an export", perform(workload.VolumeExport, false, nil, writerFunc(func() { _ = m.provide(mounting("v")) })), errcode.Conflict)
 	expect("import over data", restore(false), errcode.Conflict)
 	expect("forced import", restore(true), nil)
 
 	expect("loss", errors.Join(os.RemoveAll(dir.Path(dirVolumes)), restart(nil)), nil)
 	expect("use after the loss", m.provide(mounting("v")), errcode.Invalid)
 	expect("import after the loss", errors.Join(restore(false), m.provide(mounting("v"))), nil)
-	expect("fresh start", errors.Join(perform(service.VolumeDelete, false, nil, nil), m.provide(mounting("v"))), nil)
+	expect("fresh start", errors.Join(perform(workload.VolumeDelete, false, nil, nil), m.provide(mounting("v"))), nil)
 	_, err = os.Stat(m.store.Path("v") + "/f")
 	expect("file after the deletion", err, os.ErrNotExist)
 }

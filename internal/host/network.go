@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/instanceapi"
 	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
@@ -16,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
 	"github.com/fairlead-platform/fairlead/internal/prober/netprobe"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -29,7 +29,7 @@ func (l *launcher) network(r instanceRecord) (n instancenet.Config, err error) {
 	}
 	n = instancenet.Config{
 		Advertised: l.cfg.Advertise, Agent: l.cfg.AgentSocket, Names: l.cfg.AgentSocket != "" && !l.cfg.NoIntercept,
-		Access: instancenet.Access{Loopback: t.HasHostAccess(service.AccessLoopback), Metadata: t.HasHostAccess(service.AccessMetadata)},
+		Access: instancenet.Access{Loopback: t.HasHostAccess(workload.AccessLoopback), Metadata: t.HasHostAccess(workload.AccessMetadata)},
 	}
 	if t.IsContainer() {
 		n.Access.Ports = l.fairleadPorts(r)

@@ -15,12 +15,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // This file has what differs if the host is a Kubernetes runtime. A pod takes time to start, has an address of its
@@ -34,7 +34,7 @@ type podRecord struct {
 	Instance instanceRecord `json:"instance"`
 	APIToken string         `json:"apiToken"`
 	// Secrets has the entries of the [secretCache] that the instance's template needs.
-	Secrets map[string]service.SecretValues `json:"secrets,omitempty"`
+	Secrets map[string]workload.SecretValues `json:"secrets,omitempty"`
 }
 
 // backupRecord returns the copy of an instance's record that its driver keeps.
@@ -47,7 +47,7 @@ func (l *launcher) backupRecord(r instanceRecord) ([]byte, error) {
 
 // podPort returns the port on which a pod listens. As on a host, it is arbitrary unless the template or the image
 // has one. A client with an outdated view then rarely reaches another pod that has taken over the address.
-func (c Config) podPort(t service.Template) int {
+func (c Config) podPort(t workload.Template) int {
 	return cmp.Or(t.Container.Port, t.Container.ExposedPort, c.PortFirst+rand.IntN(c.PortLast-c.PortFirst+1))
 }
 
@@ -86,7 +86,7 @@ func (inst *instance) probeAddr() netip.AddrPort {
 
 // findPods is like findInstances. It adds the slots that only the pods still know of to lostSlots.
 func (l *launcher) findPods(ctx context.Context, records map[string]instanceRecord, lostSlots map[string]bool) ([]foundInstance, error) {
-	stored := map[string]service.Template{}
+	stored := map[string]workload.Template{}
 	for id, r := range records {
 		stored[id] = r.Assignment.Template
 	}
@@ -319,7 +319,7 @@ func (l *launcher) paused() string {
 }
 
 // awakeSlots returns the assignments that should have an instance.
-func (t *slotTable) awakeSlots() (all []service.Assignment) {
+func (t *slotTable) awakeSlots() (all []workload.Assignment) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, s := range t.slots {
@@ -341,7 +341,7 @@ func (w *taskWorker) taskTimeLeft(inst *instance) time.Duration {
 	switch {
 	case status.IP.IsValid():
 		return time.Until(status.Started.Add(timeout))
-	case w.launcher.paused() != "", status.Wait == fleet.WaitStarting && time.Since(inst.rec.Task.Started) < service.MaxPodDelay:
+	case w.launcher.paused() != "", status.Wait == fleet.WaitStarting && time.Since(inst.rec.Task.Started) < workload.MaxPodDelay:
 		return time.Second
 	}
 	return 0

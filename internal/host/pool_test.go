@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestPool_RunsWithoutPort(t *testing.T) {
@@ -17,9 +17,9 @@ func TestPool_RunsWithoutPort(t *testing.T) {
 	gateway := startGateway(t, "g1")
 	r.setGateways(t, gateway)
 	script := `echo "${PORT-unset} $FAIRLEAD_POOL $CLOUD_RUN_WORKER_POOL $CLOUD_RUN_REVISION" > "$0"; exec sleep 600`
-	r.assign(t, service.Template{
-		Kind: service.PoolWorkload, Command: []string{"sh", "-c", script, env},
-		Probes: service.Probes{Liveness: fileProbe(env + ".hung")},
+	r.assign(t, workload.Template{
+		Kind: workload.PoolWorkload, Command: []string{"sh", "-c", script, env},
+		Probes: workload.Probes{Liveness: fileProbe(env + ".hung")},
 	})
 	first := r.awaitLive(t)
 	waitFor(t, "the worker's environment", func() bool {
@@ -39,7 +39,7 @@ func TestPool_RunsWithoutPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.await(t, "a restart", func(inst *pb.InstanceReport) bool { return inst.GetRestarts() > 0 })
-	if err := r.Stop(service.Stop{Slot: first.GetSlot()}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: first.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the worker to stop", func() bool { return len(r.Reports()) == 0 })

@@ -13,10 +13,10 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -60,7 +60,7 @@ func TestLaunch_UsesAndPreservesWorkingDirectory(t *testing.T) {
 	if got := get(t, inst.GetAddress(), "/"); !strings.Contains(got, "cwd="+tmpl.Dir+"\n") {
 		t.Errorf("wrong working directory: %s", got)
 	}
-	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
@@ -105,12 +105,12 @@ func TestReadiness_AcceptsChildProcessSocket(t *testing.T) {
 	t.Parallel()
 	r := startHost(t)
 	inner := hosttest.TemplateOf(hosttest.Serves).Command
-	r.assign(t, service.Template{Command: []string{"sh", "-c", strings.Join(inner[:3], " ") + ` "$PORT"; true`}})
+	r.assign(t, workload.Template{Command: []string{"sh", "-c", strings.Join(inner[:3], " ") + ` "$PORT"; true`}})
 	inst := r.awaitLive(t)
 	if got := get(t, inst.GetAddress(), "/"); strings.Contains(got, fmt.Sprintf("from %d\n", inst.GetPid())) {
 		t.Fatalf("the session leader responded instead of its child: %s", got)
 	}
-	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
@@ -123,12 +123,12 @@ func TestLaunch_RejectsDaemon(t *testing.T) {
 	t.Parallel()
 	r := startHost(t)
 	inner := strings.Join(hosttest.TemplateOf(hosttest.Serves).Command[:3], " ")
-	r.assign(t, service.Template{Command: []string{"sh", "-c", `setsid sh -c '` + inner + ` "$PORT" & wait' & sleep 0.5`}})
+	r.assign(t, workload.Template{Command: []string{"sh", "-c", `setsid sh -c '` + inner + ` "$PORT" & wait' & sleep 0.5`}})
 	inst := r.awaitDetail(t, "detached as a daemon")
 	if inst.GetState() == "live" {
 		t.Error("a daemonized instance is reported live")
 	}
-	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
@@ -140,7 +140,7 @@ func TestStop_KillsProcessThatIgnoresSIGTERM(t *testing.T) {
 	r.assign(t, hosttest.TemplateOf(hosttest.IgnoresSIGTERM))
 	inst := r.awaitLive(t)
 	started := time.Now()
-	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
@@ -155,7 +155,7 @@ func TestStop_KillsProcessThatIgnoresSIGTERM(t *testing.T) {
 func TestRestart_BacksOff(t *testing.T) {
 	r, zombies := startHost(t), host.WatchZombies()
 	starts := filepath.Join(t.TempDir(), "starts")
-	r.assign(t, service.Template{Command: []string{"sh", "-c", `date +%s%N >> "$0"; echo fatal error; exit 3`, starts}})
+	r.assign(t, workload.Template{Command: []string{"sh", "-c", `date +%s%N >> "$0"; echo fatal error; exit 3`, starts}})
 	inst := r.await(t, "fourth process", func(inst *pb.InstanceReport) bool {
 		return inst.GetRestarts() >= 3 && inst.GetState() == "exited"
 	})

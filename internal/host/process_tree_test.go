@@ -9,15 +9,15 @@ import (
 	"testing"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 func TestProcessTree_ReportsExitStatusDespiteChild(t *testing.T) {
 	t.Parallel()
 	r := startHost(t)
-	r.assign(t, service.Template{Command: []string{"sh", "-c", `setsid sleep 600 & sleep 0.1; exit 3`}})
+	r.assign(t, workload.Template{Command: []string{"sh", "-c", `setsid sleep 600 & sleep 0.1; exit 3`}})
 	r.awaitDetail(t, "exit status 3")
 }
 
@@ -25,7 +25,7 @@ func TestProcessTree_KillsDetachedDescendant(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*testing.T, *fixture, *pb.InstanceReport){
 		"stopped": func(t *testing.T, r *fixture, inst *pb.InstanceReport) {
-			if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
+			if err := r.Stop(workload.Stop{Slot: inst.GetSlot()}); err != nil {
 				t.Fatal(err)
 			}
 		},
@@ -39,7 +39,7 @@ func TestProcessTree_KillsDetachedDescendant(t *testing.T) {
 			r := startHost(t)
 			file := filepath.Join(t.TempDir(), "pid")
 			inner := strings.Join(hosttest.TemplateOf(hosttest.Serves).Command[:3], " ")
-			r.assign(t, service.Template{Command: []string{
+			r.assign(t, workload.Template{Command: []string{
 				"sh", "-c", `setsid env -i sh -c 'echo $$$$ >` + file + `.new; mv ` + file + `.new ` + file + `; sleep 600; true' & ` + inner + ` "$PORT"; true`,
 			}})
 			inst := r.awaitLive(t)

@@ -6,14 +6,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestLaunch_RejectsDoubleFork(t *testing.T) {
 	t.Parallel()
 	r := startHost(t)
-	r.assign(t, service.Template{Command: []string{"python3", "-c", `
+	r.assign(t, workload.Template{Command: []string{"python3", "-c", `
 import os, time
 if os.fork(): os._exit(0)
 os.setsid()
@@ -23,7 +23,7 @@ time.sleep(600)`}})
 	if !strings.Contains(inst.GetDetail(), "python3 (pid ") {
 		t.Errorf("detail = %q, want the program's name and PID", inst.GetDetail())
 	}
-	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })
@@ -33,7 +33,7 @@ time.sleep(600)`}})
 func TestLaunch_FindsCommandInPATH(t *testing.T) {
 	t.Parallel()
 	r := startHost(t)
-	r.assign(t, service.Template{Command: []string{"python3", "-m", "http.server", "$(PORT)"}})
+	r.assign(t, workload.Template{Command: []string{"python3", "-m", "http.server", "$(PORT)"}})
 	inst := r.awaitLive(t)
 	if got := get(t, inst.GetAddress(), "/"); !strings.Contains(got, "Directory listing") || strings.Contains(got, "<li>") {
 		t.Errorf("the working directory is not empty: %s", got)

@@ -3,14 +3,14 @@ package host
 import (
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestRecovery_RebuildsSlotFromNewestInstance(t *testing.T) {
 	t.Parallel()
 	const slot = "hello-00001.0"
 	found := func(uid string, generation int32) foundInstance {
-		return foundInstance{rec: instanceRecord{Assignment: service.Assignment{Slot: slot, RevisionUID: uid, RestartGeneration: generation}}}
+		return foundInstance{rec: instanceRecord{Assignment: workload.Assignment{Slot: slot, RevisionUID: uid, RestartGeneration: generation}}}
 	}
 	for name, c := range map[string]struct{ older, newer, want foundInstance }{
 		"newer UID with a lower restart generation": {found("old", 7), found("new", 0), found("new", 0)},

@@ -14,7 +14,6 @@ import (
 
 	"github.com/oklog/ulid/v2"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
@@ -22,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Entries of the state directory that this package owns.
@@ -105,8 +105,8 @@ func (sf *slotFiles) setFinal(final bool) {
 
 // slotRecord is the state of a slot that is saved to disk.
 type slotRecord struct {
-	Assignment service.Assignment `json:"assignment"`
-	Stop       *service.Stop      `json:"stop,omitempty"` // non-nil if the slot is stopping
+	Assignment workload.Assignment `json:"assignment"`
+	Stop       *workload.Stop      `json:"stop,omitempty"` // non-nil if the slot is stopping
 	// Restarts counts the slot's earlier processes under this assignment.
 	Restarts int `json:"restarts"`
 	// FailedLaunches counts the Restarts that followed a launch that failed because of the host.
@@ -117,8 +117,8 @@ type slotRecord struct {
 	TunnelPort int `json:"tunnelPort,omitempty"`
 	// Inheritable is set if the slot's processes have a [fleet.InheritableID].
 	Inheritable bool `json:"inheritable,omitempty"`
-	// Fallback is the replaced assignment, for as long as [service.StopOnTrial] allows its return.
-	Fallback *service.Assignment `json:"fallback,omitempty"`
+	// Fallback is the replaced assignment, for as long as [workload.StopOnTrial] allows its return.
+	Fallback *workload.Assignment `json:"fallback,omitempty"`
 	// Final is set, for an exclusive slot, from a clean shutdown until the next start. It shows that no stop is missing.
 	Final bool `json:"final,omitempty"`
 }
@@ -143,14 +143,14 @@ func (r slotRecord) Check(fileName string) error {
 // instanceRecord is the persisted state of an instance. It is written before the process starts, and
 // again when it first becomes ready and when it is replaced. The instance's shim holds a copy.
 type instanceRecord struct {
-	ID         string             `json:"id"`
-	Assignment service.Assignment `json:"assignment"` // at the time of launch
-	Restarts   int                `json:"restarts"`
-	Port       int                `json:"port"`
-	Dir        string             `json:"dir,omitempty"`  // deleted with the instance
-	User       *driver.User       `json:"user,omitempty"` // nil means the host's user
-	Cgroup     cgroup.Group       `json:"cgroup,omitempty"`
-	Task       taskRecord         `json:"task,omitzero"`
+	ID         string              `json:"id"`
+	Assignment workload.Assignment `json:"assignment"` // at the time of launch
+	Restarts   int                 `json:"restarts"`
+	Port       int                 `json:"port"`
+	Dir        string              `json:"dir,omitempty"`  // deleted with the instance
+	User       *driver.User        `json:"user,omitempty"` // nil means the host's user
+	Cgroup     cgroup.Group        `json:"cgroup,omitempty"`
+	Task       taskRecord          `json:"task,omitzero"`
 	// PortGroup is a further cgroup to remove, if the process was started without a network of its own. It may equal Cgroup.
 	PortGroup cgroup.Group `json:"portGroup,omitempty"`
 	// OneOff is set if the instance runs a user's command. It has no slot, and is not reported.
@@ -209,7 +209,7 @@ func (r *instanceRecord) certRecipient() certs.Instance {
 	return certs.Instance{ID: r.ID, Holder: certHolder(r.Assignment), Dir: r.Dir, User: r.User}
 }
 
-func certHolder(a service.Assignment) certs.Holder {
+func certHolder(a workload.Assignment) certs.Holder {
 	return certs.Holder{Service: a.Service, RevisionUID: a.RevisionUID}
 }
 

@@ -11,8 +11,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -245,7 +245,7 @@ func TestRecovery_StopRemovesCorruptSlotRecord(t *testing.T) {
 	truncateHalf(t, file)
 	r := startHostIn(t, dir, nil)
 	r.awaitLive(t)
-	if err := r.Stop(service.Stop{Slot: old.GetSlot()}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: old.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the slot's files are removed", func() bool {

@@ -10,9 +10,9 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // pendingReport tracks the instance changes and removals that the leader has not been sent yet.
@@ -96,10 +96,10 @@ func instanceReport(inst *instance, strandedCredits map[string]int) *pb.Instance
 	r.AssignmentToken = inst.assignmentToken()
 	r.SelfReport = wire.SelfReportProto(inst.selfReport)
 	if inst.previousExit != "" {
-		r.PreviousExit = service.ExitText(inst.redactor.Redact(inst.previousExit), inst.redactor.RedactLines(inst.previousLines))
+		r.PreviousExit = workload.ExitText(inst.redactor.Redact(inst.previousExit), inst.redactor.RedactLines(inst.previousLines))
 	}
 	if inst.running() {
-		r.Detail = service.DetailWithPreviousExit(inst.detail, inst.previousExit)
+		r.Detail = workload.DetailWithPreviousExit(inst.detail, inst.previousExit)
 	}
 	if inst.state == fleet.InstanceLive && inst.probeWarning != "" {
 		r.Detail = strings.TrimSuffix(inst.probeWarning+"; "+r.Detail, "; ")

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/peer"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -137,10 +137,10 @@ func TestRun_ExclusiveSlotNeedsALeaderAfterAnUncleanShutdown(t *testing.T) {
 		clean, besideStore, obsolete bool
 		waits                        bool
 	}{
-		"stopped meanwhile": {handover: service.HandoverExclusive, obsolete: true, waits: true},
-		"still assigned":    {handover: service.HandoverExclusive, waits: true},
-		"clean shutdown":    {handover: service.HandoverExclusive, clean: true},
-		"beside the store":  {handover: service.HandoverExclusive, besideStore: true},
+		"stopped meanwhile": {handover: workload.HandoverExclusive, obsolete: true, waits: true},
+		"still assigned":    {handover: workload.HandoverExclusive, waits: true},
+		"clean shutdown":    {handover: workload.HandoverExclusive, clean: true},
+		"beside the store":  {handover: workload.HandoverExclusive, besideStore: true},
 		"not exclusive":     {},
 	} {
 		t.Run(name, func(t *testing.T) {

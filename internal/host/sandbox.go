@@ -12,12 +12,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/users"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // sandbox chooses the user and the cgroup that confine each instance.
@@ -100,13 +100,13 @@ func (s *sandbox) confine(r *instanceRecord) (err error) {
 func (s *sandbox) checkIsolated(r instanceRecord) error {
 	runsAsHost := r.User == nil && r.Assignment.Template.HostChoosesUser()
 	if runsAsHost && !s.trustsDeployers {
-		return errcode.Wrap(errcode.Forbidden, service.IsolationHint, service.NotIsolatedError(s.host))
+		return errcode.Wrap(errcode.Forbidden, workload.IsolationHint, workload.NotIsolatedError(s.host))
 	}
 	return nil
 }
 
 // assignsUser reports whether the processes of t run as their service's own user.
-func (s *sandbox) assignsUser(t service.Template) bool { return t.User == "" && s.users != nil }
+func (s *sandbox) assignsUser(t workload.Template) bool { return t.User == "" && s.users != nil }
 
 // createCgroups creates the cgroups that confine chose, if any.
 func (s *sandbox) createCgroups(r instanceRecord) error {
@@ -131,11 +131,11 @@ func (s *sandbox) checkOOM(r *instanceRecord, exit driver.Exit) driver.Exit {
 	exit.OutOfMemory, exit.Detail, exit.Container = true, "", container
 	switch {
 	case container != "" && limit > 0:
-		exit.Detail = fmt.Sprintf("container %s: out of memory (limit %s; raise it in the manifest)", container, service.FormatMemory(limit))
+		exit.Detail = fmt.Sprintf("container %s: out of memory (limit %s; raise it in the manifest)", container, workload.FormatMemory(limit))
 	case container != "":
 		exit.Detail = fmt.Sprintf("container %s: out of memory", container)
 	case limit > 0:
-		exit.Detail = fmt.Sprintf("out of memory (limit %s; raise it with --memory)", service.FormatMemory(limit))
+		exit.Detail = fmt.Sprintf("out of memory (limit %s; raise it with --memory)", workload.FormatMemory(limit))
 	}
 	return exit
 }

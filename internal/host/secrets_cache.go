@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // This file delivers secrets to a host's instances, and keeps them out of the host's reports.
@@ -27,16 +27,16 @@ type secretCache struct {
 	// Dir is an existing directory that only the host's user can access.
 	Dir string
 	// Fetch reads values from the control plane.
-	Fetch func(context.Context, service.SecretSelector) (service.SecretValues, error)
+	Fetch func(context.Context, workload.SecretSelector) (workload.SecretValues, error)
 }
 
-func fileName(sel service.SecretSelector) string {
+func fileName(sel workload.SecretSelector) string {
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %d %q", sel.Name, sel.Version, sel.Key)))
 }
 
 // Prepare fetches t's secrets. It replaces cached values if it can, because a store that was restored
 // from a backup reuses version numbers.
-func (c *secretCache) Prepare(ctx context.Context, t service.Template) error {
+func (c *secretCache) Prepare(ctx context.Context, t workload.Template) error {
 	for _, ref := range t.ResolvedSecrets() {
 		if _, err := c.download(ctx, ref.Selector()); err != nil && c.cached(ref.Selector()) == nil {
 			return err
@@ -46,8 +46,8 @@ func (c *secretCache) Prepare(ctx context.Context, t service.Template) error {
 }
 
 // Load returns the secrets for an instance of t. It fetches only those that are not cached.
-func (c *secretCache) Load(ctx context.Context, t service.Template) (service.InstanceSecrets, error) {
-	return t.ExpandSecrets(func(sel service.SecretSelector) (service.SecretValues, error) {
+func (c *secretCache) Load(ctx context.Context, t workload.Template) (workload.InstanceSecrets, error) {
+	return t.ExpandSecrets(func(sel workload.SecretSelector) (workload.SecretValues, error) {
 		if values := c.cached(sel); values != nil {
 			return values, nil
 		}
@@ -56,14 +56,14 @@ func (c *secretCache) Load(ctx context.Context, t service.Template) (service.Ins
 }
 
 // Redactor returns a redactor for the credentials among t's variables and arguments, and for those of its secrets that are cached.
-func (c *secretCache) Redactor(t service.Template) (r redactor) {
+func (c *secretCache) Redactor(t workload.Template) (r redactor) {
 	for _, container := range t.Containers() {
 		for name, value := range container.Env {
-			if service.IsCredential(name, value) {
+			if workload.IsCredential(name, value) {
 				r.add(value)
 			}
 		}
-		for _, value := range service.CredentialsIn(slices.Concat(container.Command, container.Container.Args, container.ReleaseCommand)) {
+		for _, value := range workload.CredentialsIn(slices.Concat(container.Command, container.Container.Args, container.ReleaseCommand)) {
 			r.add(value)
 		}
 		for _, probe := range []fleet.Probe{container.Probes.Startup, container.Probes.Readiness, container.Probes.Liveness} {
@@ -75,7 +75,7 @@ func (c *secretCache) Redactor(t service.Template) (r redactor) {
 			r.addAssignedCredentials(string(value))
 			// A configuration file is a credential as a whole only if it is one word, and named like one.
 			isValue := ref.Path == "" || len(bytes.Fields(value)) == 1
-			if !t.IsConfiguration(ref) || isValue && service.IsCredential(cmp.Or(ref.Env, ref.Path+key), string(value)) {
+			if !t.IsConfiguration(ref) || isValue && workload.IsCredential(cmp.Or(ref.Env, ref.Path+key), string(value)) {
 				r.add(string(value))
 			}
 		}
@@ -84,14 +84,14 @@ func (c *secretCache) Redactor(t service.Template) (r redactor) {
 }
 
 // cached returns nil if the values are missing or damaged.
-func (c *secretCache) cached(sel service.SecretSelector) (values service.SecretValues) {
+func (c *secretCache) cached(sel workload.SecretSelector) (values workload.SecretValues) {
 	if fsutil.ReadJSON(filepath.Join(c.Dir, fileName(sel)), &values) != nil {
 		return nil
 	}
 	return values
 }
 
-func (c *secretCache) download(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error) {
+func (c *secretCache) download(ctx context.Context, sel workload.SecretSelector) (workload.SecretValues, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	values, err := c.Fetch(ctx, sel)
@@ -107,7 +107,7 @@ const pullSecretMaxAge = 5 * time.Second
 // PullCredentials returns the Docker config.json file in a pull secret, or in its cached version if it cannot
 // be fetched.
 func (c *secretCache) PullCredentials(ctx context.Context, name string) ([]byte, error) {
-	sel := service.SecretSelector{Name: name}
+	sel := workload.SecretSelector{Name: name}
 	values := c.cached(sel)
 	if info, err := os.Stat(filepath.Join(c.Dir, fileName(sel))); err != nil || values == nil || time.Since(info.ModTime()).Abs() > pullSecretMaxAge {
 		if latest, err := c.download(ctx, sel); err == nil {
@@ -120,8 +120,8 @@ func (c *secretCache) PullCredentials(ctx context.Context, name string) ([]byte,
 }
 
 // Export returns the cached values that t needs, for Import.
-func (c *secretCache) Export(t service.Template) map[string]service.SecretValues {
-	all := map[string]service.SecretValues{}
+func (c *secretCache) Export(t workload.Template) map[string]workload.SecretValues {
+	all := map[string]workload.SecretValues{}
 	for _, sel := range t.SecretSelectors() {
 		if values := c.cached(sel); values != nil {
 			all[fileName(sel)] = values
@@ -131,7 +131,7 @@ func (c *secretCache) Export(t service.Template) map[string]service.SecretValues
 }
 
 // Import adds the values that the cache lacks.
-func (c *secretCache) Import(all map[string]service.SecretValues) (err error) {
+func (c *secretCache) Import(all map[string]workload.SecretValues) (err error) {
 	for name, values := range all {
 		path := filepath.Join(c.Dir, filepath.Base(name))
 		if _, statErr := os.Stat(path); statErr != nil {
@@ -142,7 +142,7 @@ func (c *secretCache) Import(all map[string]service.SecretValues) (err error) {
 }
 
 // DeleteUnused deletes the values that were fetched before cutoff and that no template in use needs.
-func (c *secretCache) DeleteUnused(inUse []service.Template, cutoff time.Time) error {
+func (c *secretCache) DeleteUnused(inUse []workload.Template, cutoff time.Time) error {
 	needed := map[string]bool{}
 	for _, t := range inUse {
 		for _, sel := range t.SecretSelectors() {

@@ -13,8 +13,8 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // writeSecretFile creates a secret file for a process, replacing any file or link of that name in root.
@@ -51,7 +51,7 @@ func mkdirAll(root *os.Root, dir string, uid, gid int) error {
 // writeSecretMounts stores a container's secret files in dir, and returns the mounts that expose them. Any
 // user in the container can read the files, so other users of the host must have no access to dir. Scripts are
 // executable.
-func writeSecretMounts(dir string, t service.Template, files map[string][]byte) (mounts []driver.Mount, err error) {
+func writeSecretMounts(dir string, t workload.Template, files map[string][]byte) (mounts []driver.Mount, err error) {
 	for i, target := range slices.Sorted(maps.Keys(files)) {
 		source := filepath.Join(dir, fmt.Sprintf("secret-%d", i))
 		mode, isScript := fs.FileMode(0o444), bytes.HasPrefix(files[target], []byte("#!"))

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -68,7 +68,7 @@ var jsonField = naming.LazyRegexp(`"([\w.-]+)"\s*:\s*"([^"]+)"`)
 // addAssignedCredentials registers the credentials within a file of settings, which a program prints without their lines.
 func (r *redactor) addAssignedCredentials(file string) {
 	for _, m := range append(assignment().FindAllStringSubmatch(file, -1), jsonField().FindAllStringSubmatch(file, -1)...) {
-		if service.IsCredential(m[1], m[2]) {
+		if workload.IsCredential(m[1], m[2]) {
 			r.add(m[2])
 		}
 	}
@@ -83,12 +83,12 @@ func (r *redactor) addProbeCredentials(p fleet.Probe) {
 	}
 	for name, values := range parameters {
 		for _, value := range values {
-			if service.IsCredential(name, value) {
+			if workload.IsCredential(name, value) {
 				r.add(value)
 			}
 		}
 	}
-	for _, value := range service.CredentialsIn(p.Command) {
+	for _, value := range workload.CredentialsIn(p.Command) {
 		r.add(value)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestRedactor(t *testing.T) {
@@ -37,15 +37,15 @@ func TestRedactor(t *testing.T) {
 
 func TestRedactor_HidesCredentialsButNotConfiguration(t *testing.T) {
 	t.Parallel()
-	stored := map[string]service.SecretValues{
+	stored := map[string]workload.SecretValues{
 		"db":             {"value": []byte(`pl"um tree`)},
 		"shop-web.env":   {"TOKEN": []byte("quince"), "LOG_LEVEL": []byte("info")},
 		"shop-web.files": {"1-conf": []byte("listen 8080;\nrequirepass damson\n"), "2-api_token": []byte("rowan\n"), "3-color": []byte("mauve")},
 	}
-	c := secretCache{Dir: t.TempDir(), Fetch: func(_ context.Context, sel service.SecretSelector) (service.SecretValues, error) {
+	c := secretCache{Dir: t.TempDir(), Fetch: func(_ context.Context, sel workload.SecretSelector) (workload.SecretValues, error) {
 		return stored[sel.Name], nil
 	}}
-	template := service.Template{Application: "shop", Env: map[string]string{"DB_PASSWORD": "medlar", "COLOR": "mauve"}, Secrets: []service.SecretRef{
+	template := workload.Template{Application: "shop", Env: map[string]string{"DB_PASSWORD": "medlar", "COLOR": "mauve"}, Secrets: []workload.SecretRef{
 		{Name: "db", ResolvedVersion: 1, Env: "DB"},
 		{Name: "shop-web.env", ResolvedVersion: 1, AllKeys: true},
 		{Name: "shop-web.files", ResolvedVersion: 1, Path: "/conf"},
@@ -61,17 +61,17 @@ func TestRedactor_HidesCredentialsButNotConfiguration(t *testing.T) {
 func TestCache_ServesDuringOutageUntilUnused(t *testing.T) {
 	t.Parallel()
 	value, outage := "before the restore", error(nil)
-	c := secretCache{Dir: t.TempDir(), Fetch: func(context.Context, service.SecretSelector) (service.SecretValues, error) {
-		return service.SecretValues{"value": []byte(value)}, outage
+	c := secretCache{Dir: t.TempDir(), Fetch: func(context.Context, workload.SecretSelector) (workload.SecretValues, error) {
+		return workload.SecretValues{"value": []byte(value)}, outage
 	}}
-	template := service.Template{Secrets: []service.SecretRef{{Name: "db", ResolvedVersion: 1, Env: "DB"}}}
+	template := workload.Template{Secrets: []workload.SecretRef{{Name: "db", ResolvedVersion: 1, Env: "DB"}}}
 	must(t, c.Prepare(t.Context(), template))
 	value = "after the restore"
 	must(t, c.Prepare(t.Context(), template))
 
 	outage = errcode.Unavailable
 	past, future := time.Now().Add(-time.Hour), time.Now().Add(time.Hour)
-	must(t, c.DeleteUnused([]service.Template{template}, future))
+	must(t, c.DeleteUnused([]workload.Template{template}, future))
 	must(t, c.DeleteUnused(nil, past))
 	must(t, c.Prepare(t.Context(), template))
 	if got, err := c.Load(t.Context(), template); err != nil || got.Env["DB"] != value {
@@ -112,7 +112,7 @@ func must(t *testing.T, err error) {
 
 func TestRedactor_FindsCredentialsInArgumentsAndCompactJSON(t *testing.T) {
 	t.Parallel()
-	template := service.Template{Command: []string{"serve", "--token=medlar", "--password", "damson", "amqp://u:quince@mq", "--color", "mauve"}}
+	template := workload.Template{Command: []string{"serve", "--token=medlar", "--password", "damson", "amqp://u:quince@mq", "--color", "mauve"}}
 	r := new(secretCache).Redactor(template)
 	r.addAssignedCredentials(`{"user":"walnut","password":"almond"}`)
 	if got, want := r.Redact("medlar damson quince almond mauve walnut"), strings.Repeat("[redacted] ", 4)+"mauve walnut"; got != want {

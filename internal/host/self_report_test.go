@@ -15,8 +15,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -127,7 +127,7 @@ func TestSelfReport_AuthenticatesAndValidates(t *testing.T) {
 		t.Errorf("PUT with the instance's own ID = %d, want 204", status)
 	}
 	r.await(t, "cleared self-report", func(inst *pb.InstanceReport) bool { return inst.GetSelfReport() == nil })
-	if err := r.Stop(service.Stop{Slot: inst.GetSlot()}); err != nil {
+	if err := r.Stop(workload.Stop{Slot: inst.GetSlot()}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "no instance", func() bool { return len(r.Reports()) == 0 })

@@ -3,21 +3,21 @@ package host
 import (
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // shutdownState tracks a graceful shutdown. The host announces that it is leaving, waits for the
 // control plane to move its instances, stops any that remain, and disconnects.
 type shutdownState struct {
-	leaving        chan struct{}               // closed when shutdown starts
-	exitPermission chan service.ExitPermission // the leader's latest permission to stop
-	stopped        chan struct{}               // closed when all instances have stopped
-	detached       chan struct{}               // closed when the control client has stopped
+	leaving        chan struct{}                // closed when shutdown starts
+	exitPermission chan workload.ExitPermission // the leader's latest permission to stop
+	stopped        chan struct{}                // closed when all instances have stopped
+	detached       chan struct{}                // closed when the control client has stopped
 }
 
 func newShutdownState() shutdownState {
 	return shutdownState{
-		leaving: make(chan struct{}), exitPermission: make(chan service.ExitPermission, 1),
+		leaving: make(chan struct{}), exitPermission: make(chan workload.ExitPermission, 1),
 		stopped: make(chan struct{}), detached: make(chan struct{}),
 	}
 }
@@ -61,7 +61,7 @@ func (c *controlClient) requestEvacuation() {
 }
 
 // permitExit passes the leader's permission to shut down to [controlClient.requestEvacuation].
-func (c *controlClient) permitExit(r service.ExitPermission) {
+func (c *controlClient) permitExit(r workload.ExitPermission) {
 	select {
 	case <-c.shutdown.exitPermission: // replace an earlier permission
 	default:

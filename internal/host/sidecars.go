@@ -11,11 +11,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // addSidecars adds the environment, secret files and cgroup of each of an instance's sidecars to spec.
@@ -26,7 +26,7 @@ func (l *launcher) addSidecars(ctx context.Context, spec *driver.Spec, inst *ins
 		t := s.Template(r.Assignment.Template.Kind)
 		secrets, err := l.secrets.Load(ctx, t)
 		if err != nil {
-			return service.InContainer(s.Name, err)
+			return workload.InContainer(s.Name, err)
 		}
 		inst.redactor = l.secrets.Redactor(r.Assignment.Template) // Load may have fetched more values
 		own := r
@@ -43,7 +43,7 @@ func (l *launcher) addSidecars(ctx context.Context, spec *driver.Spec, inst *ins
 			return err
 		}
 		if out.Mounts, err = writeSecretMounts(dir, t, secrets.Files); err != nil {
-			return service.InContainer(s.Name, err)
+			return workload.InContainer(s.Name, err)
 		}
 		spec.Sidecars[s.Name] = out
 	}
@@ -51,8 +51,8 @@ func (l *launcher) addSidecars(ctx context.Context, spec *driver.Spec, inst *ins
 }
 
 // limits iterates over the limits of an instance's containers by name, if it has cgroups.
-func (r *instanceRecord) limits() iter.Seq2[string, service.Resources] {
-	return func(yield func(string, service.Resources) bool) {
+func (r *instanceRecord) limits() iter.Seq2[string, workload.Resources] {
+	return func(yield func(string, workload.Resources) bool) {
 		t := r.Assignment.Template
 		for name, c := range t.Containers() {
 			c.Resources.MaxProcesses = cmp.Or(c.Resources.MaxProcesses, t.Resources.MaxProcesses)
@@ -81,8 +81,8 @@ func (r *instanceRecord) outOfMemory() (name string, limit int64, found bool) {
 	return "", 0, false
 }
 
-func hasMemoryLimit(t service.Template) bool {
-	return t.Resources.MemoryBytes > 0 || slices.ContainsFunc(t.Sidecars, func(s service.Sidecar) bool { return s.Resources.MemoryBytes > 0 })
+func hasMemoryLimit(t workload.Template) bool {
+	return t.Resources.MemoryBytes > 0 || slices.ContainsFunc(t.Sidecars, func(s workload.Sidecar) bool { return s.Resources.MemoryBytes > 0 })
 }
 
 // startTaskContainers starts the containers of a task or one-off instance that has sidecars. Nothing restarts such an

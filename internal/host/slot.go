@@ -11,9 +11,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // slot is an assignment to keep one instance running, across restarts. One goroutine supervises each
@@ -185,7 +185,7 @@ func (s *slot) hasReplacementLocked(inst *instance) bool {
 
 // awaitsPredecessorLocked reports whether a slot that s replaces still has a process or its port.
 func (t *slotTable) awaitsPredecessorLocked(s *slot) bool {
-	return slices.ContainsFunc(s.rec.Assignment.Replaces, func(st service.Stop) bool {
+	return slices.ContainsFunc(s.rec.Assignment.Replaces, func(st workload.Stop) bool {
 		old := t.slots[st.Slot]
 		return old != nil && old != s && old.rec.Stop != nil &&
 			(old.releasePort != nil || slices.ContainsFunc(old.instances, (*instance).running))

@@ -6,13 +6,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestSlot_ExclusiveProcessThatStoppedListeningExitsBeforeItsReplacement(t *testing.T) {
 	t.Parallel()
-	a := service.Assignment{Template: service.Template{Handover: service.HandoverExclusive}}
+	a := workload.Assignment{Template: workload.Template{Handover: workload.HandoverExclusive}}
 	old := &instance{rec: instanceRecord{Assignment: a}, state: fleet.InstanceDraining, failedCheck: fleet.ExitNotListening, stopping: true}
 	s := newSlot(slotRecord{Assignment: a})
 	s.instances = []*instance{old}
@@ -28,8 +28,8 @@ func TestSlot_ExclusiveProcessThatStoppedListeningExitsBeforeItsReplacement(t *t
 // The leader learns of an exit before the slot is deleted. After a restore, it may at once assign the slot that was replaced.
 func TestSlot_IsNoSuccessorOnceItHasStopped(t *testing.T) {
 	t.Parallel()
-	old, process := service.Assignment{Slot: "old"}, &instance{state: fleet.InstanceDraining}
-	s := newSlot(slotRecord{Assignment: service.Assignment{Slot: "new", Replaces: []service.Stop{{Slot: old.Slot}}}, Stop: &service.Stop{}})
+	old, process := workload.Assignment{Slot: "old"}, &instance{state: fleet.InstanceDraining}
+	s := newSlot(slotRecord{Assignment: workload.Assignment{Slot: "new", Replaces: []workload.Stop{{Slot: old.Slot}}}, Stop: &workload.Stop{}})
 	s.instances = []*instance{process}
 	table := &slotTable{slots: map[string]*slot{"new": s}}
 	if table.successorOf(old) == nil {
@@ -42,7 +42,7 @@ func TestSlot_IsNoSuccessorOnceItHasStopped(t *testing.T) {
 
 func TestSlot_DoesNotDrainAnInstanceWhoseAddressIsGone(t *testing.T) {
 	t.Parallel()
-	a := service.Assignment{Template: service.Template{Drain: time.Minute}}
+	a := workload.Assignment{Template: workload.Template{Drain: time.Minute}}
 	for errno, want := range map[syscall.Errno]time.Duration{syscall.EADDRNOTAVAIL: failedProbeDrain, syscall.EADDRINUSE: time.Minute} {
 		s := newSlot(slotRecord{Assignment: a})
 		s.instances = []*instance{{rec: instanceRecord{Assignment: a}, state: fleet.InstanceLive, unreachable: &net.OpError{Err: errno}}}

@@ -7,11 +7,11 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // startInstance launches a slot's next process. A failed launch is reported as an exited instance and retried
@@ -164,7 +164,7 @@ func (sv *supervisor) reclaimPort(r instanceRecord, port int) error {
 
 // savePorts saves a change of the ports for the slot's later processes to reuse. It ignores the change if the slot no
 // longer runs the assignment's revision.
-func (sf *slotFiles) savePorts(s *slot, a service.Assignment, change func(*slotRecord)) error {
+func (sf *slotFiles) savePorts(s *slot, a workload.Assignment, change func(*slotRecord)) error {
 	defer sf.lock(a.Slot)()
 	sf.table.mu.Lock()
 	if sameRevisionUID(a, s.rec.Assignment) {

@@ -12,11 +12,11 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/credits"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // supervisor keeps one instance running in each slot that the leader assigns to this host. It calls
@@ -190,7 +190,7 @@ func (sv *supervisor) shutDown() {
 
 // resourcesInUse returns the running instances by certificate, and the templates of all slots and
 // instances.
-func (t *slotTable) resourcesInUse() (services map[certs.Holder][]certs.Instance, templates []service.Template) {
+func (t *slotTable) resourcesInUse() (services map[certs.Holder][]certs.Instance, templates []workload.Template) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	services = map[certs.Holder][]certs.Instance{}

@@ -14,8 +14,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -26,7 +26,7 @@ const (
 
 // taskRecord is the part of an instance's record that describes the attempt that it runs.
 type taskRecord struct {
-	service.TaskAttempt
+	workload.TaskAttempt
 	Started time.Time `json:"started"`
 	// Result is saved before the host signals the process, whose exit status then no longer counts, and
 	// when the leader cannot be reached.
@@ -79,7 +79,7 @@ func (w *taskWorker) startNext() {
 	a := w.table.record(w.slot).Assignment
 	ctx, cancel := context.WithTimeout(w.ctx, taskCallTimeout)
 	defer cancel()
-	var attempt *service.TaskAttempt
+	var attempt *workload.TaskAttempt
 	leased := make(chan error, 1)
 	go func() {
 		var err error
@@ -93,7 +93,7 @@ func (w *taskWorker) startNext() {
 		return // if a task was leased, the next call gets it again
 	}
 	if errors.Is(err, errcode.Forbidden) {
-		err = w.stopSlot(service.Stop{Slot: a.Slot, RevisionUID: a.RevisionUID, Reason: err.Error()})
+		err = w.stopSlot(workload.Stop{Slot: a.Slot, RevisionUID: a.RevisionUID, Reason: err.Error()})
 	} else if attempt != nil {
 		w.launchTask(*attempt)
 	}
@@ -113,7 +113,7 @@ func (w *taskWorker) pauseAfter(err error) {
 
 // launchTask starts the process for an attempt, unless the slot is stopping. A failed launch becomes
 // an exited instance.
-func (w *taskWorker) launchTask(attempt service.TaskAttempt) {
+func (w *taskWorker) launchTask(attempt workload.TaskAttempt) {
 	s := w.slot
 	s.launching.Lock()
 	defer s.launching.Unlock()
@@ -231,7 +231,7 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 		return taskResult{Failure: cmp.Or(inst.redactor.Redact(inst.detail), "failed")}, true
 	}
 	lines := slices.DeleteFunc(slices.Clone(inst.lastLines), func(line string) bool { return strings.TrimSpace(line) == "" })
-	failure := service.ExitText(inst.redactor.Redact(inst.detail), inst.redactor.RedactLines(lines))
+	failure := workload.ExitText(inst.redactor.Redact(inst.detail), inst.redactor.RedactLines(lines))
 	return taskResult{Failure: cmp.Or(strings.ToValidUTF8(failure[:min(len(failure), maxFailureBytes)], ""), "failed")}, true
 }
 
@@ -323,12 +323,12 @@ func setTaskEnv(env map[string]string, r instanceRecord) {
 
 // leaseTask returns nil if no task is ready. It returns the same attempt until that has a result. token is
 // the slot's assignment token, which names the run's queue.
-func (c *controlClient) leaseTask(ctx context.Context, token string) (*service.TaskAttempt, error) {
+func (c *controlClient) leaseTask(ctx context.Context, token string) (*workload.TaskAttempt, error) {
 	resp, err := pb.NewHostControlServiceClient(&c.leader).LeaseJobTask(ctx, &pb.LeaseJobTaskRequest{AssignmentToken: token})
 	if resp.GetLease() == "" {
 		return nil, errcode.FromGRPC(err)
 	}
-	return &service.TaskAttempt{Index: int(resp.GetIndex()), Attempt: int(resp.GetAttempt()), Lease: resp.GetLease()}, nil
+	return &workload.TaskAttempt{Index: int(resp.GetIndex()), Attempt: int(resp.GetAttempt()), Lease: resp.GetLease()}, nil
 }
 
 func (c *controlClient) finishTask(ctx context.Context, token, lease, failure string) error {

@@ -4,15 +4,15 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // An instance's tunnel is a port of the host whose mutual TLS connections go to the agent, and from there to the
 // instance's further ports. If its own address has mutual TLS, that serves as the tunnel too.
 
 // tunnelOf describes to the agent where the tunnel of an instance may lead.
-func tunnelOf(t service.Template) fleet.Tunnel {
+func tunnelOf(t workload.Template) fleet.Tunnel {
 	if !t.HasTunnel() {
 		return fleet.Tunnel{}
 	}

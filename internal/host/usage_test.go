@@ -8,8 +8,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestUsage_IsExportedWhileTheWorkloadRuns(t *testing.T) {
@@ -30,9 +30,9 @@ func TestUsage_IsExportedWhileTheWorkloadRuns(t *testing.T) {
 		}
 		return values
 	}
-	h.assign(t, service.Template{Kind: service.PoolWorkload, Command: []string{"sh", "-c", "while :; do :; done"}})
+	h.assign(t, workload.Template{Kind: workload.PoolWorkload, Command: []string{"sh", "-c", "while :; do :; done"}})
 	waitFor(t, "CPU and memory are measured", func() bool { v := gauges(); return len(v) == 2 && v[0] > 0 && v[1] > 0 })
-	if err := h.Stop(service.Stop{Slot: "hello-00001.0"}); err != nil {
+	if err := h.Stop(workload.Stop{Slot: "hello-00001.0"}); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "the series are removed", func() bool { return len(gauges()) == 0 })

@@ -14,10 +14,10 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -58,7 +58,7 @@ func TestUser_CannotReadStateDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := startHostIn(t, dir, func(c *host.Config) { c.InstanceDir = users; c.Path = "/usr/bin:/bin" })
-	r.assign(t, service.Template{
+	r.assign(t, workload.Template{
 		User:    "nobody",
 		Command: []string{"/usr/bin/python3", "-c", script, "$(PORT)", dir, filepath.Join(dir, "slots"), filepath.Join(dir, "marker.json"), sock},
 	})
@@ -109,11 +109,11 @@ func TestUser_ErrorsDoNotRevealPrivatePaths(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := &process.Driver{Path: "/usr/bin:/bin", Isolated: true}
-	for name, template := range map[string]func(dir string) service.Template{
-		"directory": func(dir string) service.Template { return service.Template{Command: []string{"true"}, Dir: dir} },
-		"command":   func(dir string) service.Template { return service.Template{Command: []string{dir + "/run"}} },
-		"PATH": func(dir string) service.Template {
-			return service.Template{Command: []string{"run"}, Env: map[string]string{"PATH": dir}}
+	for name, template := range map[string]func(dir string) workload.Template{
+		"directory": func(dir string) workload.Template { return workload.Template{Command: []string{"true"}, Dir: dir} },
+		"command":   func(dir string) workload.Template { return workload.Template{Command: []string{dir + "/run"}} },
+		"PATH": func(dir string) workload.Template {
+			return workload.Template{Command: []string{"run"}, Env: map[string]string{"PATH": dir}}
 		},
 	} {
 		outcome := func(dir string) string {

@@ -16,9 +16,9 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container"
 	"github.com/fairlead-platform/fairlead/internal/host/pause"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -188,7 +188,7 @@ func (b volumeBackup) finishMirrors(ctx context.Context, names []string, mirrors
 			paused, err = pause.During(w.trees, maxPause, func() error { return updateMirrors(ctx, mirrors, true) })
 		}
 		if errors.Is(err, pause.ErrExpired) {
-			return 0, errcode.New(errcode.Exhausted, service.BackupCommandHint, "its writer would have to pause for more than %s", maxPause)
+			return 0, errcode.New(errcode.Exhausted, workload.BackupCommandHint, "its writer would have to pause for more than %s", maxPause)
 		}
 		if err != nil || !w.starting && maps.Equal(w.launches, b.writersOf(names).launches) {
 			return paused, err
@@ -203,7 +203,7 @@ func (b volumeBackup) finishMirrors(ctx context.Context, names []string, mirrors
 // copyWithoutRoom reads volumes in place, which is consistent only if they have no writer.
 func (b volumeBackup) copyWithoutRoom(ctx context.Context, names []string, cause error) error {
 	if !b.writersOf(names).none() {
-		return errcode.Wrap(errcode.Exhausted, "free disk space on the host, stop the volume's writer, or "+service.BackupCommandHint, cause)
+		return errcode.Wrap(errcode.Exhausted, "free disk space on the host, stop the volume's writer, or "+workload.BackupCommandHint, cause)
 	}
 	for _, name := range names {
 		header := &pb.VolumeCopy{Volume: name, Method: pb.VolumeCopy_METHOD_IDLE}

@@ -10,8 +10,8 @@ import (
 	"sync"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 var (
@@ -40,7 +40,7 @@ func (v *writtenVolumes) load(dir *statedir.Dir) error {
 }
 
 // add saves the names of t's local volumes. It must succeed before an instance of t starts.
-func (v *writtenVolumes) add(dir *statedir.Dir, t service.Template) error {
+func (v *writtenVolumes) add(dir *statedir.Dir, t workload.Template) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	added := slices.DeleteFunc(t.LocalVolumes(), func(name string) bool { return slices.Contains(v.names, name) })
@@ -83,7 +83,7 @@ func (sv *supervisor) capacity() *pb.HostCapacity {
 		return c
 	}
 	c.WrittenVolumes = sv.written.among(c.Volumes)
-	add := func(a service.Assignment, oneOff bool) {
+	add := func(a workload.Assignment, oneOff bool) {
 		for _, w := range a.VolumeWriters() {
 			c.VolumeWriters = append(c.VolumeWriters, &pb.VolumeWriter{
 				Volume: w.Volume, SubPath: w.SubPath, Shared: w.Shared,
@@ -125,7 +125,7 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 	sv.table.awaitReleaseLocked(r)
 	for _, other := range sv.table.volumeUsersLocked() {
 		for k, mount := range sv.hostMounts(other) {
-			i := slices.IndexFunc(own, func(v service.VolumeMount) bool {
+			i := slices.IndexFunc(own, func(v workload.VolumeMount) bool {
 				return v.ConflictsWith(mount) && !writesBeside(r, v, other) && !writesBeside(other, mount, r)
 			})
 			if i < 0 {
@@ -145,7 +145,7 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 
 // writesBeside reports whether r is a one-off instance whose mount v may be written while other writes too. See
 // [service.Revision.OneOffAssignment].
-func writesBeside(r instanceRecord, v service.VolumeMount, other instanceRecord) bool {
+func writesBeside(r instanceRecord, v workload.VolumeMount, other instanceRecord) bool {
 	return (r.OneOff || r.Assignment.RunsRelease()) && v.Shared &&
 		other.Assignment.Service == r.Assignment.Service && !other.Assignment.Template.IsDatabase()
 }
@@ -163,7 +163,7 @@ func (t *slotTable) volumeUsersLocked() []instanceRecord {
 
 // hostMounts returns an instance's mounts as paths in the host's file system, so that they can be
 // compared whatever their names.
-func (sv *supervisor) hostMounts(r instanceRecord) []service.VolumeMount {
+func (sv *supervisor) hostMounts(r instanceRecord) []workload.VolumeMount {
 	mounts := slices.Clone(r.Assignment.Template.AllVolumes())
 	for i, v := range mounts {
 		if dir, declared := sv.cfg.Volumes[v.Name]; declared {

@@ -8,15 +8,16 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestClaimVolumes(t *testing.T) {
 	t.Parallel()
-	type mount = service.VolumeMount
+	type mount = workload.VolumeMount
 	record := func(id string, v mount) instanceRecord {
-		template := service.Template{Volumes: []mount{v}}
-		return instanceRecord{ID: id, Assignment: service.Assignment{Template: template}}
+		template := workload.Template{Volumes: []mount{v}}
+		return instanceRecord{ID: id, Assignment: workload.Assignment{Template: template}}
 	}
 	for name, tc := range map[string]struct {
 		first, second mount
@@ -53,7 +54,7 @@ func TestClaimVolumes(t *testing.T) {
 
 func TestClaimVolumes_LetsAWorkloadsCommandsWrite(t *testing.T) {
 	t.Parallel()
-	web := service.Revision{Service: "web", Template: service.Template{Volumes: []service.VolumeMount{{Name: "data"}}}}
+	web := service.Revision{Service: "web", Template: workload.Template{Volumes: []workload.VolumeMount{{Name: "data"}}}}
 	other, db := web, web
 	other.Service, db.Template.Protocol = "other", view.TCP
 	instance := func(r service.Revision) instanceRecord { return instanceRecord{Assignment: r.Assignment("0", 0)} }
@@ -84,16 +85,16 @@ func TestClaimVolumes_LetsAWorkloadsCommandsWrite(t *testing.T) {
 
 func TestClaimVolumes_TellsWhetherWaitingHelps(t *testing.T) {
 	t.Parallel()
-	assignment := func(workload, volume string) service.Assignment {
-		template := service.Template{Volumes: []service.VolumeMount{{Name: volume}}}
-		return service.Assignment{Service: workload, Slot: workload + ".0", Template: template}
+	assignment := func(workloadName, volume string) workload.Assignment {
+		template := workload.Template{Volumes: []workload.VolumeMount{{Name: volume}}}
+		return workload.Assignment{Service: workloadName, Slot: workloadName + ".0", Template: template}
 	}
 	for name, tc := range map[string]struct {
 		edit  func(*slotRecord)
 		taken bool
 	}{
 		"service":          {func(*slotRecord) {}, true},
-		"stopping service": {func(r *slotRecord) { r.Stop = &service.Stop{} }, false},
+		"stopping service": {func(r *slotRecord) { r.Stop = &workload.Stop{} }, false},
 		"task":             {func(r *slotRecord) { r.Assignment.Tasks.QueueID = "q" }, false},
 	} {
 		writer := slotRecord{Assignment: assignment("db", "data")}
@@ -117,10 +118,10 @@ func TestWrittenVolumes_SavesThoseWithALocalSingleWriter(t *testing.T) {
 	}
 	defer dir.Close()
 	var before, after writtenVolumes
-	for _, v := range []service.VolumeMount{
+	for _, v := range []workload.VolumeMount{
 		{Name: "data"}, {Name: "data"}, {Name: "removed"}, {Name: "nas:/a"}, {Name: "media", ReadOnly: true}, {Name: "media", Shared: true},
 	} {
-		if err := before.add(dir, service.Template{Volumes: []service.VolumeMount{v}}); err != nil {
+		if err := before.add(dir, workload.Template{Volumes: []workload.VolumeMount{v}}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -12,12 +12,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // plaintextService returns a service that has been deployed once, without mTLS.
 func plaintextService() *service.Snapshot {
-	s, t := &service.Snapshot{Service: "web"}, service.Template{Command: []string{"server"}}
+	s, t := &service.Snapshot{Service: "web"}, workload.Template{Command: []string{"server"}}
 	s.Desired.Version, s.Desired.Value = 1, service.Desired{Service: "web", Generation: 1, Instances: 1, Template: t}
 	s.Catalog.Value = service.Catalog{Latest: "web-00001", ObservedGeneration: 1, Instances: 1}
 	s.Revisions = []service.Doc[service.Revision]{{Version: 1, Value: service.Revision{Name: "web-00001", Number: 1, Template: t}}}
@@ -45,8 +46,8 @@ func TestDescribePlaintext(t *testing.T) {
 			s.Desired.Value.Traffic = []service.Target{{Revision: "web-00001", Percent: 100}}
 		}, view.Endpoint{Revision: "web-00001"}, "RedeployNeeded"},
 		"exclusive": {func(s *service.Snapshot) {
-			s.Desired.Value.Template.Handover = service.HandoverExclusive
-			s.Revisions[0].Value.Template.Handover = service.HandoverExclusive
+			s.Desired.Value.Template.Handover = workload.HandoverExclusive
+			s.Revisions[0].Value.Template.Handover = workload.HandoverExclusive
 		}, view.Endpoint{Revision: "web-00001"}, "RedeployNeeded"},
 		"being checked": {func(s *service.Snapshot) {
 			s.Catalog.Value.Rollout = service.Rollout{Revision: "web-00001", Phase: service.PhaseConfirming}

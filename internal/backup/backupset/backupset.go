@@ -17,6 +17,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // MinPassphraseBytes is the length of the shortest passphrase for a new backup.
@@ -120,7 +121,7 @@ func (j Job) copyVolumes(ctx context.Context, record *pb.BackupRecord, sink volu
 		if err := end(); err != nil {
 			return err
 		}
-		if !service.CanManageVolume(c.GetVolume()) || Volume(record, c.GetVolume()) != nil {
+		if !workload.CanManageVolume(c.GetVolume()) || Volume(record, c.GetVolume()) != nil {
 			return fmt.Errorf("the name of volume %.100q is invalid or repeated", c.GetVolume())
 		}
 		w, err := sink.begin(c)

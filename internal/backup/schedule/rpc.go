@@ -16,7 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -93,7 +93,7 @@ func (m *Manager) RunBackup(ctx context.Context, req *pb.RunBackupRequest, strea
 // RestoreVolume implements BackupScheduleAPIService.
 func (m *Manager) RestoreVolume(ctx context.Context, req *pb.RestoreVolumeRequest, stream *connect.ServerStream[pb.RestoreVolumeResponse]) error {
 	name := req.GetVolume()
-	if err := service.CheckVolumeName(name); err != nil {
+	if err := workload.CheckVolumeName(name); err != nil {
 		return err
 	}
 	selection := backupset.Selection{ID: req.GetId(), Volume: name}

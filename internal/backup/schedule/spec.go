@@ -18,7 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -78,7 +78,7 @@ func checkSpec(spec *pb.BackupScheduleSpec) error {
 		return invalid("use a period such as 7d", "the drill interval must be at least %s", minDrillInterval)
 	}
 	for _, name := range spec.GetExclude() {
-		if err := service.CheckVolumeName(name); err != nil {
+		if err := workload.CheckVolumeName(name); err != nil {
 			return err
 		}
 	}

@@ -18,7 +18,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -46,7 +46,7 @@ func (d Dir) Stage(ctx context.Context, b backupset.Backup, plan Plan, wanted fu
 	}
 	defer os.RemoveAll(string(partial))
 	_, err := b.Volumes(ctx, p, func(name string, archive io.Reader) error {
-		if !service.CanManageVolume(name) {
+		if !workload.CanManageVolume(name) {
 			return fmt.Errorf("the backup has a volume with the invalid name %.100q", name)
 		}
 		if !wanted(name) {

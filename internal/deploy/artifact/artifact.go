@@ -15,9 +15,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/bucket"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -71,9 +71,9 @@ func (s *Store) PauseGC() (resume func()) {
 
 // CheckUploaded returns an error unless t's artifacts are stored, and its source archive is valid and
 // contains the paths that t refers to.
-func (s *Store) CheckUploaded(ctx context.Context, t service.Template) error {
+func (s *Store) CheckUploaded(ctx context.Context, t workload.Template) error {
 	for _, digest := range t.Artifacts() {
-		if err := service.CheckDigest(digest); err != nil {
+		if err := workload.CheckDigest(digest); err != nil {
 			return err
 		}
 		if _, err := s.Bucket.Stat(ctx, BlobName(digest)); err != nil {
@@ -97,7 +97,7 @@ func (s *Store) CheckUploaded(ctx context.Context, t service.Template) error {
 
 // Has reports whether an artifact is stored intact, and if so postpones its garbage collection.
 func (s *Store) Has(ctx context.Context, digest string) (bool, error) {
-	if err := service.CheckDigest(digest); err != nil {
+	if err := workload.CheckDigest(digest); err != nil {
 		return false, err
 	}
 	defer s.PauseGC()()
@@ -120,7 +120,7 @@ func (s *Store) Has(ctx context.Context, digest string) (bool, error) {
 
 // Put stores content if it has the given digest and size. It replaces a corrupt copy.
 func (s *Store) Put(ctx context.Context, digest string, size int64, content io.Reader) error {
-	if err := service.CheckDigest(digest); err != nil {
+	if err := workload.CheckDigest(digest); err != nil {
 		return err
 	}
 	if size < 0 || size > s.MaxSize {
@@ -172,7 +172,7 @@ func (v *verifyingReader) Read(p []byte) (int, error) {
 
 // Authorize returns an error unless host is assigned a revision that uses the artifact.
 func (s *Store) Authorize(ctx context.Context, host, digest string) error {
-	if err := service.CheckDigest(digest); err != nil {
+	if err := workload.CheckDigest(digest); err != nil {
 		return err
 	}
 	revisions, err := state.WorkloadRevisions(ctx, s.Records, "")

@@ -11,13 +11,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Resolve returns t with the parts of its source directory and the blobs of its uploaded images. These lists
 // decide what is kept and what hosts may fetch, so they come from the uploads and never from the client.
-func (s *Store) Resolve(ctx context.Context, t service.Template) (service.Template, error) {
+func (s *Store) Resolve(ctx context.Context, t workload.Template) (workload.Template, error) {
 	t = t.WithoutUploadLists()
 	if t.Source != "" {
 		err := s.read(ctx, t, t.Source, func(r io.Reader) error {
@@ -29,7 +29,7 @@ func (s *Store) Resolve(ctx context.Context, t service.Template) (service.Templa
 			return t, err
 		}
 	}
-	containers := []*service.Container{&t.Container}
+	containers := []*workload.Container{&t.Container}
 	for i := range t.Sidecars {
 		containers = append(containers, &t.Sidecars[i].Container)
 	}
@@ -59,7 +59,7 @@ func (s *Store) Resolve(ctx context.Context, t service.Template) (service.Templa
 }
 
 // InspectImage returns the digest and settings of the uploaded image of t's main container.
-func (s *Store) InspectImage(ctx context.Context, t service.Template) (digest string, _ image.Settings, _ error) {
+func (s *Store) InspectImage(ctx context.Context, t workload.Template) (digest string, _ image.Settings, _ error) {
 	_, digest, _ = strings.Cut(t.Container.Image, "@")
 	_, config, err := image.ReadUploaded(digest, func(digest string) (io.ReadCloser, error) { return s.open(ctx, t, digest) })
 	return digest, image.SettingsOf(config.Config), err
@@ -70,8 +70,8 @@ func distinct(digests []string) []string {
 }
 
 // open returns the content of an artifact that t uses.
-func (s *Store) open(ctx context.Context, t service.Template, digest string) (io.ReadCloser, error) {
-	if err := service.CheckDigest(digest); err != nil {
+func (s *Store) open(ctx context.Context, t workload.Template, digest string) (io.ReadCloser, error) {
+	if err := workload.CheckDigest(digest); err != nil {
 		return nil, err
 	}
 	if err := s.checkScope(ctx, digest); err != nil {
@@ -81,7 +81,7 @@ func (s *Store) open(ctx context.Context, t service.Template, digest string) (io
 	return content, explainAbsence(t, digest, err)
 }
 
-func (s *Store) read(ctx context.Context, t service.Template, digest string, consume func(io.Reader) error) error {
+func (s *Store) read(ctx context.Context, t workload.Template, digest string, consume func(io.Reader) error) error {
 	content, err := s.open(ctx, t, digest)
 	if err != nil {
 		return err
@@ -90,7 +90,7 @@ func (s *Store) read(ctx context.Context, t service.Template, digest string, con
 	return consume(content)
 }
 
-func explainAbsence(t service.Template, digest string, err error) error {
+func explainAbsence(t workload.Template, digest string, err error) error {
 	if errors.Is(err, bucket.ErrNotFound) {
 		return errcode.New(errcode.Invalid, "use `"+t.Kind.Command("deploy")+"` with the program or image to upload it",
 			"artifact %s has not been uploaded", digest)

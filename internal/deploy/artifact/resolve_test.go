@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestStore_ListsComeFromTheUploads(t *testing.T) {
@@ -32,9 +32,9 @@ func TestStore_ListsComeFromTheUploads(t *testing.T) {
 	layer := put("layer")
 	manifest := put(`{"config":{"digest":%q},"layers":[{"digest":%q}]}`, put(`{"rootfs":{"diff_ids":[%q]}}`, layer), layer)
 	forged := []string{"sha256:" + strings.Repeat("f", 64)}
-	got, err := s.Resolve(ctx, service.Template{
+	got, err := s.Resolve(ctx, workload.Template{
 		Source: put(`{"sourceParts":[%q],"size":4}`, put("part")), SourceParts: forged,
-		Sidecars: []service.Sidecar{{Container: service.Container{Image: service.UploadedImage(manifest), Blobs: forged}}},
+		Sidecars: []workload.Sidecar{{Container: workload.Container{Image: workload.UploadedImage(manifest), Blobs: forged}}},
 	})
 	if err != nil || !slices.Equal(distinct(got.Artifacts()), distinct(all)) {
 		t.Errorf("got %v, %v; want %v", got.Artifacts(), err, all)

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/bucket/dir"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -29,10 +30,10 @@ func TestStore_SourceArchives(t *testing.T) {
 	expect("open", err, nil)
 	defer blobs.Close()
 	s := &Store{Records: memory.Open(memory.Options{}), Bucket: blobs, Now: time.Now, MaxSize: 1 << 20}
-	upload := func(file string) service.Template {
+	upload := func(file string) workload.Template {
 		var archive bytes.Buffer
 		expect("pack", tar.NewWriter(&archive).WriteHeader(&tar.Header{Name: file}), nil)
-		template := service.Template{Source: fmt.Sprintf("sha256:%x", sha256.Sum256(archive.Bytes()))}
+		template := workload.Template{Source: fmt.Sprintf("sha256:%x", sha256.Sum256(archive.Bytes()))}
 		size, half := int64(archive.Len()), bytes.NewReader(archive.Bytes()[:archive.Len()/2])
 		expect("interrupted upload", s.Put(ctx, template.Source, size, half), errcode.Invalid)
 		expect("missing archive", s.CheckUploaded(ctx, template), errcode.Invalid)

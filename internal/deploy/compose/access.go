@@ -21,7 +21,7 @@ import (
 const visibilityLabel = "networking.knative.dev/visibility"
 
 // publishes reports whether gateways should serve w, given the web ports that it publishes for its port.
-func (t *translator) publishes(w *workload, web []types.ServicePortConfig) bool {
+func (t *translator) publishes(w *draft, web []types.ServicePortConfig) bool {
 	const unlessPublic = " stays private unless x-fairlead.public is true"
 	var cause string
 	switch {
@@ -44,7 +44,7 @@ func (t *translator) publishes(w *workload, web []types.ServicePortConfig) bool 
 
 // preferOpenPorts returns those of w's ports that are published to every client, or else all of them. Gateways must
 // not serve a port on loopback, such as one for administration, in place of the public one.
-func (t *translator) preferOpenPorts(w *workload, ports []types.ServicePortConfig) []types.ServicePortConfig {
+func (t *translator) preferOpenPorts(w *draft, ports []types.ServicePortConfig) []types.ServicePortConfig {
 	isOpen := t.isOnAllAddresses(w)
 	if !slices.ContainsFunc(ports, isOpen) {
 		return ports
@@ -53,7 +53,7 @@ func (t *translator) preferOpenPorts(w *workload, ports []types.ServicePortConfi
 }
 
 // isOnAllAddresses returns a function that reports whether a port of w is published to every client of the machine.
-func (t *translator) isOnAllAddresses(w *workload) func(types.ServicePortConfig) bool {
+func (t *translator) isOnAllAddresses(w *draft) func(types.ServicePortConfig) bool {
 	fallback := "0.0.0.0"
 	for name := range w.Networks {
 		fallback = cmp.Or(t.project.Networks[name].DriverOpts[defaultAddressOption], fallback)
@@ -64,7 +64,7 @@ func (t *translator) isOnAllAddresses(w *workload) func(types.ServicePortConfig)
 	}
 }
 
-func (t *translator) isOnlyInternal(w *workload) bool {
+func (t *translator) isOnlyInternal(w *draft) bool {
 	for name := range w.Networks {
 		if !t.project.Networks[name].Internal {
 			return false
@@ -74,7 +74,7 @@ func (t *translator) isOnlyInternal(w *workload) bool {
 }
 
 // networksOf returns Docker's names for the networks of w, which two keys of the file can share.
-func (t *translator) networksOf(w *workload) (names []string) {
+func (t *translator) networksOf(w *draft) (names []string) {
 	for key := range w.Networks {
 		names = append(names, cmp.Or(t.project.Networks[key].Name, key))
 	}
@@ -85,7 +85,7 @@ func (t *translator) networksOf(w *workload) (names []string) {
 }
 
 // peersOf returns the names of the workloads that share a network with w, including its own.
-func (t *translator) peersOf(w *workload) (names []string) {
+func (t *translator) peersOf(w *draft) (names []string) {
 	own := t.networksOf(w)
 	for _, other := range t.workloads {
 		if slices.ContainsFunc(t.networksOf(other), func(name string) bool { return slices.Contains(own, name) }) {
@@ -102,7 +102,7 @@ const (
 )
 
 // checkNetworks refuses the restrictions of w's networks that cannot be enforced.
-func (t *translator) checkNetworks(w *workload) {
+func (t *translator) checkNetworks(w *draft) {
 	for name, attachment := range w.Networks {
 		t.check(w.at("networks."+name), attachment, attachmentFields)
 		network, at := t.project.Networks[name], "networks."+name
@@ -125,7 +125,7 @@ func (t *translator) checkNetworks(w *workload) {
 var restrictingLabel = regexp.MustCompile(`(?i)^(traefik\.|caddy).*(middlewares|auth|_ip|tls\.options|entrypoints)`)
 
 // addAccess says in the manifest of a service who can reach it.
-func (t *translator) addAccess(w *workload, d *document) {
+func (t *translator) addAccess(w *draft, d *document) {
 	switch {
 	case !w.public:
 		var callers []string

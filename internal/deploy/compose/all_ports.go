@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -19,7 +20,7 @@ const httpPort = 80
 var portVariable = naming.LazyRegexp(`\$\{?PORT\b`)
 
 // addAllPorts lets the application call w on every port.
-func (t *translator) addAllPorts(w *workload, settings object) {
+func (t *translator) addAllPorts(w *draft, settings object) {
 	if w.port == 0 && !w.mayBeWorker && portVariable().MatchString(strings.Join(w.commandLine(), " ")) {
 		return // it lets the host choose its port, to which every number then leads
 	}
@@ -35,7 +36,7 @@ func (t *translator) addAllPorts(w *workload, settings object) {
 
 // furtherPorts returns the ports that allPorts alone may not provide: 80, which would lead to an HTTP service's main
 // port, and those that are known to be called, which a Kubernetes runtime must refuse.
-func (t *translator) furtherPorts(w *workload) (ports []int) {
+func (t *translator) furtherPorts(w *draft) (ports []int) {
 	if w.port == 0 {
 		return nil
 	}
@@ -52,24 +53,24 @@ func (t *translator) furtherPorts(w *workload) (ports []int) {
 }
 
 // asksForPods reports whether the file itself gives w a Kubernetes runtime. [Application.FitPorts] handles any other.
-func (w *workload) asksForPods() bool {
+func (w *draft) asksForPods() bool {
 	runtime, _ := w.ext.Settings["runtime"].(string)
-	return service.Template{Runtime: runtime}.KubernetesRuntime() != ""
+	return workload.Template{Runtime: runtime}.KubernetesRuntime() != ""
 }
 
 // serves reports whether anything shows that w listens on a port.
-func (w *workload) serves() bool { return !w.mayBeWorker && w.kind == service.ServiceWorkload }
+func (w *draft) serves() bool { return !w.mayBeWorker && w.kind == workload.ServiceWorkload }
 
 // FitPorts adapts one of a's services to its runtime, and to how it is deployed. deployed is the zero value for a
 // new one. It reports whether the service has become a pool, which has no policy.
-func (a *Application) FitPorts(s *manifest.Service, deployed service.Template) (isPool bool) {
-	s.EditTemplate(func(t *service.Template) {
+func (a *Application) FitPorts(s *manifest.Service, deployed workload.Template) (isPool bool) {
+	s.EditTemplate(func(t *workload.Template) {
 		hasDependents, mayBeWorker := a.workers[s.Name]
 		onPods := t.KubernetesRuntime() != ""
 		servedOnePort := deployed.IsContainer() && deployed.HasPort() && !deployed.AllPorts
 		usedChosenPort := servedOnePort && deployed.Container.Port == 0
 		switch {
-		case mayBeWorker && deployed.Kind == service.PoolWorkload: // a workload keeps its kind
+		case mayBeWorker && deployed.Kind == workload.PoolWorkload: // a workload keeps its kind
 			isPool = true
 		case mayBeWorker && onPods: // one that may be called is refused instead
 			isPool = !hasDependents && !deployed.IsContainer()
@@ -78,7 +79,7 @@ func (a *Application) FitPorts(s *manifest.Service, deployed service.Template) (
 		}
 		if isPool {
 			maps.DeleteFunc(t.ServiceAliases, func(_, target string) bool { return target == s.Name })
-			t.Kind, t.Protocol, t.MTLS, t.AllPorts = service.PoolWorkload, "", false, false
+			t.Kind, t.Protocol, t.MTLS, t.AllPorts = workload.PoolWorkload, "", false, false
 			delete(t.Env, "PORT")
 		}
 	})

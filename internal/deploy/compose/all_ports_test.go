@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestFitPorts(t *testing.T) {
@@ -13,18 +13,18 @@ func TestFitPorts(t *testing.T) {
 		onPods   = `{image: a, command: work, x-fairlead: {runtime: east}}`
 		portless = `{image: a, command: serve, x-fairlead: {kind: service}}`
 	)
-	container := service.Container{Image: "a"}
+	container := workload.Container{Image: "a"}
 	for name, c := range map[string]struct {
 		compose  string
-		deployed service.Template
+		deployed workload.Template
 		want     string
 	}{
-		"a new worker":                     {worker, service.Template{}, "service, all ports true"},
-		"a worker that is a deployed pool": {worker, service.Template{Kind: service.PoolWorkload, Container: container}, "pool, all ports false"},
-		"a worker on Kubernetes":           {onPods, service.Template{}, "pool, all ports false"},
-		"a service on Kubernetes":          {`{image: a, x-fairlead: {kind: service, runtime: east}}`, service.Template{}, "service, all ports false"},
-		"a new service without a port":     {portless, service.Template{}, "service, all ports true"},
-		"one that already listens on PORT": {portless, service.Template{Container: container}, "service, all ports false"},
+		"a new worker":                     {worker, workload.Template{}, "service, all ports true"},
+		"a worker that is a deployed pool": {worker, workload.Template{Kind: workload.PoolWorkload, Container: container}, "pool, all ports false"},
+		"a worker on Kubernetes":           {onPods, workload.Template{}, "pool, all ports false"},
+		"a service on Kubernetes":          {`{image: a, x-fairlead: {kind: service, runtime: east}}`, workload.Template{}, "service, all ports false"},
+		"a new service without a port":     {portless, workload.Template{}, "service, all ports true"},
+		"one that already listens on PORT": {portless, workload.Template{Container: container}, "service, all ports false"},
 	} {
 		app, problems := Translate(t.Context(), []File{writeProject(t, "services: {a: "+c.compose+"}")}, Options{})
 		if app == nil {

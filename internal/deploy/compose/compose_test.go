@@ -13,7 +13,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // writeProject creates a directory named shop. archive has the content of compose.yaml, and then other files.
@@ -465,14 +465,14 @@ func TestKeep(t *testing.T) {
 
 func TestAddingAServiceChangesNoOther(t *testing.T) {
 	const base = "services:\n  web: {image: a, ports: [80], depends_on: [db]}\n  db: {image: postgres}\n"
-	templates := func(archive string) (all []service.Template) {
+	templates := func(archive string) (all []workload.Template) {
 		app, _ := Translate(t.Context(), []File{writeProject(t, archive)}, Options{})
 		for _, s := range parse(t, app.Manifests).Services {
 			all = append(all, s.Template(""))
 		}
 		return all
 	}
-	if before, after := templates(base), templates(base+"  zoo: {image: b, expose: [1]}"); !slices.EqualFunc(before, after[:2], service.Template.Equal) {
+	if before, after := templates(base), templates(base+"  zoo: {image: b, expose: [1]}"); !slices.EqualFunc(before, after[:2], workload.Template.Equal) {
 		t.Errorf("the templates changed from %v to %v", before, after)
 	}
 }

@@ -95,7 +95,7 @@ func (t *translator) refuse(path, value, advice string) {
 }
 
 // checkFields reports the settings of w that are not translated.
-func (t *translator) checkFields(w *workload) {
+func (t *translator) checkFields(w *draft) {
 	t.check(w.at(""), w.ServiceConfig, serviceFields)
 	t.check(w.at("build"), w.Build, buildFields)
 	t.check(w.at("healthcheck"), w.HealthCheck, healthCheckFields)
@@ -135,7 +135,7 @@ func (t *translator) checkFields(w *workload) {
 }
 
 // checkLogging refuses a driver that would send the output elsewhere, or discard it.
-func (t *translator) checkLogging(w *workload) {
+func (t *translator) checkLogging(w *draft) {
 	logging := cmp.Or(w.Logging, &types.LoggingConfig{Driver: w.LogDriver, Options: w.LogOpt})
 	if logging.Driver != "" && !hasWord("json-file local", logging.Driver) {
 		t.refuse(w.at("logging.driver"), logging.Driver, "remove it: hosts keep the output, for `fairlead logs`")
@@ -144,7 +144,7 @@ func (t *translator) checkLogging(w *workload) {
 	}
 }
 
-func (w *workload) hasProxyLabels() bool {
+func (w *draft) hasProxyLabels() bool {
 	for key, value := range w.Labels {
 		if key == "caddy" || strings.HasPrefix(key, "traefik.") && (key != "traefik.enable" || value != "false") {
 			return true

@@ -8,7 +8,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func translateWeb(t *testing.T, settings string) (*Application, []manifest.Problem) {
@@ -17,7 +17,7 @@ func translateWeb(t *testing.T, settings string) (*Application, []manifest.Probl
 	return Translate(t.Context(), []File{project}, Options{Application: "shop"})
 }
 
-func webTemplate(t *testing.T, manifests []byte) (service.Template, *pb.DeployRequest) {
+func webTemplate(t *testing.T, manifests []byte) (workload.Template, *pb.DeployRequest) {
 	t.Helper()
 	services := parse(t, manifests).Services
 	web := services[len(services)-1]
@@ -51,7 +51,7 @@ func TestTranslate_AppliesOptions(t *testing.T) {
 	if err := manifest.Export(&exported, &pb.Service{Service: "shop-web", Instances: 1, Template: req.GetTemplate()}, nil); err != nil {
 		t.Fatal(err)
 	}
-	web.Metadata = service.Metadata{}
+	web.Metadata = workload.Metadata{}
 	if again, _ := webTemplate(t, exported.Bytes()); !again.Equivalent(web) {
 		t.Errorf("the export has other settings:\n%s", &exported)
 	}

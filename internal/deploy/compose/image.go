@@ -16,9 +16,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -40,7 +40,7 @@ type imageUse struct {
 }
 
 // imageUseOf returns what the file leaves to w's image.
-func (t *translator) imageUseOf(w *workload) imageUse {
+func (t *translator) imageUseOf(w *draft) imageUse {
 	serves := w.serves()
 	u := imageUse{DataDir: w.server.undeclaredDataDir(w.Image), UsesPort: serves && w.port == 0, DefaultPort: w.defaultPort}
 	for _, dir := range w.ext.IgnoreImageVolumes {
@@ -49,14 +49,14 @@ func (t *translator) imageUseOf(w *workload) imageUse {
 	// The project's own programs keep their records in its database, so their volumes hold plain files. Any other
 	// program may keep a database in them, which two revisions must not open at once.
 	servesTCP := serves && w.protocol == view.TCP
-	u.Shared = !servesTCP && t.buildOf(w) != nil && slices.ContainsFunc(t.workloads, func(o *workload) bool {
+	u.Shared = !servesTCP && t.buildOf(w) != nil && slices.ContainsFunc(t.workloads, func(o *draft) bool {
 		_, depends := w.DependsOn[o.Name]
 		return o.server.database && (depends || slices.ContainsFunc(w.calls, func(c call) bool { return c.to == o }))
 	})
 	// A worker often shares an image whose check is meant for the web server. Compose would let it run unhealthy.
 	h := cmp.Or(w.HealthCheck, &types.HealthCheckConfig{})
 	inheritsCheck := !h.Disable && len(h.Test) == 0
-	isAwaited := w.kind != service.JobWorkload && t.hasDependent(w, types.ServiceConditionHealthy)
+	isAwaited := w.kind != workload.JobWorkload && t.hasDependent(w, types.ServiceConditionHealthy)
 	if inheritsCheck && (serves || isAwaited) {
 		u.Check = &types.HealthCheckConfig{Interval: h.Interval, Timeout: h.Timeout, Retries: h.Retries, StartPeriod: h.StartPeriod, StartInterval: h.StartInterval}
 	}
@@ -64,7 +64,7 @@ func (t *translator) imageUseOf(w *workload) imageUse {
 }
 
 // storedUse returns the zero value and false unless t comes from a Compose file.
-func storedUse(t service.Template) (u imageUse, ok bool) {
+func storedUse(t workload.Template) (u imageUse, ok bool) {
 	if json.Unmarshal([]byte(t.Metadata.Annotations[manifest.ComposeImageAnnotation]), &u) != nil {
 		return imageUse{}, false
 	}
@@ -72,13 +72,13 @@ func storedUse(t service.Template) (u imageUse, ok bool) {
 }
 
 // Made reports whether t comes from a Compose file.
-func Made(t service.Template) bool {
+func Made(t workload.Template) bool {
 	_, ok := storedUse(t)
 	return ok
 }
 
 // StoredSettings returns the settings that [UseImage] gave t, or nil.
-func StoredSettings(t service.Template) *image.Settings {
+func StoredSettings(t workload.Template) *image.Settings {
 	u, _ := storedUse(t)
 	return u.Image
 }
@@ -86,9 +86,9 @@ func StoredSettings(t service.Template) *image.Settings {
 func volumeFor(workload, dir string) string { return workload + "-" + dnsLabel(dir) } // as for an anonymous volume
 
 // addTo returns the template of the named workload with what u takes from the image, and with u itself.
-func (u imageUse) addTo(name string, t service.Template) service.Template {
+func (u imageUse) addTo(name string, t workload.Template) workload.Template {
 	for _, dir := range u.Mounted {
-		t.Volumes = append(slices.Clip(t.Volumes), service.VolumeMount{Name: volumeFor(name, dir), Path: dir, Shared: u.Shared})
+		t.Volumes = append(slices.Clip(t.Volumes), workload.VolumeMount{Name: volumeFor(name, dir), Path: dir, Shared: u.Shared})
 	}
 	t.Container.Port = cmp.Or(t.Container.Port, u.port(t))
 	if probe, patience := u.probe(t); probe.Type != "" && t.Probes.Readiness.Type == "" {
@@ -104,9 +104,9 @@ func (u imageUse) addTo(name string, t service.Template) service.Template {
 }
 
 // removeFrom undoes addTo, except for what has been changed since.
-func (u imageUse) removeFrom(name string, t service.Template) service.Template {
-	t.Volumes = slices.DeleteFunc(slices.Clone(t.Volumes), func(v service.VolumeMount) bool {
-		return slices.Contains(u.Mounted, v.Path) && v == service.VolumeMount{Name: volumeFor(name, v.Path), Path: v.Path, Shared: u.Shared}
+func (u imageUse) removeFrom(name string, t workload.Template) workload.Template {
+	t.Volumes = slices.DeleteFunc(slices.Clone(t.Volumes), func(v workload.VolumeMount) bool {
+		return slices.Contains(u.Mounted, v.Path) && v == workload.VolumeMount{Name: volumeFor(name, v.Path), Path: v.Path, Shared: u.Shared}
 	})
 	if probe, patience := u.probe(t); probe.Type != "" && slices.Equal(probe.Command, t.Probes.Readiness.Command) {
 		if t.Probes.Readiness = (fleet.Probe{}); t.ReadyTimeout == patience {
@@ -120,7 +120,7 @@ func (u imageUse) removeFrom(name string, t service.Template) service.Template {
 }
 
 // port returns the exposed port to use, or zero. Of several, it is the lowest that suits the protocol.
-func (u imageUse) port(t service.Template) int {
+func (u imageUse) port(t workload.Template) int {
 	if u.Image == nil || !u.UsesPort {
 		return 0
 	}
@@ -136,7 +136,7 @@ func (u imageUse) port(t service.Template) int {
 }
 
 // probe returns the readiness probe for the image's HEALTHCHECK and its ready timeout, or zero values.
-func (u imageUse) probe(t service.Template) (fleet.Probe, time.Duration) {
+func (u imageUse) probe(t workload.Template) (fleet.Probe, time.Duration) {
 	if u.Image == nil || u.Check == nil || u.Image.Healthcheck == nil || len(u.Image.Healthcheck.Test) < 2 {
 		return fleet.Probe{}, 0
 	}
@@ -161,17 +161,17 @@ func isIgnored(dir string, ignored []string) bool {
 }
 
 // UnmountedVolumes returns the VOLUME paths of an image whose files an instance of t would lose, unless t accepts that.
-func UnmountedVolumes(t service.Template, s image.Settings) (dirs []string) {
+func UnmountedVolumes(t workload.Template, s image.Settings) (dirs []string) {
 	for dir := range s.Volumes {
 		dir = path.Join("/", dir)
 		within := func(mount string) bool { return fsutil.IsWithin(dir, mount) }
 		switch {
-		case dir == "/" || service.IsReservedPath(dir) || scratchDirs().MatchString(dir) && !t.Container.ReadOnlyRoot:
+		case dir == "/" || workload.IsReservedPath(dir) || scratchDirs().MatchString(dir) && !t.Container.ReadOnlyRoot:
 		case isIgnored(dir, t.Container.IgnoredVolumes):
 		case slices.ContainsFunc(t.Container.EmptyDirs, func(empty string) bool { return path.Clean(empty) == dir }):
 		case slices.ContainsFunc(t.Container.ReadOnlyDirs, within):
-		case slices.ContainsFunc(t.Secrets, func(s service.SecretRef) bool { return s.Path != "" && within(s.Path) }):
-		case !slices.ContainsFunc(t.Volumes, func(v service.VolumeMount) bool { return within(v.Path) }):
+		case slices.ContainsFunc(t.Secrets, func(s workload.SecretRef) bool { return s.Path != "" && within(s.Path) }):
+		case !slices.ContainsFunc(t.Volumes, func(v workload.VolumeMount) bool { return within(v.Path) }):
 			dirs = append(dirs, dir)
 		}
 	}
@@ -180,9 +180,9 @@ func UnmountedVolumes(t service.Template, s image.Settings) (dirs []string) {
 }
 
 // wanted returns the directories that need a volume, in a template that has nothing from the image.
-func (u imageUse) wanted(t service.Template) []string {
+func (u imageUse) wanted(t workload.Template) []string {
 	s := *cmp.Or(u.Image, &image.Settings{})
-	below := func(v service.VolumeMount) bool { return fsutil.IsWithin(v.Path, u.DataDir) }
+	below := func(v workload.VolumeMount) bool { return fsutil.IsWithin(v.Path, u.DataDir) }
 	if len(s.Volumes) == 0 && u.DataDir != "" && !slices.ContainsFunc(t.Volumes, below) {
 		s.Volumes = map[string]struct{}{u.DataDir: {}}
 	}
@@ -190,7 +190,7 @@ func (u imageUse) wanted(t service.Template) []string {
 }
 
 // keepImage returns t with what the deployed template took from its image, as far as the file still allows that.
-func (u imageUse) keepImage(name string, t, deployed service.Template) service.Template {
+func (u imageUse) keepImage(name string, t, deployed workload.Template) workload.Template {
 	own, _ := storedUse(t)
 	old, _ := storedUse(deployed)
 	t, u.Image = own.removeFrom(name, t), old.Image
@@ -201,17 +201,17 @@ func (u imageUse) keepImage(name string, t, deployed service.Template) service.T
 // ImageChange is a deploy of a workload that comes from a Compose file.
 type ImageChange struct {
 	Name               string
-	Deployed, Template service.Template // Deployed is zero for a new workload
-	Settings           image.Settings   // of Template's image
+	Deployed, Template workload.Template // Deployed is zero for a new workload
+	Settings           image.Settings    // of Template's image
 	// Fits returns an error if the workload's other settings, such as its instance count, rule out a template.
-	Fits func(service.Template) error
+	Fits func(workload.Template) error
 	// OtherVolumes lists those that the application's other workloads mount.
 	OtherVolumes []string
 }
 
 // UseImage returns the template with the volumes, health check and port that Compose would take from the image,
 // in place of those from an earlier image. It also returns what to tell the user.
-func UseImage(c ImageChange) (_ service.Template, notes []string, _ error) {
+func UseImage(c ImageChange) (_ workload.Template, notes []string, _ error) {
 	note := func(format string, args ...any) { notes = append(notes, fmt.Sprintf(format, args...)) }
 	u, _ := storedUse(c.Template)
 	bare, mounted := u.removeFrom(c.Name, c.Template), u.Mounted

@@ -9,11 +9,12 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // applyWithImage returns the template that a file gives its service named a, before and after the image is read.
-func applyWithImage(t *testing.T, text, config string, deployed service.Template) (assumed, final service.Template, _ error) {
+func applyWithImage(t *testing.T, text, config string, deployed workload.Template) (assumed, final workload.Template, _ error) {
 	t.Helper()
 	app, problems := Translate(t.Context(), []File{writeProject(t, text)}, Options{})
 	if app == nil {
@@ -28,7 +29,7 @@ func applyWithImage(t *testing.T, text, config string, deployed service.Template
 	}
 	var base *pb.Service
 	if deployed.IsContainer() {
-		base = &pb.Service{Template: workloadpb.TemplateProto(deployed)}
+		base = &pb.Service{Template: templatepb.TemplateProto(deployed)}
 	}
 	for range 2 { // as before and after an upload
 		if err := app.Keep(&s, base); err != nil {
@@ -46,7 +47,7 @@ func applyWithImage(t *testing.T, text, config string, deployed service.Template
 	return c.Template, final, err
 }
 
-func summarize(t service.Template) string {
+func summarize(t workload.Template) string {
 	var facts []string
 	for _, v := range t.Volumes {
 		facts = append(facts, v.Path+"="+v.Source())
@@ -102,7 +103,7 @@ func TestUseImage(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			text := "services: {" + c.services + "}"
-			var deployed service.Template
+			var deployed workload.Template
 			if c.earlier != "" {
 				_, deployed, _ = applyWithImage(t, text, c.earlier, deployed)
 			}

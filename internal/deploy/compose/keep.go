@@ -3,9 +3,10 @@ package compose
 import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Keep gives one of a's workloads the deployed settings for which Compose has no field, unless its x-fairlead
@@ -13,10 +14,10 @@ import (
 // deployed may be nil, or describe a job.
 func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 	if deployed == nil || deployed.GetDeleted() {
-		s.EditTemplate(func(t *service.Template) { *t = a.imageUses[s.Name].keepImage(s.Name, *t, service.Template{}) })
+		s.EditTemplate(func(t *workload.Template) { *t = a.imageUses[s.Name].keepImage(s.Name, *t, workload.Template{}) })
 		return nil
 	}
-	old, ext := workloadpb.TemplateFromProto(deployed.GetTemplate()), a.extensions[s.Name]
+	old, ext := templatepb.TemplateFromProto(deployed.GetTemplate()), a.extensions[s.Name]
 	if old.Application != "" && old.Application != a.Name {
 		return naming.Invalidf("rename the service, or choose another --app", "the name is taken by the application %s", old.Application)
 	}
@@ -25,7 +26,7 @@ func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 			restore()
 		}
 	}
-	s.EditTemplate(func(t *service.Template) {
+	s.EditTemplate(func(t *workload.Template) {
 		if t.Kind != old.Kind {
 			return // the request reports that
 		}

@@ -17,8 +17,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // mount is a volume, a secret, files of the project or, if it is none of these, an empty directory.
@@ -32,9 +32,9 @@ type mount struct {
 	backupCommand   string
 	dataDir         string // the directory of the project that the volume stands for
 
-	secret string             // one that has a single value
-	files  map[string][]byte  // by path below target; a single file has the path "."
-	access service.FileAccess // of the secret
+	secret string              // one that has a single value
+	files  map[string][]byte   // by path below target; a single file has the path "."
+	access workload.FileAccess // of the secret
 
 	tmpfs string // the options of an empty directory that is in memory
 }
@@ -42,11 +42,11 @@ type mount struct {
 // Limits on the files of one mount. They become a secret, and each is mounted separately.
 const (
 	maxFiles     = 100
-	maxFileBytes = service.MaxSecretBytes
+	maxFileBytes = workload.MaxSecretBytes
 )
 
 // findMounts collects w's volumes, files, secrets and configs.
-func (t *translator) findMounts(w *workload) {
+func (t *translator) findMounts(w *draft) {
 	for i, v := range w.Volumes {
 		m := mount{field: fmt.Sprintf("volumes[%d]", i), target: path.Clean(v.Target), readOnly: v.ReadOnly}
 		if v.Volume != nil {
@@ -78,7 +78,7 @@ func (t *translator) findMounts(w *workload) {
 	for _, entry := range w.Tmpfs {
 		target, options, _ := strings.Cut(entry, ":")
 		m := mount{field: "tmpfs", target: path.Clean(target), tmpfs: cmp.Or(options, "rw")}
-		if err := service.CheckTmpfsOptions(m.tmpfs); err != nil {
+		if err := workload.CheckTmpfsOptions(m.tmpfs); err != nil {
 			t.add(manifest.Unsupported, w.at("tmpfs"), "%v", err)
 			continue
 		}
@@ -108,7 +108,7 @@ func tmpfsOptions(v types.ServiceVolumeConfig) string {
 }
 
 // backupCommand returns the command that any of w's mounts declares for a volume.
-func (w *workload) backupCommand(volume string) string {
+func (w *draft) backupCommand(volume string) string {
 	for _, m := range w.mounts {
 		if m.volume == volume && m.backupCommand != "" {
 			return m.backupCommand
@@ -142,7 +142,7 @@ func (t *translator) checkMountOptions(at string, v types.ServiceVolumeConfig) {
 }
 
 // fileAccess returns the owner and mode of a secret or config.
-func (t *translator) fileAccess(at string, ref types.FileReferenceConfig) (access service.FileAccess) {
+func (t *translator) fileAccess(at string, ref types.FileReferenceConfig) (access workload.FileAccess) {
 	if ref.UID != "" || ref.GID != "" {
 		access.Owner = ref.UID + ":" + ref.GID
 	}
@@ -174,7 +174,7 @@ func (t *translator) namedVolume(key string) string {
 }
 
 // mountObject mounts a secret or a config. Both become secrets.
-func (t *translator) mountObject(w *workload, section string, ref types.FileReferenceConfig, o types.FileObjectConfig) {
+func (t *translator) mountObject(w *draft, section string, ref types.FileReferenceConfig, o types.FileObjectConfig) {
 	at, dir, suffix := section+"."+ref.Source, "/run/secrets", ""
 	if section == "configs" {
 		dir, suffix = "/", ".config"
@@ -197,7 +197,7 @@ func (t *translator) mountObject(w *workload, section string, ref types.FileRefe
 			t.add(manifest.Invalid, at+".environment", "the variable %s is not set", o.Environment)
 		}
 		m.secret = t.claim(strings.TrimSuffix(section, "s"), ref.Source, at, at) + suffix
-		if t.secrets[m.secret] = (service.SecretValues{"value": value}); section == "configs" {
+		if t.secrets[m.secret] = (workload.SecretValues{"value": value}); section == "configs" {
 			m.files = map[string][]byte{".": value} // for findCalls
 		}
 	}
@@ -217,7 +217,7 @@ var configDirs = naming.LazyRegexp(`^/(etc|usr/local/etc|usr/share/nginx|docker-
 
 // bind completes m for a bind mount, and reports whether to mount it. The path is on the user's machine, so the
 // container can get a read-only copy of what it holds, or a volume in its place, but never both.
-func (t *translator) bind(w *workload, m *mount, source string, create bool) bool {
+func (t *translator) bind(w *draft, m *mount, source string, create bool) bool {
 	at, rel := w.at(m.field), t.relative(source)
 	switch {
 	case source == "/etc/localtime" || source == "/etc/timezone":
@@ -264,11 +264,11 @@ func (t *translator) bind(w *workload, m *mount, source string, create bool) boo
 	return false
 }
 
-func (t *translator) refuseDirectory(w *workload, at, source string, small bool) {
+func (t *translator) refuseDirectory(w *draft, at, source string, small bool) {
 	rel := t.relative(source)
 	key := cmp.Or(dnsLabel(rel), "data")
 	advice := fmt.Sprintf("If it is data, run `fairlead volume import %s-%s %s`, and mount the named volume %[2]s instead",
-		t.application, key, service.ShellQuote([]string{source}))
+		t.application, key, workload.ShellQuote([]string{source}))
 	if b := t.buildOf(w); b != nil && fsutil.IsWithin(source, b.Context) {
 		advice = "If the image is built with these files, remove the mount. " + advice
 	}
@@ -337,7 +337,7 @@ func (t *translator) writers(volume string) (all, lasting int) {
 	for _, w := range t.workloads {
 		if slices.ContainsFunc(w.mounts, func(m mount) bool { return m.volume == volume && !m.readOnly }) {
 			n := max(w.GetScale(), 1) // stopping one writer must not change the others
-			if all += n; w.kind != service.JobWorkload {
+			if all += n; w.kind != workload.JobWorkload {
 				lasting += n
 			}
 		}
@@ -346,10 +346,10 @@ func (t *translator) writers(volume string) (all, lasting int) {
 }
 
 // addMounts puts w's mounts in its manifest.
-func (t *translator) addMounts(w *workload, pod, container, settings object) {
+func (t *translator) addMounts(w *draft, pod, container, settings object) {
 	var volumes, mounts []object
 	var shared []string
-	declared, files := map[string]bool{}, service.SecretValues{}
+	declared, files := map[string]bool{}, workload.SecretValues{}
 	for i, m := range w.mounts {
 		name := cmp.Or(m.volume, fmt.Sprint("mount-", i+1))
 		volume, use := object{"name": name}, object{"name": name, "mountPath": m.target}
@@ -360,8 +360,8 @@ func (t *translator) addMounts(w *workload, pod, container, settings object) {
 			if all, lasting := t.writers(name); all > 1 && !m.readOnly {
 				shared = append(shared, name)
 				// Sharing with a job or a backup must not let two revisions of a database open the same files.
-				if w.kind != service.JobWorkload && w.GetScale() <= 1 && (lasting == 1 || w.server.port != 0) {
-					settings["handover"] = service.HandoverExclusive
+				if w.kind != workload.JobWorkload && w.GetScale() <= 1 && (lasting == 1 || w.server.port != 0) {
+					settings["handover"] = workload.HandoverExclusive
 				}
 			}
 		case m.secret != "":

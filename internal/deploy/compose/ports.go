@@ -12,8 +12,8 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -100,7 +100,7 @@ var (
 
 // call is a place where a service's settings name another as a host.
 type call struct {
-	to           *workload
+	to           *draft
 	host, scheme string
 	port         int    // zero if not given
 	path         string // of the field
@@ -108,7 +108,7 @@ type call struct {
 }
 
 // hostNames returns the names under which all services reach w in Compose, beginning with its own.
-func (w *workload) hostNames() (names []string) {
+func (w *draft) hostNames() (names []string) {
 	all := []string{w.Name, w.ContainerName}
 	if !strings.Contains(w.Hostname, ".") { // a domain is usually the application's public name
 		all = append(all, w.Hostname)
@@ -125,8 +125,8 @@ func (w *workload) hostNames() (names []string) {
 }
 
 // hosts returns the services that w can name, by host name.
-func (t *translator) hosts(w *workload) map[string]*workload {
-	hosts := map[string]*workload{}
+func (t *translator) hosts(w *draft) map[string]*draft {
+	hosts := map[string]*draft{}
 	for _, other := range t.workloads {
 		for i, name := range other.hostNames() {
 			if i == 0 || hosts[name] == nil {
@@ -143,7 +143,7 @@ func (t *translator) hosts(w *workload) map[string]*workload {
 }
 
 // findCalls searches w's variables, command and files for the addresses of other services.
-func (t *translator) findCalls(w *workload) {
+func (t *translator) findCalls(w *draft) {
 	hosts, env := t.hosts(w), w.Environment.ToMapping()
 	for _, host := range slices.Sorted(maps.Keys(hosts)) {
 		if hosts[host] == w {
@@ -183,7 +183,7 @@ func (t *translator) findCalls(w *workload) {
 }
 
 // callsTo returns the calls to w, beginning with the certain ones.
-func (t *translator) callsTo(w *workload) (calls []call) {
+func (t *translator) callsTo(w *draft) (calls []call) {
 	for _, certain := range []bool{true, false} {
 		for _, other := range t.workloads {
 			for _, c := range other.calls {
@@ -197,11 +197,11 @@ func (t *translator) callsTo(w *workload) (calls []call) {
 }
 
 // webPorts returns the published ports of w that appear to carry plain HTTP, beginning with the likeliest.
-func (w *workload) webPorts() (ports []types.ServicePortConfig) {
+func (w *draft) webPorts() (ports []types.ServicePortConfig) {
 	for _, p := range w.Ports {
 		byNumber := !hasWord(otherPorts, strconv.Itoa(int(p.Target))) && !hasWord(otherPorts, p.Published)
 		switch isWeb := hasWord("http http2 h2c grpc", p.AppProtocol) || p.AppProtocol == "" && byNumber; {
-		case p.Protocol == "udp" || !isWeb || w.server.port != 0 || w.kind == service.JobWorkload:
+		case p.Protocol == "udp" || !isWeb || w.server.port != 0 || w.kind == workload.JobWorkload:
 		case p.Published == "80":
 			ports = slices.Insert(ports, 0, p)
 		default:
@@ -212,7 +212,7 @@ func (w *workload) webPorts() (ports []types.ServicePortConfig) {
 }
 
 // declaredPorts returns the TCP ports that w publishes or exposes.
-func (w *workload) declaredPorts() (ports []int) {
+func (w *draft) declaredPorts() (ports []int) {
 	for _, p := range w.Ports {
 		if p.Protocol != "udp" {
 			ports = append(ports, int(p.Target))
@@ -228,7 +228,7 @@ func (w *workload) declaredPorts() (ports []int) {
 }
 
 // hintedPort returns the port that w tells a reverse proxy, its program or its health check, or zero.
-func (w *workload) hintedPort() int {
+func (w *draft) hintedPort() int {
 	env := w.Environment.ToMapping()
 	var hints []string
 	for _, key := range slices.Sorted(maps.Keys(w.Labels)) {
@@ -247,20 +247,20 @@ func (w *workload) hintedPort() int {
 }
 
 // runsDefault reports whether w runs a published image as it is, which suggests a server rather than a worker.
-func (t *translator) runsDefault(w *workload) bool {
-	return len(w.commandLine()) == 0 && t.buildOf(w) == nil && w.kind != service.JobWorkload && w.server.port == 0
+func (t *translator) runsDefault(w *draft) bool {
+	return len(w.commandLine()) == 0 && t.buildOf(w) == nil && w.kind != workload.JobWorkload && w.server.port == 0
 }
 
 // expectsProxy reports whether w appears to be a web server that publishes no port. Unless it says so,
 // it must be the only candidate in a project that publishes none.
-func (t *translator) expectsProxy(w *workload) bool {
-	rival := func(o *workload) bool { return len(o.webPorts()) > 0 || o != w && t.runsDefault(o) }
+func (t *translator) expectsProxy(w *draft) bool {
+	rival := func(o *draft) bool { return len(o.webPorts()) > 0 || o != w && t.runsDefault(o) }
 	return len(w.Ports) == 0 && (w.hasProxyLabels() || w.Environment["VIRTUAL_HOST"] != nil ||
 		t.runsDefault(w) && !slices.ContainsFunc(t.workloads, rival))
 }
 
 // choosePort decides whether w is a service or a pool, and a service's main port, protocol and visibility.
-func (t *translator) choosePort(w *workload) {
+func (t *translator) choosePort(w *draft) {
 	calls, web, declared := t.callsTo(w), t.preferOpenPorts(w, w.webPorts()), w.declaredPorts()
 	var called, surelyCalled int
 	var calledByHTTP bool
@@ -276,10 +276,10 @@ func (t *translator) choosePort(w *workload) {
 	serves := w.ext.Kind == "service" || wantsPublic || expectsProxy || w.ext.Port+w.server.port+len(declared)+len(calls) > 0 ||
 		t.runsDefault(w) && t.hasDependent(w, "")
 	podWorker := !serves && w.asksForPods() && !t.hasDependent(w, "")
-	if w.kind != service.JobWorkload && (w.ext.Kind == "pool" || podWorker) {
-		w.kind = service.PoolWorkload
+	if w.kind != workload.JobWorkload && (w.ext.Kind == "pool" || podWorker) {
+		w.kind = workload.PoolWorkload
 	}
-	if w.kind != service.ServiceWorkload {
+	if w.kind != workload.ServiceWorkload {
 		t.reportUnserved(w)
 		return
 	}
@@ -326,7 +326,7 @@ func (t *translator) choosePort(w *workload) {
 }
 
 // reportUnserved reports the published ports that gateways do not serve.
-func (t *translator) reportUnserved(w *workload) {
+func (t *translator) reportUnserved(w *draft) {
 	var further, udp []string
 	for _, p := range w.Ports {
 		if number := strconv.Itoa(int(p.Target)); p.Protocol == "udp" {
@@ -343,7 +343,7 @@ func (t *translator) reportUnserved(w *workload) {
 	}
 	switch {
 	case len(further) == 0:
-	case w.kind != service.ServiceWorkload:
+	case w.kind != workload.ServiceWorkload:
 		t.add(manifest.NoEffect, w.at("ports"), "has no effect: a %s has no port", w.kind.Noun())
 	case w.public:
 		t.add(manifest.Differs, w.at("ports"), "only the application can call %s: gateways serve one port, here %d, and terminate TLS; "+
@@ -354,7 +354,7 @@ func (t *translator) reportUnserved(w *workload) {
 // aliases returns the host names that w needs besides those that its application gives it. It also lists w and the
 // services that it is known to call, so that their names never reach another service, even before they are deployed.
 // It lists no more than that, because a change restarts w.
-func (t *translator) aliases(w *workload) object {
+func (t *translator) aliases(w *draft) object {
 	aliases := object{}
 	for host, to := range t.hosts(w) {
 		_, depends := w.DependsOn[to.Name]
@@ -362,7 +362,7 @@ func (t *translator) aliases(w *workload) object {
 		implied := t.application+"-"+strings.ReplaceAll(host, "_", "-") == to.name || host == to.name
 		needed := to == w || depends || calls
 		mayBeNeeded := !implied && w.server.port == 0
-		if to.kind == service.ServiceWorkload && (needed || mayBeNeeded) {
+		if to.kind == workload.ServiceWorkload && (needed || mayBeNeeded) {
 			aliases[host] = to.name
 		}
 	}

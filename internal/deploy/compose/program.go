@@ -13,12 +13,12 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // buildOf returns how w's image is built, by w or by a service that gives its image the same name, or nil.
-func (t *translator) buildOf(w *workload) *types.BuildConfig {
+func (t *translator) buildOf(w *draft) *types.BuildConfig {
 	build := w.Build
 	for _, name := range t.project.ServiceNames() {
 		if s := t.project.Services[name]; w.Image != "" && strings.TrimSuffix(s.Image, ":latest") == strings.TrimSuffix(w.Image, ":latest") {
@@ -28,7 +28,7 @@ func (t *translator) buildOf(w *workload) *types.BuildConfig {
 	return build
 }
 
-func (t *translator) addImage(w *workload, container, settings object) {
+func (t *translator) addImage(w *draft, container, settings object) {
 	b := t.buildOf(w)
 	if b == nil {
 		container["image"] = w.Image
@@ -50,7 +50,7 @@ func (t *translator) addImage(w *workload, container, settings object) {
 		build["dockerfile"] = t.relative(filepath.Join(b.Context, name))
 	}
 	for name, value := range b.Args.ToMapping() {
-		args[name] = t.text(value, service.IsCredential(name, value) || t.credentialIn(value) != "")
+		args[name] = t.text(value, workload.IsCredential(name, value) || t.credentialIn(value) != "")
 	}
 	settings["build"] = build.set("target", b.Target).set("args", args)
 }
@@ -59,7 +59,7 @@ func (t *translator) addImage(w *workload, container, settings object) {
 func (t *translator) credentialIn(text string) string {
 	const minLength = 4 // a shorter value is more likely a coincidence
 	for _, name := range slices.Sorted(maps.Keys(t.interpolated)) {
-		if value := t.interpolated[name]; len(value) >= minLength && strings.Contains(text, value) && service.IsCredential(name, value) {
+		if value := t.interpolated[name]; len(value) >= minLength && strings.Contains(text, value) && workload.IsCredential(name, value) {
 			return name
 		}
 	}
@@ -75,8 +75,8 @@ func escape(text string) string {
 }
 
 // addCommandAndVariables puts w's command and environment in its manifest, and its credentials in a secret.
-func (t *translator) addCommandAndVariables(w *workload, container object) {
-	secret, env := service.SecretValues{}, w.Environment.ToMapping()
+func (t *translator) addCommandAndVariables(w *draft, container object) {
+	secret, env := workload.SecretValues{}, w.Environment.ToMapping()
 	var plain []object
 	for _, name := range slices.Sorted(maps.Keys(env)) {
 		switch value, at := env[name], w.at("environment."+name); {
@@ -87,9 +87,9 @@ func (t *translator) addCommandAndVariables(w *workload, container object) {
 			t.add(manifest.NoEffect, at, "has no effect: PORT is the port on which a service must listen, and is not set for others")
 		case strings.HasPrefix(name, "FAIRLEAD_"):
 			t.add(manifest.NoEffect, at, "has no effect: the name is reserved")
-		case service.CheckEnvName(name) != nil:
+		case workload.CheckEnvName(name) != nil:
 			t.add(manifest.Invalid, at, "invalid name; use letters, digits, '_', '.' and '-'")
-		case service.IsCredential(name, value) || t.credentialIn(value) != "":
+		case workload.IsCredential(name, value) || t.credentialIn(value) != "":
 			secret[name] = []byte(value)
 		default:
 			plain = append(plain, object{"name": name, "value": t.text(escape(value), false)})
@@ -108,7 +108,7 @@ func (t *translator) addCommandAndVariables(w *workload, container object) {
 		} else if i > 0 || len(entrypoint) == 0 { // hosts do not expand the program's name
 			word = escape(word)
 		}
-		line = append(line, t.text(word, i == 0 && service.HasCredential(word)))
+		line = append(line, t.text(word, i == 0 && workload.HasCredential(word)))
 	}
 	container.set("command", line[:len(entrypoint)]).set("args", line[len(entrypoint):]).set("env", plain)
 	if len(secret) > 0 {
@@ -121,7 +121,7 @@ func (t *translator) addCommandAndVariables(w *workload, container object) {
 const minReadyTimeout = 5 * time.Minute
 
 // addHealthCheck makes w's health check a readiness probe, because Compose restarts nothing when it fails.
-func (t *translator) addHealthCheck(w *workload, container, settings object) {
+func (t *translator) addHealthCheck(w *draft, container, settings object) {
 	settings["readyTimeout"] = manifest.FormatDuration(minReadyTimeout)
 	h := w.HealthCheck
 	if h == nil || h.Disable || len(h.Test) < 2 {
@@ -163,7 +163,7 @@ func readinessProbe(h types.HealthCheckConfig, shell []string) (_ fleet.Probe, p
 }
 
 // addLimits puts w's limits and security settings in its manifest.
-func (t *translator) addLimits(w *workload, container, settings object) {
+func (t *translator) addLimits(w *draft, container, settings object) {
 	in := cmp.Or(w.Deploy, &types.DeployConfig{}).Resources
 	limits, reserved := cmp.Or(in.Limits, &types.Resource{}), cmp.Or(in.Reservations, &types.Resource{})
 	container.set("resources", object{}.
@@ -195,7 +195,7 @@ func size(n types.UnitBytes) string {
 // optionalCapabilities are those that files often add although their programs run without them.
 const optionalCapabilities = "AUDIT_WRITE IPC_LOCK MKNOD NET_RAW SETFCAP SYS_NICE SYS_PTRACE SYS_RESOURCE"
 
-func (t *translator) droppedCapabilities(w *workload) []string {
+func (t *translator) droppedCapabilities(w *draft) []string {
 	normalize := func(in []string) (out []string) {
 		for _, name := range in {
 			out = append(out, strings.TrimPrefix(strings.ToUpper(name), "CAP_"))
@@ -205,9 +205,9 @@ func (t *translator) droppedCapabilities(w *workload) []string {
 	drop := normalize(w.CapDrop)
 	for _, name := range normalize(w.CapAdd) {
 		switch {
-		case slices.Contains(service.DefaultCapabilities, name):
+		case slices.Contains(workload.DefaultCapabilities, name):
 			if slices.Contains(drop, "ALL") {
-				drop = slices.Clone(service.DefaultCapabilities)
+				drop = slices.Clone(workload.DefaultCapabilities)
 			}
 			drop = slices.DeleteFunc(drop, func(dropped string) bool { return dropped == name })
 		case hasWord(optionalCapabilities, name):

@@ -16,8 +16,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -107,7 +107,7 @@ func (t *translator) render() *Application {
 }
 
 // validate reports the problems of w's manifest under the Compose service, because the user has not seen the manifest.
-func (t *translator) validate(w *workload, d document) {
+func (t *translator) validate(w *draft, d document) {
 	_, problems := manifest.ParseAll([][]byte{t.encode(d)}, func(int, *manifest.File) {})
 	for _, p := range problems[0] {
 		setting, _ := strings.CutPrefix(p.Path, "fairlead.")
@@ -122,7 +122,7 @@ func (t *translator) validate(w *workload, d document) {
 }
 
 // document returns the manifest of w.
-func (t *translator) document(w *workload) document {
+func (t *translator) document(w *draft) document {
 	container := object{}.set("workingDir", w.WorkingDir)
 	pod := object{"containers": []object{container}}.set("nodeSelector", w.ext.NodeSelector)
 	d := document{
@@ -142,9 +142,9 @@ func (t *translator) document(w *workload) document {
 	pod.set("timeoutSeconds", w.ext.Timeout).set("containerConcurrency", w.ext.Concurrency)
 	hasCount := w.Scale != nil || w.Deploy != nil && w.Deploy.Replicas != nil // otherwise `fairlead scale` decides
 	switch w.kind {
-	case service.JobWorkload:
+	case workload.JobWorkload:
 		t.completeJob(w, &d, pod)
-	case service.PoolWorkload:
+	case workload.PoolWorkload:
 		if d.Kind = "WorkerPool"; hasCount {
 			d.Metadata["annotations"] = object{"run.googleapis.com/manualInstanceCount": strconv.Itoa(w.GetScale())}
 		}
@@ -153,7 +153,7 @@ func (t *translator) document(w *workload) document {
 			d.Fairlead["instances"] = w.GetScale()
 		}
 	}
-	if w.kind != service.JobWorkload {
+	if w.kind != workload.JobWorkload {
 		t.addHealthCheck(w, container, d.Fairlead)
 		t.checkRestarts(w)
 		if w.ext.Schedule != "" {
@@ -173,7 +173,7 @@ func (t *translator) document(w *workload) document {
 	return d
 }
 
-func (t *translator) dependencies(w *workload) (names []string) {
+func (t *translator) dependencies(w *draft) (names []string) {
 	for _, name := range slices.Sorted(maps.Keys(w.DependsOn)) {
 		if other := t.find(name); other != nil {
 			names = append(names, other.name)
@@ -182,7 +182,7 @@ func (t *translator) dependencies(w *workload) (names []string) {
 	return names
 }
 
-func (t *translator) completeService(w *workload, d *document, container object) {
+func (t *translator) completeService(w *draft, d *document, container object) {
 	if d.Kind = "Service"; w.port != 0 {
 		container["ports"] = []object{{"containerPort": w.port}}
 	}
@@ -199,7 +199,7 @@ func (t *translator) completeService(w *workload, d *document, container object)
 // jobTimeout stands in for the lack of a limit in Compose.
 const jobTimeout = 24 * time.Hour
 
-func (t *translator) completeJob(w *workload, d *document, pod object) {
+func (t *translator) completeJob(w *draft, d *document, pod object) {
 	d.Kind, d.Spec = "Job", object{"template": object{"spec": object{"taskCount": w.GetScale(), "template": object{"spec": pod}}}}
 	d.Metadata.set("annotations", object{}.set("fairlead.dev/schedule", w.ext.Schedule).set("fairlead.dev/time-zone", w.ext.TimeZone))
 	d.Fairlead.set("runOnDeploy", w.ext.Schedule == "" || t.hasDependent(w, types.ServiceConditionCompletedSuccessfully))

@@ -20,7 +20,7 @@ type restartPolicy struct {
 }
 
 // restartPolicy reads deploy.restart_policy or, failing that, restart.
-func (w *workload) restartPolicy() restartPolicy {
+func (w *draft) restartPolicy() restartPolicy {
 	if w.Deploy != nil && w.Deploy.RestartPolicy != nil {
 		in := w.Deploy.RestartPolicy
 		p := restartPolicy{field: "deploy.restart_policy", onFailure: in.Condition == types.RestartPolicyOnFailure, limit: unlimitedRestarts}
@@ -47,7 +47,7 @@ func (w *workload) restartPolicy() restartPolicy {
 }
 
 // addRetries gives a job its restart policy. Without a limit, one that is restarted on failure gets the default retries.
-func (w *workload) addRetries(pod object) {
+func (w *draft) addRetries(pod object) {
 	switch p := w.restartPolicy(); {
 	case p.limit != unlimitedRestarts:
 		pod["maxRetries"] = p.limit
@@ -57,7 +57,7 @@ func (w *workload) addRetries(pod object) {
 }
 
 // checkRestarts refuses to keep restarting a service or pool whose file limits that, unless it states the kind.
-func (t *translator) checkRestarts(w *workload) {
+func (t *translator) checkRestarts(w *draft) {
 	switch p := w.restartPolicy(); {
 	case p.field == "" || w.ext.Kind != "":
 	case p.limit != unlimitedRestarts:

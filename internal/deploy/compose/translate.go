@@ -12,8 +12,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -49,12 +49,12 @@ type extension struct {
 	Settings object `yaml:",inline"`
 }
 
-// workload is a Compose service, and what the translator has decided about it.
-type workload struct {
+// draft is a Compose service, and what the translator has decided about it.
+type draft struct {
 	types.ServiceConfig
 	name   string // APP-NAME
 	ext    extension
-	kind   service.WorkloadKind
+	kind   workload.WorkloadKind
 	server knownServer // zero unless it runs a well-known one
 	mounts []mount
 	calls  []call
@@ -69,7 +69,7 @@ type workload struct {
 }
 
 // at returns the path of one of the service's fields.
-func (w *workload) at(field string) string {
+func (w *draft) at(field string) string {
 	return strings.TrimSuffix("services."+w.Name+"."+field, ".")
 }
 
@@ -80,9 +80,9 @@ type translator struct {
 	followed     map[[2]string]bool // the included and extended files that have been checked, with their directories
 	application  string
 	interpolated types.Mapping
-	workloads    []*workload                     // ordered by name
-	secrets      map[string]service.SecretValues // by name
-	owners       map[[2]string]string            // what in the file has each kind and name
+	workloads    []*draft                         // ordered by name
+	secrets      map[string]workload.SecretValues // by name
+	owners       map[[2]string]string             // what in the file has each kind and name
 	problems     []manifest.Problem
 	unset        []string // see [Application.UnsetVariables]
 	hiding       bool     // makes each sensitive text print as hidden
@@ -91,7 +91,7 @@ type translator struct {
 // Translate loads a project from files, of which later ones override earlier ones. It returns all
 // problems, with the paths of Compose's fields. If any is an error, the Application is nil.
 func Translate(ctx context.Context, files []File, o Options) (*Application, []manifest.Problem) {
-	t := &translator{secrets: map[string]service.SecretValues{}, owners: map[[2]string]string{}}
+	t := &translator{secrets: map[string]workload.SecretValues{}, owners: map[[2]string]string{}}
 	if o.Application != "" && naming.CheckServiceName(o.Application) != nil {
 		t.add(manifest.Invalid, "", "invalid application name %q; use lower-case letters, digits and hyphens", o.Application)
 		return nil, t.problems
@@ -155,8 +155,8 @@ func (t *translator) claim(kind, short, owner, path string) string {
 }
 
 // find returns the workload of a Compose service, or nil if it is not deployed.
-func (t *translator) find(name string) *workload {
-	if i := slices.IndexFunc(t.workloads, func(w *workload) bool { return w.Name == name }); i >= 0 {
+func (t *translator) find(name string) *draft {
+	if i := slices.IndexFunc(t.workloads, func(w *draft) bool { return w.Name == name }); i >= 0 {
 		return t.workloads[i]
 	}
 	return nil
@@ -167,7 +167,7 @@ func (t *translator) addWorkloads() {
 		t.add(manifest.Unsupported, "jobs."+name, "is not supported; declare a service with x-fairlead.schedule or x-fairlead.kind")
 	}
 	for _, name := range t.project.ServiceNames() {
-		w := &workload{ServiceConfig: t.project.Services[name]}
+		w := &draft{ServiceConfig: t.project.Services[name]}
 		text, err := yaml.Marshal(w.Extensions["x-fairlead"])
 		if err = cmp.Or(err, yaml.Unmarshal(text, &w.ext)); err != nil {
 			t.add(manifest.Invalid, w.at("x-fairlead"), "%s", strings.Join(strings.Fields(err.Error()), " "))
@@ -183,7 +183,7 @@ func (t *translator) addWorkloads() {
 		case !slices.Contains([]string{"", "service", "pool", "job"}, w.ext.Kind):
 			t.add(manifest.Invalid, w.at("x-fairlead.kind"), "must be service, pool or job")
 		case t.isOneShot(w):
-			w.kind = service.JobWorkload
+			w.kind = workload.JobWorkload
 		case !clientCommand().MatchString(strings.Join(w.commandLine(), " ")) || t.hasDependent(w, ""):
 			w.server = findServer(w.Image)
 		}
@@ -195,10 +195,10 @@ func (t *translator) addWorkloads() {
 	}
 }
 
-func (w *workload) commandLine() []string { return slices.Concat(w.Entrypoint, w.Command) }
+func (w *draft) commandLine() []string { return slices.Concat(w.Entrypoint, w.Command) }
 
 // hasDependent reports whether a service waits for w with the condition, or with any if that is empty.
-func (t *translator) hasDependent(w *workload, condition string) bool {
+func (t *translator) hasDependent(w *draft, condition string) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(t.project.Services)), func(s types.ServiceConfig) bool {
 		d, ok := s.DependsOn[w.Name]
 		return ok && (condition == "" || d.Condition == condition)
@@ -206,13 +206,13 @@ func (t *translator) hasDependent(w *workload, condition string) bool {
 }
 
 // mayExit reports whether nothing in the file says that w keeps running.
-func (w *workload) mayExit() bool {
+func (w *draft) mayExit() bool {
 	return w.ext.Kind == "" && len(w.Ports)+len(w.Expose) == 0 && w.ext.Port == 0 &&
 		w.Restart != types.RestartPolicyAlways && w.Restart != types.RestartPolicyUnlessStopped
 }
 
 // isOnlyBase recognizes a service that exists for others to copy. In Compose, its container exits unnoticed.
-func (t *translator) isOnlyBase(w *workload) bool {
+func (t *translator) isOnlyBase(w *draft) bool {
 	copied := func(s types.ServiceConfig) bool { return s.Name != w.Name && s.Image == w.Image }
 	return w.mayExit() && slices.Contains(words(w.Name), "base") && len(w.commandLine()) == 0 && w.Build == nil &&
 		!t.hasDependent(w, "") && slices.ContainsFunc(slices.Collect(maps.Values(t.project.Services)), copied)
@@ -221,7 +221,7 @@ func (t *translator) isOnlyBase(w *workload) bool {
 // oneShotWords are the words in the names of services that prepare something and exit.
 const oneShotWords = "bootstrap collectstatic createbucket createbuckets init initdb migrate migration migrations migrator seed setup"
 
-func (t *translator) isOneShot(w *workload) bool {
+func (t *translator) isOneShot(w *draft) bool {
 	if w.ext.Kind != "" {
 		return w.ext.Kind == "job"
 	}

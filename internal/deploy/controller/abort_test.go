@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -17,7 +18,7 @@ func TestAbort_ScaleKeepsExistingInstances(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		stop := r.forbidOutage("hello", "g1")
 		first := r.live("hello-00001")[0].ID
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
 		r.write("hello", func(d *service.Desired) { d.Instances = 3 })
 		r.within(5*time.Second, "the scale reaches the ready step", func() bool { return r.saga("hello", service.WorkScale).CurrentStep() == "ready" })
 		if err := r.abort("hello"); err != nil {
@@ -49,7 +50,7 @@ func TestAbort_RestartIsNotRetried(t *testing.T) {
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		stop := r.forbidOutage("hello", "g1")
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
 		r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
 		r.within(5*time.Second, "the restart reaches the replace step", func() bool { return r.saga("hello", service.WorkRestart).CurrentStep() == "replace" })
 		time.Sleep(time.Second)

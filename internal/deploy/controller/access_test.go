@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -16,7 +17,7 @@ import (
 func (r *fixture) deployWithVisibility(release string, clusterLocal bool) {
 	r.t.Helper()
 	r.update("hello", func(d service.Desired) (service.Desired, error) {
-		edit := service.DeployEdit{Template: service.Template{Command: []string{release}}, Visibility: service.StatedVisibility(clusterLocal, true)}
+		edit := service.DeployEdit{Template: workload.Template{Command: []string{release}}, Visibility: service.StatedVisibility(clusterLocal, true)}
 		return service.Deploy(&d, "hello", edit, r.catalog("hello"), list[service.Revision](r, service.KindRevision.Name, "hello"))
 	})
 }
@@ -42,7 +43,7 @@ func (r *fixture) staysPrivate(during string) {
 func TestVisibility_OnlySuccessfulDeployMakesServicePublic(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		leader := r.start(options{})
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "bad") || runs(a, "worse")}
 		})
 		r.write("hello", func(d *service.Desired) { d.ClusterLocal = true })
@@ -110,7 +111,7 @@ func TestViewAttributes_Application(t *testing.T) {
 		expect("shop-vacant", "")
 
 		// The first revision stays routed, because the second never starts.
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
 		changed := leader.State().RoutesChanged()
 		r.write("shop-db", func(d *service.Desired) { d.Template.Application = "" })
 		select {

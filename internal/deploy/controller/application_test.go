@@ -28,6 +28,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -59,7 +60,7 @@ func withShop(t *testing.T, f func(s *shop)) {
 		s := &shop{fixture: r, db: tabletest.Open(r.t, r.disk.Open()), published: map[string]time.Time{}, runTime: time.Second}
 		reader := &state.Reader{Store: s.db, Hosts: r.hosts, Gateways: s, Leader: s, Standby: func() bool { return true }}
 		s.writer = &desired.Writer{Store: s.db, State: reader, Artifacts: &artifact.Store{}, Secrets: &secret.Store{Records: s.db}}
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) (b hosttest.Behaviour) {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) (b hosttest.Behaviour) {
 			if len(a.Template.Command) > 0 && s.started(a.Template) {
 				b.ExitAfter = time.Second
 			}
@@ -106,7 +107,7 @@ func (s *shop) Scan(_ context.Context, _ taskqueue.Ref, uid string, _ int64, _ i
 }
 
 // started logs the start of a program, and reports whether it fails.
-func (s *shop) started(t service.Template) (fails bool) {
+func (s *shop) started(t workload.Template) (fails bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !slices.Contains(s.log, t.Command[0]) {
@@ -182,7 +183,7 @@ func (s *shop) tryApply(programs string, dependsOn map[string][]string) error {
 	return s.transact(func(ctx context.Context) (err error) {
 		for _, p := range strings.Fields(programs) {
 			name, version, _ := strings.Cut(p, "@")
-			t := service.Template{Application: "shop", Command: []string{p}, Artifact: fmt.Sprintf("sha256:%x", sha256.Sum256(fmt.Append(nil, name == "db", version)))}
+			t := workload.Template{Application: "shop", Command: []string{p}, Artifact: fmt.Sprintf("sha256:%x", sha256.Sum256(fmt.Append(nil, name == "db", version)))}
 			r := desired.Request{Service: "shop-" + name, Batch: true}
 			if m := s.members().Find(r.Service); m != nil {
 				r.ExpectedGeneration = m.Generation
@@ -192,7 +193,7 @@ func (s *shop) tryApply(programs string, dependsOn map[string][]string) error {
 			case "migrate", "cron":
 				_, _, deployErr = s.writer.DeployJob(ctx, r, job.Spec{Template: t, RunOnDeploy: name == "migrate", DependsOn: dependsOn[name]})
 			case "worker":
-				t.Kind = service.PoolWorkload
+				t.Kind = workload.PoolWorkload
 				fallthrough
 			default:
 				edit := service.DeployEdit{Template: t, DependsOn: dependsOn[name], StrategyOverride: s.strategy}
@@ -224,7 +225,7 @@ func (s *shop) members() service.Application {
 // describe returns what each workload runs, followed by "!CODE" after a failure and by "..." during a change.
 func (s *shop) describe() (out []string) {
 	for _, m := range s.members() {
-		var t service.Template
+		var t workload.Template
 		code, busy := "", m.State != service.MemberSucceeded && m.State != service.MemberFailed
 		if j, isJob := get[job.Job](s.fixture, job.KindJob.Name, m.Name); isJob {
 			t, code = j.EffectiveSpec().Template, string(j.Deployment.Cause.Reason)
@@ -521,7 +522,7 @@ func TestApplication_OutageOfADependencyRollsNothingBack(t *testing.T) {
 				}
 				s.must(s.tryApply("web@2 worker@2", dependsOn))
 				s.await("web@2 worker@2")
-				s.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+				s.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 					if len(a.Template.Command) > 0 && s.started(a.Template) {
 						return hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second}
 					}
@@ -562,7 +563,7 @@ func TestApplication_OutageOfADependencyKeepsTheBaselineOfACanary(t *testing.T) 
 		s.apply("web@3")
 		s.within(time.Minute, "the canary has traffic", func() bool { return s.catalog("shop-web").Serves("shop-web-00003") })
 		s.breaks("db@1 web@2 web@3") // the first revision does not need the database to start
-		s.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		s.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			if s.started(a.Template) {
 				return hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second}
 			}
@@ -584,7 +585,7 @@ func TestApplication_DependencyThatWasAlreadyDownExcusesNothing(t *testing.T) {
 	withShop(t, func(s *shop) {
 		s.analyzer = &rolloutFixture{observed: time.Now()}
 		s.elect()
-		s.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		s.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "db@1")}
 		})
 		s.hosts.Kill(s.live("shop-db-00001")[0].ID)

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -136,7 +137,7 @@ func (r *scalingFixture) liveAtFirstTraffic(revision string, percent int) int {
 func TestAutoscale_FollowsDemandWithoutWritingHistory(t *testing.T) {
 	withAutoscaling(t, nil, func(r *scalingFixture) {
 		defer r.forbidOutage("hello", "g1")()
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{CommandDelay: 200 * time.Millisecond}
 		})
 		history := func() int {
@@ -232,11 +233,11 @@ func TestAutoscale_SuccessorStartsAtCurrentDemand(t *testing.T) {
 
 func TestAutoscale_ContinuesDuringADeploy(t *testing.T) {
 	withAutoscaling(t, nil, func(r *scalingFixture) {
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "two")}
 		})
 		r.update("hello", func(d service.Desired) (service.Desired, error) {
-			e := service.DeployEdit{Template: service.Template{Command: []string{"two"}, ReadyTimeout: time.Hour}, Instances: 1}
+			e := service.DeployEdit{Template: workload.Template{Command: []string{"two"}, ReadyTimeout: time.Hour}, Instances: 1}
 			return service.Deploy(&d, "hello", e, r.catalog("hello"), list[service.Revision](r.fixture, service.KindRevision.Name, "hello"))
 		})
 		time.Sleep(5 * time.Second)
@@ -276,7 +277,7 @@ func TestAutoscale_AddsWhatFits(t *testing.T) {
 
 func TestAutoscale_DoesNotMultiplyACrashLoop(t *testing.T) {
 	withAutoscaling(t, nil, func(r *scalingFixture) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: true, ExitAfter: 100 * time.Millisecond, EarlyExits: 5}
 		})
 		r.hosts.Kill(r.live("hello-00001")[0].ID)
@@ -289,7 +290,7 @@ func TestAutoscale_DoesNotMultiplyACrashLoop(t *testing.T) {
 }
 
 func TestAutoscale_ExclusiveRevisionsNeverOverlap(t *testing.T) {
-	withAutoscaling(t, func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }, func(r *scalingFixture) {
+	withAutoscaling(t, func(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive }, func(r *scalingFixture) {
 		r.set(40, false)
 		r.awaitCount(2*time.Second, "hello-00001", 4)
 		r.deploy("hello", "two")
@@ -311,7 +312,7 @@ func TestAutoscale_HandoverToAnExclusiveRevisionKeepsTheOldOneStopped(t *testing
 	for name, edit := range map[string]func(*service.Desired){
 		"service": nil,
 		"pool": func(d *service.Desired) {
-			d.Template.Kind, d.Template.Queue = service.PoolWorkload, "mail"
+			d.Template.Kind, d.Template.Queue = workload.PoolWorkload, "mail"
 			d.Autoscaling = service.Autoscaling{Min: 1, Max: 20, TargetBacklog: 10}
 		},
 	} {
@@ -336,7 +337,7 @@ func TestAutoscale_HandoverToAnExclusiveRevisionKeepsTheOldOneStopped(t *testing
 						return service.Deploy(&d, "hello", e, r.catalog("hello"), list[service.Revision](r.fixture, service.KindRevision.Name, "hello"))
 					})
 				}
-				deploy(service.HandoverExclusive)
+				deploy(workload.HandoverExclusive)
 				handOver("hello-00001", "hello-00002")
 				deploy("")
 				handOver("hello-00002", "hello-00003")
@@ -371,9 +372,9 @@ func TestAutoscale_SettingsChangeKeepsOrClampsTheCount(t *testing.T) {
 }
 
 func TestAutoscale_PoolFollowsItsBacklog(t *testing.T) {
-	for _, handover := range []string{"", service.HandoverExclusive} {
+	for _, handover := range []string{"", workload.HandoverExclusive} {
 		withAutoscaling(t, func(d *service.Desired) {
-			d.Template.Kind, d.Template.Queue, d.Template.Handover = service.PoolWorkload, "mail", handover
+			d.Template.Kind, d.Template.Queue, d.Template.Handover = workload.PoolWorkload, "mail", handover
 			d.Autoscaling = service.Autoscaling{Max: 8, TargetBacklog: 100, IdleTimeout: 2 * time.Minute}
 		}, func(r *scalingFixture) {
 			r.holdCount(115*time.Second, "hello-00001", 1)
@@ -402,7 +403,7 @@ func (r *scalingFixture) busyIDs(string) []string {
 }
 
 func asPool(d *service.Desired) {
-	d.Template.Kind, d.Template.Queue, d.Autoscaling = service.PoolWorkload, "work", service.Autoscaling{Min: 1, Max: 20}
+	d.Template.Kind, d.Template.Queue, d.Autoscaling = workload.PoolWorkload, "work", service.Autoscaling{Min: 1, Max: 20}
 }
 
 func TestAutoscale_GrowthWaitsForTheFirstInstance(t *testing.T) {
@@ -418,7 +419,7 @@ func TestAutoscale_GrowthWaitsForTheFirstInstance(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withAutoscaling(t, tc.edit, func(r *scalingFixture) {
-				r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+				r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 					return hosttest.Behaviour{ReadyAfter: 20 * time.Second}
 				})
 				r.hosts.Kill(r.live("hello-00001")[0].ID)

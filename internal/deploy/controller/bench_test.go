@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/view"
@@ -33,17 +34,17 @@ func (s staticHosts) ChangesSince(uint64) fleet.HostChanges {
 }
 
 func (s staticHosts) Changed() <-chan struct{} { return s.never }
-func (s staticHosts) Prepare(context.Context, view.Epoch, string, string, service.Template) error {
+func (s staticHosts) Prepare(context.Context, view.Epoch, string, string, workload.Template) error {
 	return nil
 }
 
-func (s staticHosts) Assign(context.Context, view.Epoch, string, service.Assignment) error {
+func (s staticHosts) Assign(context.Context, view.Epoch, string, workload.Assignment) error {
 	return nil
 }
 
-func (s staticHosts) Stop(context.Context, view.Epoch, string, service.Stop) error { return nil }
+func (s staticHosts) Stop(context.Context, view.Epoch, string, workload.Stop) error { return nil }
 
-func (s staticHosts) PermitExit(context.Context, view.Epoch, string, service.ExitPermission) error {
+func (s staticHosts) PermitExit(context.Context, view.Epoch, string, workload.ExitPermission) error {
 	return nil
 }
 
@@ -67,13 +68,13 @@ func steadyTerm(tb testing.TB, n int) *leaderTerm {
 		}
 		docs = append(docs, store.Document{Key: key(kind, name), Version: uint64(len(docs) + 1), Body: b})
 	}
-	template := service.Template{Command: []string{"python3", "-m", "http.server", "$(PORT)"}, Env: map[string]string{"A": "1", "B": "2"}}
+	template := workload.Template{Command: []string{"python3", "-m", "http.server", "$(PORT)"}, Env: map[string]string{"A": "1", "B": "2"}}
 	for i := range n {
 		name := fmt.Sprintf("s%d", i)
 		rev := service.Revision{
-			Name: service.RevisionName(name, 1), Service: name, Number: 1, Digest: template.Digest(c.cfg.Store.Incarnation()),
+			Name: workload.RevisionName(name, 1), Service: name, Number: 1, Digest: template.Digest(c.cfg.Store.Incarnation()),
 			State: service.RevisionServing, Template: template, Generation: 1, NextIndex: 1,
-			Slots: []service.Slot{{ID: fleet.SlotID(service.RevisionName(name, 1), 0), Host: "a", Zone: "z"}},
+			Slots: []service.Slot{{ID: fleet.SlotID(workload.RevisionName(name, 1), 0), Host: "a", Zone: "z"}},
 		}
 		d := service.Desired{Service: name, Generation: 1, Template: template, Instances: 1}
 		cat := service.Catalog{

@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // withCallers runs f with n instances of hello-00001 and callers that do not acknowledge views until
@@ -145,7 +146,7 @@ func TestDeploy_UndoWaitsForCallers(t *testing.T) {
 func TestExclusive_HandoverWaitsForCallers(t *testing.T) {
 	withCallers(t, 2, func(r *fixture, c *replica, p *fakeCallers) {
 		r.write("hello", func(d *service.Desired) {
-			d.Template.Command, d.Template.Handover = []string{"two"}, service.HandoverExclusive
+			d.Template.Command, d.Template.Handover = []string{"two"}, workload.HandoverExclusive
 		})
 		r.within(10*time.Second, "a stop waits for the caller", func() bool { return pendingCallers(c) == webCaller })
 		if r.liveCount("hello-00001") != 2 {

@@ -9,12 +9,13 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 func makeReleaseTwoUnready(r *fixture) {
-	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{NeverListens: runs(a, "two")}
 	})
 }
@@ -163,7 +164,7 @@ func TestDelete_InterruptsDeploy(t *testing.T) {
 
 func TestDeploy_ConcurrentDeploysResumeAfterCrash(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: 2 * time.Second}
 		})
 		p := &faultStore{}

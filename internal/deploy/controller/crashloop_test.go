@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -26,7 +27,7 @@ func TestExclusive_DeployEndsWhenThePreviousRevisionAlsoCrashes(t *testing.T) {
 				r.deployExclusive("hello", "one")
 				r.awaitServing(10*time.Second, "hello", "hello-00001")
 				defer r.forbidMixedRevisions("hello")()
-				r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return crashes })
+				r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return crashes })
 				r.deployExclusive("hello", "two")
 				r.awaitFailure(8*time.Second, service.WorkDeploy, saga.Failed, service.FailureCrashLoop)
 				if want == "hello-00001" { // the cause goes away

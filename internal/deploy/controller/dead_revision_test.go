@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -104,7 +105,7 @@ func TestDeadRevision_DoesNotBlockOthers(t *testing.T) {
 		"split/deploy":              {pinned(half...), deployAndUnpin, rev3},
 		"failed split/deploy":       {failedSplit, deploy, rev3},
 		"failed abort/two deploys": {failedAbort, func(r scenario) {
-			r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+			r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 				return hosttest.Behaviour{NeverListens: runs(a, "one") || runs(a, "bad")}
 			})
 			r.release("bad", service.Strategy{})

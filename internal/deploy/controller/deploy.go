@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // deploySaga creates a revision, starts its instances and routes traffic to it.
@@ -57,7 +58,7 @@ func (ds *deploySaga) createRevision(_ context.Context, r *saga.Run) error {
 		}
 		return nil
 	}
-	if rev.Name != service.RevisionName(s.Service, rev.Number) {
+	if rev.Name != workload.RevisionName(s.Service, rev.Number) {
 		return fmt.Errorf("%s is no longer the next revision of service %s", rev.Name, s.Service)
 	}
 	if len(d.Release.Dependencies()) > 0 && !r.Record.Pending(service.StepDepends) {

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -67,7 +68,7 @@ func BenchmarkDeployOverSQLite(b *testing.B) {
 	version, generation, commits := uint64(0), int32(0), 0
 	for b.Loop() {
 		generation++
-		body, err := json.Marshal(service.Desired{Service: "hello", Generation: generation, Instances: 1, Template: service.Template{Command: []string{fmt.Sprint(generation)}}})
+		body, err := json.Marshal(service.Desired{Service: "hello", Generation: generation, Instances: 1, Template: workload.Template{Command: []string{fmt.Sprint(generation)}}})
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -73,7 +74,7 @@ func TestDeploy_HandoverHasNoDowntime(t *testing.T) {
 
 func TestDeploy_CrashingRevisionIsNotPromoted(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			if runs(a, "two") {
 				return hosttest.Behaviour{ExitAfter: 1500 * time.Millisecond, ExitStatus: "exit status 3"}
 			}
@@ -113,7 +114,7 @@ func TestDeploy_CrashingRevisionIsNotPromoted(t *testing.T) {
 
 func TestDeploy_WrongPortIsReported(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{WrongPort: 9999} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{WrongPort: 9999} })
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.within(130*time.Second, "the attempt fails on both hosts", func() bool { return r.deploySaga("hello").State == saga.Failed })
@@ -125,7 +126,7 @@ func TestDeploy_WrongPortIsReported(t *testing.T) {
 
 func TestDeploy_MissingCommandFailsAtInstall(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{RejectReason: "command nosuch is not found"}
 		})
 		r.start(options{})
@@ -192,7 +193,7 @@ func TestDeploy_FailsOnRejectedRoute(t *testing.T) {
 
 func TestDeploy_IsSupersededPromptly(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "one")}
 		})
 		r.start(options{})
@@ -217,7 +218,7 @@ func TestDeploy_IsSupersededPromptly(t *testing.T) {
 
 func TestDeploy_SupersededRevisionIsRetired(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "one")}
 		})
 		r.start(options{})

@@ -33,6 +33,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
@@ -202,7 +203,7 @@ func (f *tickFleet) populate(instances int) (writes []store.Write) {
 		name, c := fmt.Sprint("s", s), &f.clients[s]
 		c.service, c.reporter = name, f.engine.NewClientReceiver("gateway/"+name)
 		rev := service.Revision{
-			Name: service.RevisionName(name, 1), Service: name, Number: 1, State: service.RevisionServing,
+			Name: workload.RevisionName(name, 1), Service: name, Number: 1, State: service.RevisionServing,
 		}
 		for i := s; i < instances; i += len(f.clients) {
 			h, slot := f.hosts[i/instancesPerHost], fleet.SlotID(rev.Name, rev.NextIndex)

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -61,7 +62,7 @@ func TestScale_LeavesAHostThatCannotSaveAssignments(t *testing.T) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(host string, _ workload.Assignment) hosttest.Behaviour {
 			if host == "b" {
 				return hosttest.Behaviour{RejectReason: "read-only file system", RejectCode: errcode.Exhausted}
 			}

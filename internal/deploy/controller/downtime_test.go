@@ -10,12 +10,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 // populateAllStates creates one service in each state that must survive a control plane outage.
 func populateAllStates(r *fixture) {
-	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 		if runs(a, "broken") {
 			return hostError
 		}

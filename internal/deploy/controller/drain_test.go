@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -37,7 +38,7 @@ const promptly = 10 * time.Second
 
 func TestHostShutdown_MovesInstancesFirst(t *testing.T) {
 	withCluster(t, 2, func(r *fixture) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 2 * time.Second}
 		})
 		r.start(options{})
@@ -132,11 +133,11 @@ func TestHostShutdown_MovesWarmRevision(t *testing.T) {
 
 func TestHostShutdown_ExclusiveInstanceStopsFirst(t *testing.T) {
 	withCluster(t, 2, func(r *fixture) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 2 * time.Second}
 		})
 		r.start(options{})
-		r.write("solo", func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive })
+		r.write("solo", func(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive })
 		r.awaitServing(10*time.Second, "solo", "solo-00001")
 		at := r.live("solo-00001")[0].Host
 		peak, queued := 0, false
@@ -188,7 +189,7 @@ func (r *fixture) poll(f func()) (stop func()) {
 func TestHostShutdown_SurvivesFailover(t *testing.T) {
 	for _, wait := range []time.Duration{0, time.Second, 3 * time.Second, 4100 * time.Millisecond, 5 * time.Second} {
 		withCluster(t, 1, func(r *fixture) {
-			r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 				return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 2 * time.Second}
 			})
 			c := r.start(options{})
@@ -303,7 +304,7 @@ func TestDeploy_AvoidsUnschedulableHosts(t *testing.T) {
 func TestDeploy_SkipsHostThatRunsOutOfSpace(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
-		r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(host string, _ workload.Assignment) hosttest.Behaviour {
 			if host == "a" {
 				return hosttest.Behaviour{RejectReason: "no space left on device", RejectCode: errcode.Exhausted}
 			}
@@ -323,7 +324,7 @@ func TestDeploy_ReportsDownloadThatFilledDisk(t *testing.T) {
 		const cause = "image big does not fit"
 		r.start(options{})
 		r.hosts.SetUnschedulable("b", "its disk is full")
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{CommandDelay: 4 * time.Second, RejectReason: cause, RejectCode: errcode.Exhausted}
 		})
 		r.write("hello", func(d *service.Desired) { d.Instances = 1 })
@@ -344,7 +345,7 @@ func TestDrainHost_SurvivesLossOfTargetHost(t *testing.T) {
 		r.admit(c, "b")
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(host string, _ workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: host == "a"}
 		})
 		if err := c.DrainHost(r.t.Context(), "b", true); err != nil {
@@ -370,7 +371,7 @@ func TestDrainHost_SurvivesLossOfTargetHost(t *testing.T) {
 
 func TestRestart_RebalancesWithoutLosingCapacity(t *testing.T) {
 	withCluster(t, 2, func(r *fixture) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 2 * time.Second}
 		})
 		r.start(options{})
@@ -411,7 +412,7 @@ func TestRestart_FailedMoveKeepsTheOriginalInstance(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 2, func(r *fixture) {
-				r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+				r.hosts.SetBehaviour(func(host string, _ workload.Assignment) hosttest.Behaviour {
 					if host == "b" {
 						return onB
 					}
@@ -445,7 +446,7 @@ func TestDrain_WaitsOnlyForReplacements(t *testing.T) {
 				r.start(options{})
 				r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 				r.awaitServing(20*time.Second, "hello", "hello-00001")
-				r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+				r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 					if a.Slot == failing {
 						return hosttest.Behaviour{ExitAfter: time.Millisecond, NeverListens: true}
 					}

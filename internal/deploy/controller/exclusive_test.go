@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -27,12 +28,12 @@ func (r *fixture) scaleTo(name string, n int) {
 
 // startExclusive deploys n slow-draining instances of the exclusive service "solo".
 func (r *fixture) startExclusive(n int) *replica {
-	r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 8 * time.Second}
 	})
 	c := r.start(options{})
 	r.write("solo", func(d *service.Desired) {
-		d.Template.Handover, d.Instances = service.HandoverExclusive, n
+		d.Template.Handover, d.Instances = workload.HandoverExclusive, n
 	})
 	r.awaitServing(10*time.Second, "solo", "solo-00001")
 	r.admit(c, "a")
@@ -250,7 +251,7 @@ func TestExclusive_UndoLeavesAHostWhoseDiskHasFailed(t *testing.T) {
 		r.deployExclusive("hello", "one")
 		r.awaitServing(10*time.Second, "hello", rev1)
 		first := r.live(rev1)[0]
-		r.hosts.SetBehaviour(func(host string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(host string, a workload.Assignment) hosttest.Behaviour {
 			if a.Slot != "" && (host == first.Host || a.Revision == rev2) {
 				return hosttest.Behaviour{RejectReason: "read-only file system", RejectCode: errcode.Exhausted}
 			}

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -38,7 +39,7 @@ func TestExitEvents_AreRateLimited(t *testing.T) {
 			t.Errorf("event = %q, want the slot and signal", text)
 		}
 
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ExitAfter: time.Second, ExitStatus: "exit status 9"}
 		})
 		r.hosts.Kill(r.live("hello-00001")[0].ID)
@@ -51,7 +52,7 @@ func TestExitEvents_AreRateLimited(t *testing.T) {
 			t.Errorf("last event = %q, want the exit status and count", last)
 		}
 
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		time.Sleep(2 * time.Minute)
 		before := len(r.exitEvents("hello"))
 		first.stop()

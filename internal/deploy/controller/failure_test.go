@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -17,7 +18,7 @@ var hostError = hosttest.Behaviour{NeverListens: true, ExitAfter: time.Milliseco
 
 // breakRelease applies b to one release and makes all others healthy.
 func (r *fixture) breakRelease(release string, b hosttest.Behaviour) {
-	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 		if runs(a, release) {
 			return b
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -160,19 +161,19 @@ func (m *killableHosts) command(do func() error) error {
 	}
 }
 
-func (m *killableHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
+func (m *killableHosts) Assign(ctx context.Context, e view.Epoch, host string, a workload.Assignment) error {
 	return m.command(func() error { return m.Sim.Assign(ctx, e, host, a) })
 }
 
-func (m *killableHosts) Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error {
+func (m *killableHosts) Prepare(ctx context.Context, e view.Epoch, host, revision string, t workload.Template) error {
 	return m.command(func() error { return m.Sim.Prepare(ctx, e, host, revision, t) })
 }
 
-func (m *killableHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
+func (m *killableHosts) Stop(ctx context.Context, e view.Epoch, host string, s workload.Stop) error {
 	return m.command(func() error { return m.Sim.Stop(ctx, e, host, s) })
 }
 
-func (m *killableHosts) PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
+func (m *killableHosts) PermitExit(ctx context.Context, e view.Epoch, host string, r workload.ExitPermission) error {
 	return m.command(func() error { return m.Sim.PermitExit(ctx, e, host, r) })
 }
 
@@ -197,7 +198,7 @@ func testLog(t *testing.T) *slog.Logger {
 func (r *fixture) write(name string, edit func(d *service.Desired)) service.Desired {
 	r.t.Helper()
 	doc, _ := r.store.Get(r.t.Context(), store.Key{Kind: service.KindDesired.Name, Name: name})
-	d := service.Desired{Service: name, Instances: 1, Template: service.Template{Command: []string{"run"}}}
+	d := service.Desired{Service: name, Instances: 1, Template: workload.Template{Command: []string{"run"}}}
 	if doc.Version != 0 {
 		decode(r.t, doc, &d)
 	}
@@ -433,7 +434,7 @@ func (r *fixture) dump() string {
 }
 
 // runs reports whether the assignment is for the release.
-func runs(a service.Assignment, release string) bool {
+func runs(a workload.Assignment, release string) bool {
 	return len(a.Template.Command) > 0 && a.Template.Command[0] == release
 }
 
@@ -449,9 +450,9 @@ func (c *replica) hasAlert(reason alert.Reason, details ...string) bool {
 	})
 }
 
-func (r *fixture) stopCommand(slot string) service.Stop {
+func (r *fixture) stopCommand(slot string) workload.Stop {
 	revision, _, _ := strings.Cut(slot, ".")
-	return service.Stop{Slot: slot, RevisionUID: r.revision(revision).UID}
+	return workload.Stop{Slot: slot, RevisionUID: r.revision(revision).UID}
 }
 
 // Alerts returns the controller's alerts, not the elector's.

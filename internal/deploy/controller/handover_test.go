@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -21,7 +22,7 @@ func (r *fixture) deployShared(name, release string) {
 // deployExclusive requests a release with an exclusive handover.
 func (r *fixture) deployExclusive(name, release string) {
 	r.write(name, func(d *service.Desired) {
-		d.Template.Command, d.Template.Handover, d.Template.ReadyTimeout = []string{release}, service.HandoverExclusive, 10*time.Second
+		d.Template.Command, d.Template.Handover, d.Template.ReadyTimeout = []string{release}, workload.HandoverExclusive, 10*time.Second
 	})
 }
 
@@ -112,7 +113,7 @@ func TestExclusive_StopsOldBeforeStartingNew(t *testing.T) {
 		r.start(options{warm: time.Hour})
 		r.deployExclusive("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{DrainFor: 2 * time.Second}
 		})
 		stopOverlapCheck := r.forbidMixedRevisions("hello")
@@ -148,7 +149,7 @@ func TestExclusive_FailureRestartsOldRevision(t *testing.T) {
 		makeReleaseTwoUnready(r)
 		r.start(options{})
 		r.write("hello", func(d *service.Desired) {
-			d.Template.Command, d.Template.Handover, d.Instances = []string{"one"}, service.HandoverExclusive, 3
+			d.Template.Command, d.Template.Handover, d.Instances = []string{"one"}, workload.HandoverExclusive, 3
 		})
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		stopOverlapCheck := r.forbidMixedRevisions("hello")
@@ -167,7 +168,7 @@ func TestExclusive_FailureRestartsOldRevision(t *testing.T) {
 		if route, _ := r.gateways.Gateway("g1").Table().Route("hello"); route.Splits[0].Hold {
 			t.Error("requests are still queued")
 		}
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		r.retry("hello")
 		r.awaitServing(2*time.Minute, "hello", "hello-00003")
 		stopOverlapCheck()
@@ -285,7 +286,7 @@ func TestExclusive_LeaderAcceptsAnUndoneHandover(t *testing.T) {
 			for _, newLeader := range []bool{false, true} {
 				t.Run(fmt.Sprint(stage, "/", outage, "/new leader ", newLeader), func(t *testing.T) {
 					withCluster(t, 1, func(r *fixture) {
-						r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+						r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 							return hosttest.Behaviour{NeverListens: runs(a, "two"), DrainFor: 2 * time.Second}
 						})
 						c := r.start(options{})
@@ -343,7 +344,7 @@ func TestExclusive_SilentHostDoesNotCauseARetry(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 1, func(r *fixture) {
-				r.hosts.SetBehaviour(func(_ string, a service.Assignment) (b hosttest.Behaviour) {
+				r.hosts.SetBehaviour(func(_ string, a workload.Assignment) (b hosttest.Behaviour) {
 					if runs(a, "two") {
 						return tc.release
 					}

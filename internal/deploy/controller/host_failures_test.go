@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -22,7 +23,7 @@ var hostFaults = map[string]hosttest.Behaviour{
 
 // breakHosts makes new processes on the given hosts behave as fault does.
 func (r *fixture) breakHosts(fault hosttest.Behaviour, hosts ...string) {
-	r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(host string, _ workload.Assignment) hosttest.Behaviour {
 		if slices.Contains(hosts, host) {
 			return fault
 		}
@@ -43,10 +44,10 @@ func TestBadHost_InstancesMoveAndTheHostIsFlagged(t *testing.T) {
 	}{
 		"deploy one":       {instances: 1},
 		"deploy several":   {setup: func(d *service.Desired) { d.Instances = 4 }, instances: 4},
-		"deploy a pool":    {setup: func(d *service.Desired) { d.Template.Kind = service.PoolWorkload }, instances: 1},
+		"deploy a pool":    {setup: func(d *service.Desired) { d.Template.Kind = workload.PoolWorkload }, instances: 1},
 		"repair":           {act: killAll, instances: 1},
-		"repair a pool":    {setup: func(d *service.Desired) { d.Template.Kind = service.PoolWorkload }, act: killAll, instances: 1},
-		"repair exclusive": {setup: func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }, act: killAll, instances: 1},
+		"repair a pool":    {setup: func(d *service.Desired) { d.Template.Kind = workload.PoolWorkload }, act: killAll, instances: 1},
+		"repair exclusive": {setup: func(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive }, act: killAll, instances: 1},
 		"restart":          {act: func(r *fixture) { r.restart("hello") }, instances: 1},
 		"scale":            {act: func(r *fixture) { r.scaleTo("hello", 4) }, instances: 4},
 	} {
@@ -190,7 +191,7 @@ func TestBadProgram_ReplacementThatRecoversProvesNoHostBad(t *testing.T) {
 		c := r.start(options{})
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", rev1)
-		r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(host string, _ workload.Assignment) hosttest.Behaviour {
 			if host == "a" {
 				return hostFaults["exits"]
 			}
@@ -280,7 +281,7 @@ func TestBadHost_FailingReplacementRollsNothingBack(t *testing.T) {
 }
 
 func TestBadHost_FailedLaunchesRollBackOnlyToARunningRevision(t *testing.T) {
-	for name, handover := range map[string]string{rev1: "", rev2: service.HandoverExclusive} {
+	for name, handover := range map[string]string{rev1: "", rev2: workload.HandoverExclusive} {
 		t.Run(name, func(t *testing.T) {
 			withRollout(t, 1, func(d *service.Desired) { d.Template.Handover = handover }, func(r *rolloutFixture) {
 				r.releaseAndServe("two")
@@ -306,7 +307,7 @@ func TestRestart_LeavesAHostThatAcceptsNoInstances(t *testing.T) {
 }
 
 func TestRestart_IsNotRepeatedByARollback(t *testing.T) {
-	for name, handover := range map[string]string{"standby": "", "exclusive": service.HandoverExclusive} {
+	for name, handover := range map[string]string{"standby": "", "exclusive": workload.HandoverExclusive} {
 		t.Run(name, func(t *testing.T) {
 			withRollout(t, 1, func(d *service.Desired) { d.Template.Handover = handover }, func(r *rolloutFixture) {
 				r.releaseAndServe("two")
@@ -376,7 +377,7 @@ func TestBadProgram_UnreadyInstanceOutlastsItsReplacement(t *testing.T) {
 	for name, setup := range map[string]func(*service.Desired){
 		"fixed":      func(*service.Desired) {},
 		"autoscaled": func(d *service.Desired) { d.Autoscaling = service.Autoscaling{Min: 1, Max: 3} },
-		"exclusive":  func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive },
+		"exclusive":  func(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive },
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 1, func(r *fixture) {
@@ -417,7 +418,7 @@ func TestBadHost_NewLeaderAvoidsIt(t *testing.T) {
 		c.stop()
 		c = r.start(options{})
 		r.within(time.Minute, "host a is flagged", func() bool { return c.hasAlert(condition.HostUnhealthy.Reason, "host", "a") })
-		r.write("hello", func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive })
+		r.write("hello", func(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive })
 		r.awaitServing(20*time.Second, "hello", "hello-00002")
 		if time.Sleep(service.FailureMemory); c.hasAlert(condition.HostUnhealthy.Reason) {
 			t.Errorf("alerts = %v long after the failure", c.Alerts())
@@ -457,10 +458,10 @@ func TestScale_LeavesAHostThatIsSlowToDownload(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 1, func(r *fixture) {
 				r.start(options{})
-				r.write("hello", func(d *service.Desired) { d.Template.Container = service.Container{Image: "app"} })
+				r.write("hello", func(d *service.Desired) { d.Template.Container = workload.Container{Image: "app"} })
 				r.awaitServing(10*time.Second, "hello", "hello-00001")
 				downloaded := time.Now().Add(tc.download)
-				r.hosts.SetBehaviour(func(host string, a service.Assignment) (b hosttest.Behaviour) {
+				r.hosts.SetBehaviour(func(host string, a workload.Assignment) (b hosttest.Behaviour) {
 					if slices.Contains(tc.slow, host) && a.Slot == "" && a.Template.IsContainer() {
 						b.CommandDelay = time.Until(downloaded)
 					}
@@ -597,7 +598,7 @@ func TestBadHost_FailingRequestsKeepANewRevisionAway(t *testing.T) {
 func TestDrain_SaysThatAPausedDeployBlocksIt(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		c := r.start(options{})
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: time.Second}
 		})
 		r.write("hello", func(d *service.Desired) { d.Instances = 2 })

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -59,7 +60,7 @@ func TestHostUsage_MatchesFullScan(t *testing.T) {
 		for version := uint64(1); version <= 20; version++ {
 			name := rapid.SampledFrom([]string{"x", "y"}).Draw(t, "service")
 			r := service.Revision{Service: name, Number: rapid.Int32Range(1, 2).Draw(t, "number")}
-			r.Name, r.Template.Resources.MemoryBytes = service.RevisionName(name, r.Number), rapid.Int64Range(0, 2).Draw(t, "memory")
+			r.Name, r.Template.Resources.MemoryBytes = workload.RevisionName(name, r.Number), rapid.Int64Range(0, 2).Draw(t, "memory")
 			for _, host := range rapid.SliceOfN(rapid.SampledFrom(hosts), 0, 4).Draw(t, "hosts") {
 				r.Slots = append(r.Slots, service.Slot{Host: host})
 			}

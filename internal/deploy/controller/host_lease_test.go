@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // processesOf returns the sorted IDs of the service's running instances.
@@ -92,7 +93,7 @@ func TestExclusive_BlockedByPartitionedHost(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		first := r.start(options{})
 		r.gateways.Gateway("g1").SetConnectedHosts("a", "b")
-		r.write("hello", func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive })
+		r.write("hello", func(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive })
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		at := r.live("hello-00001")[0].Host
 		r.hosts.Disconnect(at)

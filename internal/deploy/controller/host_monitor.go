@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // hostMonitor lets hosts finish shutting down, and stops instances that have no assignment.
@@ -85,29 +86,29 @@ func (m *hostMonitor) permitExits(ctx context.Context, leaving []string) {
 }
 
 // mayExit reports whether a host that is shutting down may exit, and returns the command to send.
-func (m *hostMonitor) mayExit(h fleet.HostState) (service.ExitPermission, bool) {
+func (m *hostMonitor) mayExit(h fleet.HostState) (workload.ExitPermission, bool) {
 	if !h.Reported || !h.Leaving {
-		return service.ExitPermission{}, false
+		return workload.ExitPermission{}, false
 	}
 	running := len(h.Instances) - count(h.Instances, hasExited)
 	slots := m.cache.usage.storedSlotsOn(h.Name)
 	if slots == 0 && running == 0 {
-		return service.ExitPermission{Empty: true}, true
+		return workload.ExitPermission{Empty: true}, true
 	}
 	if err := m.cluster.clusterState().CheckCapacity(); err != nil && slots > 0 && !errors.Is(err, service.ErrMassOutage) {
-		return service.ExitPermission{Reason: err.Error()}, true
+		return workload.ExitPermission{Reason: err.Error()}, true
 	}
 	if slots > 0 && slots == running && m.allTiedToHost(h) {
-		return service.ExitPermission{Reason: "the data of their volumes is on this host"}, true
+		return workload.ExitPermission{Reason: "the data of their volumes is on this host"}, true
 	}
-	return service.ExitPermission{}, false
+	return workload.ExitPermission{}, false
 }
 
 // allTiedToHost reports whether none of the host's running instances can move, because of their volumes.
 func (m *hostMonitor) allTiedToHost(h fleet.HostState) bool {
 	return !slices.ContainsFunc(h.Instances, func(i *fleet.Instance) bool {
 		mounts := m.cache.snapshot(i.Service).Revision(i.Revision).Value.Template.AllVolumes()
-		return !hasExited(i) && !slices.ContainsFunc(mounts, func(v service.VolumeMount) bool { return m.cache.volume(v.Name).Value.Host == h.Name })
+		return !hasExited(i) && !slices.ContainsFunc(mounts, func(v workload.VolumeMount) bool { return m.cache.volume(v.Name).Value.Host == h.Name })
 	})
 }
 
@@ -150,7 +151,7 @@ func (m *hostMonitor) stopUnauthorized(ctx context.Context, byService map[string
 		strays = append(strays, m.cache.snapshot(name).StraysToStop(w)...)
 	}
 	err := forEachParallel(m.cluster.commands, strays, func(i fleet.Instance) error {
-		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no valid assignment"}
+		stop := workload.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no valid assignment"}
 		return m.hosts.Stop(ctx, m.leadership.Epoch(), i.Host, stop)
 	})
 	if err != nil {

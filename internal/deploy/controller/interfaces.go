@@ -6,9 +6,9 @@ package controller
 import (
 	"context"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -23,15 +23,15 @@ type Hosts interface {
 	Changed() <-chan struct{}
 	// Prepare fetches the artifact and checks that the command is executable and that the user and
 	// working directory exist.
-	Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error
+	Prepare(ctx context.Context, e view.Epoch, host, revision string, t workload.Template) error
 	// Assign makes the host keep a slot running. It returns nil once the host has persisted the
 	// assignment. A higher RestartGeneration replaces the process.
-	Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error
+	Assign(ctx context.Context, e view.Epoch, host string, a workload.Assignment) error
 	// Stop stops a slot. It returns nil once the host has persisted the command; the exit appears later
 	// in its state. Stopping an unknown slot succeeds.
-	Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error
+	Stop(ctx context.Context, e view.Epoch, host string, s workload.Stop) error
 	// PermitExit lets a host that is shutting down exit. It has no effect on other hosts.
-	PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error
+	PermitExit(ctx context.Context, e view.Epoch, host string, r workload.ExitPermission) error
 }
 
 // Gateways distributes route tables to gateways and reports their state.

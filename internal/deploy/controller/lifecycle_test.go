@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -232,7 +233,7 @@ func TestDeploy_RecordCountIsBounded(t *testing.T) {
 		stop := r.forbidOutage("hello", "g1")
 		for i := 1; i < 30; i++ {
 			r.deploy("hello", fmt.Sprintf("r%d", i))
-			r.awaitServing(10*time.Second, "hello", service.RevisionName("hello", int32(i+1)))
+			r.awaitServing(10*time.Second, "hello", workload.RevisionName("hello", int32(i+1)))
 			time.Sleep(12 * time.Second)
 		}
 		time.Sleep(time.Minute)

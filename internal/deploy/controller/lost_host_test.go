@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -24,7 +25,7 @@ func (r *fixture) queueing(name, gateway string) bool {
 // The host is lost while the old instance is draining.
 func TestExclusive_HandoverWaitsUntilTheLostHostIsRetired(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{DrainFor: 25 * time.Second}
 		})
 		c := r.start(options{})

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -16,9 +17,9 @@ import (
 // share deploys two instances that share the volumes, without waiting.
 func (r *volumeFixture) share(name string, volumes ...string) {
 	r.write(name, func(d *service.Desired) {
-		d.Instances, d.Template = 2, service.Template{Command: []string{"run"}}
+		d.Instances, d.Template = 2, workload.Template{Command: []string{"run"}}
 		for _, v := range volumes {
-			d.Template.Volumes = append(d.Template.Volumes, service.VolumeMount{Name: v, Path: v, Shared: true})
+			d.Template.Volumes = append(d.Template.Volumes, workload.VolumeMount{Name: v, Path: v, Shared: true})
 		}
 	})
 }
@@ -237,7 +238,7 @@ func TestRestore_KeepsAnExclusiveInstanceThatWasReplaced(t *testing.T) {
 					return slices.Sorted(slices.Values(ids))
 				}
 				r.write("solo", func(d *service.Desired) {
-					if d.Instances, d.Template.Handover = tc.instances, service.HandoverExclusive; tc.volume != "" {
+					if d.Instances, d.Template.Handover = tc.instances, workload.HandoverExclusive; tc.volume != "" {
 						d.Template = volumeTemplate(tc.volume)
 					}
 				})
@@ -268,7 +269,7 @@ func TestRestore_KeepsAnExclusiveInstanceThatWasReplaced(t *testing.T) {
 // If a backup is restored twice, a host that was away for the second restore returns with a newer epoch than the store has.
 // Such a host normally keeps its slots, but not that of an exclusive service which now runs elsewhere.
 func TestRestore_ReturningHostDoesNotStartASecondCopy(t *testing.T) {
-	for handover, wantObsolete := range map[string]int{service.HandoverExclusive: 1, "": 0} {
+	for handover, wantObsolete := range map[string]int{workload.HandoverExclusive: 1, "": 0} {
 		withVolumes(t, func(r *volumeFixture) {
 			r.write("solo", func(d *service.Desired) { d.Instances, d.Template.Handover = 1, handover })
 			r.awaitServing(time.Minute, "solo", "solo-00001")
@@ -308,11 +309,11 @@ func TestRestore_OfAHandoverDoesNotWaitForAnInstanceThatIsGone(t *testing.T) {
 			t.Run(name+", then "+laterName, func(t *testing.T) {
 				withVolumes(t, func(r *volumeFixture) {
 					defer r.forbidOverlap(1)()
-					r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+					r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 						return hosttest.Behaviour{ReadyAfter: 10 * time.Second}
 					})
 					r.write("solo", func(d *service.Desired) {
-						d.Template.Handover, d.Template.ReadyTimeout = service.HandoverExclusive, 5*time.Minute
+						d.Template.Handover, d.Template.ReadyTimeout = workload.HandoverExclusive, 5*time.Minute
 					})
 					for range 2 {
 						time.Sleep(time.Minute)

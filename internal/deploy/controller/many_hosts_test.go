@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -33,7 +34,7 @@ func withManyHosts(t *testing.T, n int, f func(r *fixture, c *replica, hosts []f
 
 func TestDeploy_ConcurrentServicesUseDifferentHosts(t *testing.T) {
 	withManyHosts(t, 12, func(r *fixture, _ *replica, hosts []fleet.Host) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{CommandDelay: time.Second}
 		})
 		for i := range 4 {

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -239,7 +240,7 @@ func TestReconcile_CorruptRecordDoesNotBlockOthers(t *testing.T) {
 		r.deploy("s4", "two")
 		r.awaitServing(10*time.Second, "s4", "s4-00002")
 		d, _ := r.store.Get(r.t.Context(), bad)
-		r.put(bad, d.Version, service.Desired{Service: "s3", Generation: 1, Instances: 1, Template: service.Template{Command: []string{"one"}}})
+		r.put(bad, d.Version, service.Desired{Service: "s3", Generation: 1, Instances: 1, Template: workload.Template{Command: []string{"one"}}})
 		r.awaitServing(10*time.Second, "s3", "s3-00001")
 		r.within(5*time.Second, "the problem is resolved", func() bool { return b.NeedsOperator("s3") == "" })
 	})
@@ -325,7 +326,7 @@ func TestRepair_FailureDoesNotBlockOthers(t *testing.T) {
 		}
 		e := a.Epoch()
 		a.stop()
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			if a.Service == "s0" {
 				return hosttest.Behaviour{RejectReason: "not here"}
 			}
@@ -339,7 +340,7 @@ func TestRepair_FailureDoesNotBlockOthers(t *testing.T) {
 		for i := 1; i < 5; i++ {
 			r.awaitServing(10*time.Second, fmt.Sprintf("s%d", i), fmt.Sprintf("s%d-00001", i))
 		}
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		r.awaitServing(40*time.Second, "s0", "s0-00001")
 	})
 }
@@ -536,7 +537,7 @@ func TestDelete_StopsCrashLoopingStray(t *testing.T) {
 		r.delete("hello")
 		r.within(5*time.Minute, "the service is deleted", func() bool { return r.recordCount("hello") == 0 })
 		var starts atomic.Int32
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			starts.Add(1)
 			return hosttest.Behaviour{NeverListens: true, ExitAfter: time.Nanosecond, EarlyExits: 5}
 		})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const gibibyte = 1 << 30
@@ -85,7 +86,7 @@ func TestPlacement_ExclusiveHandoverReusesMemory(t *testing.T) {
 		r.hosts.SetMemory("b", gibibyte)
 		r.start(options{})
 		for i := 1; i <= 2; i++ {
-			r.deployLimited("hello", fmt.Sprint("v", i), 2, service.HandoverExclusive)
+			r.deployLimited("hello", fmt.Sprint("v", i), 2, workload.HandoverExclusive)
 			r.awaitServing(time.Minute, "hello", fmt.Sprintf("hello-%05d", i))
 		}
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -84,7 +85,7 @@ func TestNeedsOperator_ClearsWithItsCause(t *testing.T) {
 		r.start(options{warm: time.Hour})
 		divergeCatalog(r)
 		r.within(10*time.Second, "the problem is recorded with a hint", func() bool { return hasOperatorHint(r) })
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		for _, i := range r.hosts.Running() {
 			if i.Revision == "hello-00001" {
 				r.hosts.Kill(i.ID)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // This file has the waits for a Kubernetes runtime, which pause an operation instead of failing it.
@@ -90,7 +91,7 @@ func (o *operation) awaitPods(
 		case paused != "" && mayPause(r):
 			began, deadline = now, now.Add(timeout)
 			return false, pauseInterval, o.pause(ctx, r, revision, paused)
-		case wait.Expected && now.Sub(began) < service.MaxPodDelay:
+		case wait.Expected && now.Sub(began) < workload.MaxPodDelay:
 			deadline = now.Add(timeout)
 		case !done && !now.Before(deadline):
 			return false, 0, errWaitTimeout
@@ -136,7 +137,7 @@ func (rp *repairer) assignBudget(ctx context.Context) (err error) {
 	for _, doc := range s.Revisions {
 		if rev := doc.Value; cs.Hosts[rev.Template.KubernetesRuntime()].Reachable() {
 			running := service.SlotsExcept(rev.Slots, rev.In(cs).MissingSlots())
-			err = errors.Join(err, rp.starter.sendAssignments(ctx, nil, rev, running, func(a *service.Assignment) { a.Sleep = s.Catalog.Value.Sleep }))
+			err = errors.Join(err, rp.starter.sendAssignments(ctx, nil, rev, running, func(a *workload.Assignment) { a.Sleep = s.Catalog.Value.Sleep }))
 		}
 	}
 	if err == nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
@@ -40,7 +41,7 @@ func (r *fixture) startWithRuntime(o options) *replica {
 
 // podsOf sets the behaviour of one release's instances.
 func (r *fixture) podsOf(release string, b hosttest.Behaviour) {
-	r.hosts.SetBehaviour(func(host string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(host string, a workload.Assignment) hosttest.Behaviour {
 		if runs(a, release) {
 			return b
 		} else if host == "k" {
@@ -70,7 +71,7 @@ func (r *fixture) serviceAlerts(c *replica) (reasons []alert.Reason) {
 }
 
 func TestRuntime_MovesAServiceAndBack(t *testing.T) {
-	for _, handover := range []string{"", service.HandoverExclusive} {
+	for _, handover := range []string{"", workload.HandoverExclusive} {
 		t.Run("handover="+handover, func(t *testing.T) {
 			withCluster(t, 1, func(r *fixture) {
 				c := r.startWithRuntime(options{warm: time.Minute})
@@ -166,7 +167,7 @@ func TestRuntime_PausesAndResumes(t *testing.T) {
 			return func() { r.hosts.SetPaused("k", "") }
 		},
 		"refusing": func(r *fixture) func() {
-			r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 				return hosttest.Behaviour{RejectReason: "no permission", RejectCode: errcode.Unavailable}
 			})
 			return func() { r.podsOf("", held) }
@@ -178,10 +179,10 @@ func TestRuntime_PausesAndResumes(t *testing.T) {
 		request    func(*fixture)
 	}{
 		{"deploy", service.WorkDeploy, "", func(r *fixture) { r.deployOn("k", "two") }},
-		{"exclusive deploy", service.WorkDeploy, service.HandoverExclusive, func(r *fixture) { r.deployOn("k", "two") }},
+		{"exclusive deploy", service.WorkDeploy, workload.HandoverExclusive, func(r *fixture) { r.deployOn("k", "two") }},
 		{"scale", service.WorkScale, "", func(r *fixture) { r.write("hello", func(d *service.Desired) { d.Instances = 3 }) }},
 		{"restart", service.WorkRestart, "", func(r *fixture) { r.restart("hello") }},
-		{"exclusive restart", service.WorkRestart, service.HandoverExclusive, func(r *fixture) { r.restart("hello") }},
+		{"exclusive restart", service.WorkRestart, workload.HandoverExclusive, func(r *fixture) { r.restart("hello") }},
 	} {
 		for name, fault := range faults {
 			if tc.kind == service.WorkScale && name == "refusing" {
@@ -357,7 +358,7 @@ func TestRuntime_AssignsTheDisruptionBudget(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		var limit atomic.Int64
 		c := r.startWithRuntime(options{})
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			limit.Store(int64(a.Budget.Limit(10)))
 			return held
 		})
@@ -386,7 +387,7 @@ func TestRuntime_AssignsTheDisruptionBudget(t *testing.T) {
 func TestRuntime_EmptyStoreDeletesNoPod(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		c := r.startWithRuntime(options{})
-		r.deployOn("k", "one", func(d *service.Desired) { d.Template.Kind = service.PoolWorkload }) // no gateway protects it
+		r.deployOn("k", "one", func(d *service.Desired) { d.Template.Kind = workload.PoolWorkload }) // no gateway protects it
 		r.within(10*time.Second, "the pool is deployed", func() bool { return r.catalog("hello").Latest != "" })
 		c.stop()
 		r.resetStore()

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -20,7 +21,7 @@ const pool = "mailer"
 func (r *fixture) deployPool(release string, instances int, handover string) {
 	r.t.Helper()
 	edit := service.DeployEdit{
-		Template:  service.Template{Kind: service.PoolWorkload, Queue: "mail", Command: []string{release}, Handover: handover},
+		Template:  workload.Template{Kind: workload.PoolWorkload, Queue: "mail", Command: []string{release}, Handover: handover},
 		Instances: instances, ZeroInstances: instances == 0,
 	}
 	var current *service.Desired
@@ -87,8 +88,8 @@ func TestPool_Lifecycle(t *testing.T) {
 	}{
 		"no gateway":                         {},
 		"unreachable gateway":                {gateways: 1},
-		"exclusive":                          {handover: service.HandoverExclusive},
-		"exclusive with unreachable gateway": {gateways: 1, handover: service.HandoverExclusive},
+		"exclusive":                          {handover: workload.HandoverExclusive},
+		"exclusive with unreachable gateway": {gateways: 1, handover: workload.HandoverExclusive},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, tc.gateways, func(r *fixture) {
@@ -146,10 +147,10 @@ func TestPool_Lifecycle(t *testing.T) {
 }
 
 func TestPool_CrashingReleaseIsNotPromoted(t *testing.T) {
-	for _, handover := range []string{"", service.HandoverExclusive} {
+	for _, handover := range []string{"", workload.HandoverExclusive} {
 		t.Run("handover="+handover, func(t *testing.T) {
 			withCluster(t, 0, func(r *fixture) {
-				r.hosts.SetBehaviour(func(_ string, a service.Assignment) (b hosttest.Behaviour) {
+				r.hosts.SetBehaviour(func(_ string, a workload.Assignment) (b hosttest.Behaviour) {
 					if runs(a, "two") {
 						b.ExitAfter = time.Second
 					}
@@ -181,7 +182,7 @@ func TestPool_LeavingSlotMayNotLease(t *testing.T) {
 		c := r.start(options{})
 		r.deployPool("one", 2, "")
 		r.awaitPool(c, 20*time.Second, "mailer-00001", 2)
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{CommandDelay: 5 * time.Second}
 		})
 		r.scalePool(1)
@@ -196,7 +197,7 @@ func TestPool_CrashLoopRaisesAlert(t *testing.T) {
 		c := r.start(options{})
 		r.deployPool("one", 1, "")
 		r.awaitPool(c, 20*time.Second, "mailer-00001", 1)
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ExitAfter: time.Second, EarlyExits: 5}
 		})
 		r.hosts.Kill(r.live("mailer-00001")[0].ID)

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // readiness decides whether instances are ready for traffic.
@@ -276,7 +277,7 @@ func newFailure(code saga.Code, format string, args ...any) *saga.Failure {
 }
 
 // crashLoopDelay is how long an instance must stay exited to count as crash-looping. Hosts delay a
-// restart this long only after more than [service.MaxRestartsInRollout] consecutive exits.
+// restart this long only after more than [workload.MaxRestartsInRollout] consecutive exits.
 const crashLoopDelay = 3 * time.Second
 
 // checkFatal returns an error if waiting longer is pointless, because a host is lost or an instance
@@ -318,7 +319,7 @@ func (t *readyTracker) checkCrashLoop(s service.Slot, cs *service.ClusterState) 
 			exits = i.Restarts + 1
 		}
 	}
-	if exits <= service.MaxRestartsInRollout {
+	if exits <= workload.MaxRestartsInRollout {
 		return nil
 	}
 	code := service.FailureCrashLoop

@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // disconnectedCaller is always expected to reconnect, and never does.
@@ -54,7 +55,7 @@ func TestStop_ExtendedCollectionDoesNotBlockDeploys(t *testing.T) {
 }
 
 func TestStop_NotExtendedWhileRequestsAreQueued(t *testing.T) {
-	withDisconnectedCaller(t, func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }, func(r *fixture) {
+	withDisconnectedCaller(t, func(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive }, func(r *fixture) {
 		r.deploy("hello", "two")
 		r.awaitServing(2*routing.AckGracePeriod, "hello", "hello-00002")
 	})

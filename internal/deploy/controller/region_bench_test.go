@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 )
@@ -78,11 +79,11 @@ func regionTerm(tb testing.TB, sizes ...int) (*leaderTerm, *changingHosts) {
 		hosts.states[i] = fleet.HostState{Host: h, Connected: true, Reported: true}
 		add(service.KindHost.Name, h.Name, h)
 	}
-	template, placed := service.Template{Command: []string{"serve"}, Resources: service.Resources{MemoryBytes: 64 << 20}}, 0
+	template, placed := workload.Template{Command: []string{"serve"}, Resources: workload.Resources{MemoryBytes: 64 << 20}}, 0
 	for i, n := range sizes {
 		name := fmt.Sprint("s", i)
 		rev := service.Revision{
-			Name: service.RevisionName(name, 1), Service: name, Number: 1, UID: fmt.Sprintf("%026d", i), Generation: 1,
+			Name: workload.RevisionName(name, 1), Service: name, Number: 1, UID: fmt.Sprintf("%026d", i), Generation: 1,
 			Digest: template.Digest(c.cfg.Store.Incarnation()), State: service.RevisionServing, Template: template, NextIndex: n,
 		}
 		for k := range n {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -16,7 +17,7 @@ import (
 
 func TestDeploy_RepeatedFailuresDoNotLeak(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			if runs(a, "good") {
 				return hosttest.Behaviour{}
 			}
@@ -140,7 +141,7 @@ func divergeCatalog(r *fixture) {
 	r.awaitServing(10*time.Second, "hello", "hello-00001")
 	r.deploy("hello", "two")
 	r.awaitServing(10*time.Second, "hello", "hello-00002")
-	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{NeverListens: runs(a, "one")}
 	})
 	r.hosts.Kill(r.live("hello-00001")[0].ID)
@@ -168,7 +169,7 @@ func TestRepair_KeepsRoutesIfCatalogRevisionIsDown(t *testing.T) {
 		if route, _ := r.gateways.Gateway("g1").Table().Route("hello"); route.Splits[0].Revision != "hello-00002" || len(r.live("hello-00002")) != 1 {
 			t.Error("the serving revision lost its routes or instances")
 		}
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		stop()
 	})
 }

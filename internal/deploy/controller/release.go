@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // releaser runs release commands. A host runs one as the only task of a slot, and asks the leader before it
@@ -207,7 +208,7 @@ func (rl *releaser) stop(ctx context.Context, revision string) error {
 			return err
 		}
 	}
-	stop := service.Stop{Slot: run.Slot.ID, RevisionUID: rev.Value.UID, Reason: run.Failure}
+	stop := workload.Stop{Slot: run.Slot.ID, RevisionUID: rev.Value.UID, Reason: run.Failure}
 	err := withTimeout(ctx, commandTimeout, func(ctx context.Context) error {
 		return rl.op.hosts.Stop(ctx, rl.op.leadership.Epoch(), run.Slot.Host, stop)
 	})
@@ -249,7 +250,7 @@ func (sh *shared) endRelease(ctx context.Context, rev service.Doc[service.Revisi
 
 // LeaseTask lets the host with the verified assignment grant start a release command, and records that it may
 // have. The host asks again only if it has not started it. The error is errcode.Forbidden if it must not.
-func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*service.TaskAttempt, error) {
+func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*workload.TaskAttempt, error) {
 	err := c.updateRelease(ctx, grant, func(t *leaderTerm, s *service.Snapshot, rev service.Doc[service.Revision]) error {
 		if !s.MayStartRelease(rev.Value) {
 			return errcode.New(errcode.Forbidden, "", "the release command of %s has ended or was withdrawn", rev.Value.Name)
@@ -262,7 +263,7 @@ func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*ser
 	if err != nil {
 		return nil, err
 	}
-	return &service.TaskAttempt{Lease: grant.Slot}, nil
+	return &workload.TaskAttempt{Lease: grant.Slot}, nil
 }
 
 // FinishTask records the result of a release command. The error is errcode.Conflict or errcode.Forbidden if it

@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -24,7 +25,7 @@ func (r *fixture) deadTarget(name string) string {
 
 // delayStartup makes new processes take 20s to become ready.
 func (r *fixture) delayStartup() {
-	r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{ReadyAfter: 20 * time.Second}
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -211,7 +212,7 @@ func (c *Controller) ObsoleteSlots(hostEpoch view.Epoch, stored []fleet.Instance
 
 // AssignmentOf returns the assignment for which a pod of a service was started. ok is false if its slot may no longer
 // receive traffic.
-func (c *Controller) AssignmentOf(i fleet.Instance) (a service.Assignment, ok bool) {
+func (c *Controller) AssignmentOf(i fleet.Instance) (a workload.Assignment, ok bool) {
 	t := c.term.Load()
 	if t == nil {
 		return a, false

@@ -23,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -126,7 +127,7 @@ func afterRestore(t *testing.T, exclusive bool, restored hosttest.Behaviour, f f
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Instances = []string{"one"}, 2
 			if exclusive {
-				d.Template.Handover = service.HandoverExclusive
+				d.Template.Handover = workload.HandoverExclusive
 			}
 		})
 		r.awaitServing(time.Minute, "hello", "hello-00001")
@@ -137,7 +138,7 @@ func afterRestore(t *testing.T, exclusive bool, restored hosttest.Behaviour, f f
 		r.awaitStopped("hello-00001")
 		r.leader.stop()
 		r.disk, r.store = backup, backup.Open()
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			if runs(a, "one") {
 				return restored
 			}
@@ -256,17 +257,17 @@ func TestRestore_DuringExclusiveHandover(t *testing.T) {
 	steps := []time.Duration{0, 4 * time.Second, drain + start/2, drain + 3*start, 2*drain + start/2, 2*drain + 3*start}
 	for name, tc := range map[string]struct {
 		instances int
-		template  service.Template
+		template  workload.Template
 	}{
 		"local volume":   {1, volumeTemplate(localVolume)},
 		"network volume": {1, volumeTemplate(networkVolume)},
-		"two hosts":      {2, service.Template{Handover: service.HandoverExclusive}},
+		"two hosts":      {2, workload.Template{Handover: workload.HandoverExclusive}},
 	} {
 		for i, backupAt := range steps[:1+2*tc.instances] {
 			for _, restoreAt := range steps[i+1 : 2+2*tc.instances] {
 				t.Run(fmt.Sprint(name, "/", backupAt, "/", restoreAt), func(t *testing.T) {
 					withVolumes(t, func(r *volumeFixture) {
-						r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+						r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 							return hosttest.Behaviour{ReadyAfter: start, DrainFor: drain}
 						})
 						deploy := func(release string) {
@@ -316,7 +317,7 @@ func afterRestoreWithAbsentHost(t *testing.T, seenByGateway bool, f func(*restor
 		r.leader = r.start(options{})
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Instances = []string{"one"}, 1
-			d.Template.Handover = service.HandoverExclusive
+			d.Template.Handover = workload.HandoverExclusive
 		})
 		r.awaitServing(time.Minute, "hello", "hello-00001")
 		time.Sleep(5 * time.Second)
@@ -405,14 +406,14 @@ func TestRestore_RecreatedService(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 2, func(base *fixture) {
 				r := &restoreFixture{fixture: base, client: &cachingClient{Tracker: acks.New(new(viewwatch.Watch), acks.Config{})}}
-				r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+				r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 					return hosttest.Behaviour{ReadyAfter: 15 * time.Second}
 				})
 				create := func(command string, instances int) (uid string) {
 					r.write("hello", func(d *service.Desired) {
 						d.Template.Command, d.Instances = []string{command}, instances
 						if tc.exclusive {
-							d.Template.Handover = service.HandoverExclusive
+							d.Template.Handover = workload.HandoverExclusive
 						}
 					})
 					r.awaitServing(time.Minute, "hello", "hello-00001")
@@ -481,7 +482,7 @@ func TestRestore_DuringAReleaseCommand(t *testing.T) {
 				var leader atomic.Pointer[replica]
 				leader.Store(r.leader)
 				r.hosts.ServeTasks(ctx, func() hostrpc.JobTasks { return leader.Load() })
-				r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+				r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 					if a.RunsRelease() {
 						return hosttest.Behaviour{ExitAfter: 20 * time.Second}
 					}
@@ -543,7 +544,7 @@ func TestRestore_ExclusiveRevisionWaitsAlthoughNoPeerRevealsIt(t *testing.T) {
 	for _, redeploy := range []bool{false, true} {
 		withVolumes(t, func(r *volumeFixture) {
 			r.write("hello", func(d *service.Desired) {
-				d.Template.Command, d.Template.Handover = []string{"one"}, service.HandoverExclusive
+				d.Template.Command, d.Template.Handover = []string{"one"}, workload.HandoverExclusive
 			})
 			r.awaitServing(time.Minute, "hello", "hello-00001")
 			r.saveBackup()
@@ -605,7 +606,7 @@ func TestRestore_RemembersADeletedRouteForAMonth(t *testing.T) {
 
 // A restored store gives out slot IDs again, possibly for other hosts than those that still run them.
 func TestRestore_ReusedSlotIDStartsOnItsOwnHost(t *testing.T) {
-	for name, handover := range map[string]string{"rolling": "", "exclusive": service.HandoverExclusive} {
+	for name, handover := range map[string]string{"rolling": "", "exclusive": workload.HandoverExclusive} {
 		t.Run(name, func(t *testing.T) {
 			withVolumes(t, func(r *volumeFixture) {
 				r.write("hello", func(d *service.Desired) { d.Template.Command, d.Template.Handover = []string{"one"}, handover })
@@ -641,7 +642,7 @@ func TestRestore_ReusedSlotIDStartsOnItsOwnHost(t *testing.T) {
 func TestRestore_ExclusiveRevisionWaitsForConfirmation(t *testing.T) {
 	withVolumes(t, func(r *volumeFixture) {
 		r.write("hello", func(d *service.Desired) {
-			d.Template.Command, d.Template.Handover = []string{"one"}, service.HandoverExclusive
+			d.Template.Command, d.Template.Handover = []string{"one"}, workload.HandoverExclusive
 		})
 		r.awaitServing(time.Minute, "hello", "hello-00001")
 		r.saveBackup()

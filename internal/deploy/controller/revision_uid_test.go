@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -111,7 +112,7 @@ func TestRevisionUID_OldProcessesAreNotAdopted(t *testing.T) {
 // must not stop the new process.
 func TestRevisionUID_StoppingStraySparesNewProcess(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			if runs(a, "one") {
 				return hosttest.Behaviour{DrainFor: 10 * time.Minute}
 			}
@@ -159,7 +160,7 @@ func TestRevisionUID_StoppingStraySparesNewProcess(t *testing.T) {
 
 func TestRevisionUID_ExclusiveWaitsForOldProcesses(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
-		r.hosts.SetBehaviour(func(host string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(host string, a workload.Assignment) hosttest.Behaviour {
 			if host == "b" && a.Slot == "" { // delay Prepare
 				return hosttest.Behaviour{CommandDelay: 5 * time.Second}
 			}
@@ -167,7 +168,7 @@ func TestRevisionUID_ExclusiveWaitsForOldProcesses(t *testing.T) {
 		})
 		first := r.start(options{})
 		r.write("hello", func(d *service.Desired) {
-			d.Template.Command, d.Template.Handover = []string{"one"}, service.HandoverExclusive
+			d.Template.Command, d.Template.Handover = []string{"one"}, workload.HandoverExclusive
 		})
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		old := r.revision("hello-00001").UID
@@ -179,7 +180,7 @@ func TestRevisionUID_ExclusiveWaitsForOldProcesses(t *testing.T) {
 		r.hosts.Forget("a")
 		r.start(options{})
 		r.write("hello", func(d *service.Desired) {
-			d.Template.Command, d.Template.Handover = []string{"two"}, service.HandoverExclusive
+			d.Template.Command, d.Template.Handover = []string{"two"}, workload.HandoverExclusive
 		})
 		r.within(4*time.Second, "the deploy reaches the install step", func() bool { return r.deploySaga("hello").CurrentStep() == "install" })
 		r.hosts.Connect("a")

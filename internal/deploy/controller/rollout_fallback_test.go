@@ -11,13 +11,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 // releaseAndServe deploys a release without steps, and waits until it has all traffic.
 func (r *rolloutFixture) releaseAndServe(release string) (revision string) {
 	r.t.Helper()
-	revision = service.RevisionName("hello", r.catalog("hello").LastRevision+1)
+	revision = workload.RevisionName("hello", r.catalog("hello").LastRevision+1)
 	r.release(release, service.Strategy{})
 	r.awaitShare(15*time.Second, revision, 100)
 	return revision
@@ -92,7 +93,7 @@ func TestAutoRollback_TriesAWorkingPredecessorFirst(t *testing.T) {
 			r.set(rolloutHealth{bad: "hello-00004" + rev3 + rev2})
 		}, want: rev1},
 		"both crash": {after: func(r *rolloutFixture) {
-			r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+			r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 				if runs(a, "one") {
 					return hosttest.Behaviour{}
 				}
@@ -384,7 +385,7 @@ func TestCanary_ReplacesAnUnverifiedBaselineThatCrashes(t *testing.T) {
 					fails := func(revision, slot string) bool {
 						return strings.Contains(tc.broken, revision) && (tc.spared == "" || !strings.HasSuffix(slot, tc.spared))
 					}
-					r.hosts.SetBehaviour(func(_ string, a service.Assignment) (b hosttest.Behaviour) {
+					r.hosts.SetBehaviour(func(_ string, a workload.Assignment) (b hosttest.Behaviour) {
 						if fails(a.Revision, a.Slot) {
 							return tc.restart
 						}
@@ -421,7 +422,7 @@ func TestAutoRollback_BaselineThatMovesInASharedOutage(t *testing.T) {
 				r.within(time.Minute, "the release has traffic", func() bool { return r.share(rev2) > 0 })
 				time.Sleep(5 * time.Second)
 				first, began := r.revision(rev1).Slots[0], time.Now()
-				r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+				r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 					b := hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second}
 					if a.Slot == first.ID && time.Since(began) > 8*time.Second {
 						b.EarlyExits = 5
@@ -466,7 +467,7 @@ func TestAutoRollback_RevisionsRecoverOneAfterAnother(t *testing.T) {
 						time.Sleep(30 * time.Second)
 					}
 					end := time.Now().Add(100 * time.Second)
-					r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+					r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 						switch {
 						case time.Now().Before(end):
 							return hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second, EarlyExits: 5}
@@ -497,7 +498,7 @@ func TestCanary_NewLeaderAfterASharedOutage(t *testing.T) {
 		r.release("two", service.Strategy{Canary: []int{50}, StepDuration: time.Hour})
 		r.awaitShare(15*time.Second, rev2, 50)
 		end := time.Now().Add(20 * time.Second)
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			switch {
 			case time.Now().Before(end):
 				return hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second, EarlyExits: 5}
@@ -531,7 +532,7 @@ func TestAutoRollback_ResumesIfTheReleaseOutlastsAnOutage(t *testing.T) {
 		r.releaseAndServe("three")
 		r.within(time.Minute, "the first revision stops", func() bool { return len(r.live(rev1)) == 0 })
 		exits := hosttest.Behaviour{NeverListens: true, ExitAfter: time.Second}
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return exits })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return exits })
 		for _, i := range r.hosts.Running() {
 			r.hosts.Kill(i.ID)
 		}
@@ -604,7 +605,7 @@ func TestAutoRollback_InstancesThatDoNotStartAgain(t *testing.T) {
 				time.Sleep(tc.after + time.Second)
 				victims := r.live(rev2)
 				if r.breakRelease("two", tc.restart); tc.shared {
-					r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return tc.restart })
+					r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return tc.restart })
 					victims = append(victims, r.live(rev1)...)
 				}
 				for _, i := range victims {
@@ -646,7 +647,7 @@ func TestAlerts_OutagesThatDiscoveryCannotSee(t *testing.T) {
 		"a long handover": func(r *rolloutFixture) {
 			r.breakRelease("two", never)
 			r.write("hello", func(d *service.Desired) {
-				d.Template.Command, d.Template.Handover, d.Template.ReadyTimeout = []string{"two"}, service.HandoverExclusive, time.Hour
+				d.Template.Command, d.Template.Handover, d.Template.ReadyTimeout = []string{"two"}, workload.HandoverExclusive, time.Hour
 			})
 		},
 	} {
@@ -666,10 +667,10 @@ func TestAlerts_OutagesThatDiscoveryCannotSee(t *testing.T) {
 
 func TestAlerts_HandoverThatDeploysKeepReplacing(t *testing.T) {
 	withRollout(t, 1, nil, func(r *rolloutFixture) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
 		for attempt := range 3 {
 			r.write("hello", func(d *service.Desired) {
-				d.Template.Command, d.Template.Handover = []string{"two"}, service.HandoverExclusive
+				d.Template.Command, d.Template.Handover = []string{"two"}, workload.HandoverExclusive
 				d.Template.ReadyTimeout = time.Duration(1+attempt) * time.Hour
 			})
 			for range 5 {
@@ -707,7 +708,7 @@ func TestAutoRollback_AfterItHasStalled(t *testing.T) {
 			withRollout(t, 1, func(d *service.Desired) { d.Template.ReadyTimeout = 15 * time.Second }, func(r *rolloutFixture) {
 				r.releaseAndServe("two")
 				cured := time.Now().Add(80 * time.Second)
-				r.hosts.SetBehaviour(func(_ string, a service.Assignment) (b hosttest.Behaviour) {
+				r.hosts.SetBehaviour(func(_ string, a workload.Assignment) (b hosttest.Behaviour) {
 					if runs(a, "one") {
 						b.ReadyAfter = max(time.Until(cured), 0)
 					} else if time.Until(cured) > 20*time.Second {
@@ -859,8 +860,8 @@ func TestAutoRollback_AppliesTheScalingThatRevealedTheCrash(t *testing.T) {
 }
 
 func TestAutoRollback_NamesTheSecretsThatGoBack(t *testing.T) {
-	secret := func(version int) []service.SecretRef {
-		return []service.SecretRef{{Name: "password", Env: "PASSWORD", ResolvedVersion: version}}
+	secret := func(version int) []workload.SecretRef {
+		return []workload.SecretRef{{Name: "password", Env: "PASSWORD", ResolvedVersion: version}}
 	}
 	withRollout(t, 1, func(d *service.Desired) { d.Template.Secrets = secret(1) }, func(r *rolloutFixture) {
 		if err := r.tryRelease("two", func(e *service.DeployEdit) { e.Template.Secrets = secret(2) }); err != nil {
@@ -869,7 +870,7 @@ func TestAutoRollback_NamesTheSecretsThatGoBack(t *testing.T) {
 		r.awaitShare(15*time.Second, rev2, 100)
 		r.crash("two", rev2)
 		got := r.awaitStatus(time.Minute, service.PhaseRolledBack, alert.Reason(service.FailureCrashLoop))
-		want := r.revision(rev2).Template.SecretsRolledBack(r.revision(rev1).Template, "hello", false)
+		want := service.SecretsRolledBack(r.revision(rev2).Template, r.revision(rev1).Template, "hello", false)
 		if len(want) != 1 || !strings.Contains(got.Message, want[0].Message) {
 			t.Errorf("message = %q, want it to have %v", got.Message, want)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -702,7 +703,7 @@ func TestSurge_NewLeaderWaitsForHosts(t *testing.T) {
 }
 
 func TestAutoRollback_CrashLoop(t *testing.T) {
-	exclusive := func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }
+	exclusive := func(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive }
 	for name, tc := range map[string]struct {
 		edit     func(*service.Desired)
 		strategy service.Strategy
@@ -768,7 +769,7 @@ func TestSurge_LimitsInstancesInBothDirections(t *testing.T) {
 	}{{8, 2, "25%", nil}, {3, 1, "1", nil}, {1, 1, "25%", nil}, {7, 2, "2", []int{5, 50}}, {4, 1, "1", []int{10}}} {
 		t.Run(fmt.Sprint(tc), func(t *testing.T) {
 			withRollout(t, tc.n, nil, func(r *rolloutFixture) {
-				r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+				r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 					return hosttest.Behaviour{DrainFor: 2 * time.Second} // long enough for the trace to see an overlap
 				})
 				stop := r.trace(tc.n)
@@ -811,7 +812,7 @@ func TestCanary_Autoscaled(t *testing.T) {
 	scaled := func(d *service.Desired) { d.Autoscaling = service.Autoscaling{Min: 4, Max: 10} }
 	for _, surge := range []service.Surge{"", "50%"} {
 		withRollout(t, 4, scaled, func(r *rolloutFixture) {
-			r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 				return hosttest.Behaviour{DrainFor: 5 * time.Second} // long enough for the trace to see an overlap
 			})
 			s := canaryAt(25)
@@ -830,7 +831,7 @@ func TestCanary_Autoscaled(t *testing.T) {
 
 func TestCanary_RefusedWhereRevisionsCannotShareTraffic(t *testing.T) {
 	for want, edit := range map[string]func(*service.Desired){
-		"exclusive handover": func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive },
+		"exclusive handover": func(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive },
 		"request group":      func(d *service.Desired) { d.Template.Group = "g" },
 	} {
 		withRollout(t, 1, edit, func(r *rolloutFixture) {

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -63,7 +64,7 @@ func TestSessions_StayOnlyOnASupersededRevision(t *testing.T) {
 		}, rev1},
 		"no affinity":           {nil, deployUnwatched, ""},
 		"no traffic":            {withAffinity, func(r *rolloutFixture) { r.releaseWithoutTraffic("two") }, ""},
-		"an exclusive handover": {func(d *service.Desired) { withAffinity(d); d.Template.Handover = service.HandoverExclusive }, deploy, ""},
+		"an exclusive handover": {func(d *service.Desired) { withAffinity(d); d.Template.Handover = workload.HandoverExclusive }, deploy, ""},
 		"a shared group":        {func(d *service.Desired) { withAffinity(d); d.Template.Group = "g" }, deploy, ""},
 		"a rollback":            {withAffinity, func(r *rolloutFixture) { deploy(r); rollBack(r, rev1) }, ""},
 		"a rollback forward":    {withAffinity, func(r *rolloutFixture) { deploy(r); rollBack(r, rev1); rollBack(r, rev2) }, ""},

@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -31,7 +32,7 @@ func TestDeploy_SettingsApplyOnlyWithTheRelease(t *testing.T) {
 		d.Traffic, d.Instances, d.HostNames = nil, 1, []string{"new.example"}
 	}
 	setup := func(r *fixture) {
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "broken")}
 		})
 		r.start(options{warm: time.Hour})
@@ -119,13 +120,13 @@ func TestDeploy_NewReleaseSkipsUndoBackoff(t *testing.T) {
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		stopOverlapCheck := r.forbidMixedRevisions("hello")
 		// Only a platform failure makes the compensation back off.
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hostError })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hostError })
 		r.write("hello", func(d *service.Desired) {
 			d.Template.Command, d.Template.ReadyTimeout = []string{"two"}, 5*time.Second
 		})
 		r.within(5*time.Minute, "the undo fails", func() bool { return r.deploySaga("hello").Effects["undo"] != "" })
 		r.within(time.Hour, "the backoff exceeds 5m", func() bool { return r.deploySaga("hello").Backoff > 5*time.Minute })
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		r.deploy("hello", "three")
 		r.awaitServing(time.Minute, "hello", "hello-00003")
 		stopOverlapCheck()

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -113,7 +114,7 @@ func (sl *sleeper) send(ctx context.Context, s *service.Snapshot, cs *service.Cl
 		slots := slices.DeleteFunc(slices.Clone(rev.Value.Slots), func(slot service.Slot) bool {
 			return !slices.ContainsFunc(behind, func(i fleet.Instance) bool { return i.Slot == slot.ID })
 		})
-		return sl.starter.sendAssignments(ctx, nil, rev.Value, slots, func(a *service.Assignment) { a.Sleep = to })
+		return sl.starter.sendAssignments(ctx, nil, rev.Value, slots, func(a *workload.Assignment) { a.Sleep = to })
 	})
 }
 

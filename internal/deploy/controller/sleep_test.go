@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -22,7 +23,7 @@ func (noRequests) LastRequest(string) time.Time { return time.Time{} }
 func TestWake_WithdrawsProcessThatIsGoingToSleep(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		callers := &fakeCallers{acknowledged: true}
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{DrainFor: 20 * time.Second}
 		})
 		r.start(options{edit: func(c *controller.Config) { c.Callers, c.Requests = callers, noRequests{} }})

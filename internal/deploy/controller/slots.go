@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -31,7 +32,7 @@ func (x *slotExecutor) apply(ctx context.Context, op service.SlotOp, revision st
 	case service.OpStop:
 		reason := "instance no longer needed"
 		if s := x.op.snapshot(); s.Scaling().AutoscalerPlaces(s.Revision(revision).Value) {
-			reason = service.StopScaledDown
+			reason = workload.StopScaledDown
 		}
 		return x.stop(ctx, nil, revision, reason)
 	}

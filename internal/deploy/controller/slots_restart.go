@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // This file takes a slot into and out of [service.SlotDoubled].
@@ -31,7 +32,7 @@ func (x *slotExecutor) replaceProcess(ctx context.Context, r *saga.Run, rev serv
 	}
 	// The host cannot know which callers still use the old process, so make it run both until the
 	// second assignment below.
-	if err := x.starter.sendAssignments(ctx, r, rev, one, func(a *service.Assignment) { a.MinReady = infiniteMinReady }); err != nil {
+	if err := x.starter.sendAssignments(ctx, r, rev, one, func(a *workload.Assignment) { a.MinReady = infiniteMinReady }); err != nil {
 		return err
 	}
 	if err := x.readiness.awaitReady(ctx, r, one, w, rev.Template.EffectiveReadyTimeout()); err != nil {
@@ -81,7 +82,7 @@ func (x *slotExecutor) keepOneProcess(ctx context.Context, rev service.Revision,
 	if err := x.stopper.withdraw(ctx, nil, others, "the restart was interrupted"); err != nil {
 		return err
 	}
-	if err := x.starter.sendAssignments(ctx, nil, rev, one, func(a *service.Assignment) { a.KeepInstance = keep.ID }); err != nil {
+	if err := x.starter.sendAssignments(ctx, nil, rev, one, func(a *workload.Assignment) { a.KeepInstance = keep.ID }); err != nil {
 		return err
 	}
 	err := x.op.await(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {

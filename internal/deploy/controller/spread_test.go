@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -49,7 +50,7 @@ func TestSpread_InstancesReturnToAHostThatStaysUp(t *testing.T) {
 func TestSpread_KeepsAnInstanceWhoseReplacementFails(t *testing.T) {
 	t.Parallel()
 	withReturnedHost(t, func(r *fixture, _ *replica) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
 		before := r.revision(rev1)
 		time.Sleep(3 * service.SpreadAfter)
 		after := r.revision(rev1)

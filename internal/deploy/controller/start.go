@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // starter sends hosts the commands that prepare and start instances.
@@ -135,7 +136,7 @@ func (st *starter) prepareOn(ctx context.Context, host string, rev service.Revis
 }
 
 // needsPull reports whether hosts must download an image or a source directory, which can be slow.
-func needsPull(t service.Template) bool {
+func needsPull(t workload.Template) bool {
 	return (t.IsContainer() || t.Source != "") && t.KubernetesRuntime() == ""
 }
 
@@ -227,12 +228,12 @@ func (st *starter) handOver(ctx context.Context, r *saga.Run, rev service.Revisi
 	if len(last) > 0 {
 		s := st.op.snapshot()
 		primary := s.Revision(service.Primary(s.Catalog.Value.Traffic)).Value
-		i := slices.IndexFunc(last, func(stop service.Stop) bool { return stop.RevisionUID == primary.UID })
+		i := slices.IndexFunc(last, func(stop workload.Stop) bool { return stop.RevisionUID == primary.UID })
 		onTrial := i >= 0 && len(rev.Slots) == 1 && rev.Name != primary.Name
 		if onTrial {
-			last[i].Reason = service.StopOnTrial
+			last[i].Reason = workload.StopOnTrial
 		}
-		err := st.sendAssignments(ctx, r, rev, []service.Slot{first}, func(a *service.Assignment) { a.Replaces = last })
+		err := st.sendAssignments(ctx, r, rev, []service.Slot{first}, func(a *workload.Assignment) { a.Replaces = last })
 		if errors.Is(err, errcode.Conflict) && onTrial {
 			return newFailure(service.FailureNotReady, "%v", err)
 		}
@@ -252,7 +253,7 @@ func (st *starter) handOver(ctx context.Context, r *saga.Run, rev service.Revisi
 }
 
 // sendAssignments assigns the slots, whatever else is running. edit, if not nil, changes each command.
-func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, edit func(*service.Assignment)) error {
+func (st *starter) sendAssignments(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, edit func(*workload.Assignment)) error {
 	if err := st.op.checkVolumeMove(rev.Name); err != nil {
 		return err
 	}

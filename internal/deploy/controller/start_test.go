@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -19,7 +20,7 @@ func crashHostDuringInstall(r *fixture) {
 	r.start(options{})
 	r.write("hello", func(d *service.Desired) { d.Instances = 2 })
 	r.awaitServing(10*time.Second, "hello", "hello-00001")
-	r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 		if a.Slot == "" && runs(a, "two") {
 			return hosttest.Behaviour{CommandDelay: time.Second}
 		}
@@ -69,7 +70,7 @@ func TestDeploy_ReplacesHostLostDuringInstall(t *testing.T) {
 func TestDeploy_RetriesAssignWithUnknownResult(t *testing.T) {
 	withCluster(t, 1, func(r *fixture) {
 		r.start(options{})
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			if a.Slot != "" {
 				return hosttest.Behaviour{CommandDelay: time.Second}
 			}
@@ -90,7 +91,7 @@ func TestDeploy_SupersededDuringHostCommand(t *testing.T) {
 		r.start(options{})
 		r.deploy("hello", "one")
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			if a.Slot == "" && runs(a, "two") {
 				return hosttest.Behaviour{CommandDelay: time.Minute}
 			}
@@ -150,7 +151,7 @@ func TestDeploy_ScaleDoesNotShortenTheBackoff(t *testing.T) {
 // unavailableHosts fails every assignment with a retryable error while the hosts stay reachable.
 type unavailableHosts struct{ controller.Hosts }
 
-func (unavailableHosts) Assign(context.Context, view.Epoch, string, service.Assignment) error {
+func (unavailableHosts) Assign(context.Context, view.Epoch, string, workload.Assignment) error {
 	return errcode.New(errcode.Unavailable, "", "host is busy")
 }
 
@@ -173,7 +174,7 @@ func TestScale_DownloadDelaysOnlyItsHostAndOutlastsReadyTimeout(t *testing.T) {
 		})
 		r.awaitServing(10*time.Second, "hello", "hello-00001")
 		cached := r.revision("hello-00001").Slots[0].Host
-		r.hosts.SetBehaviour(func(host string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(host string, a workload.Assignment) hosttest.Behaviour {
 			if host != cached && a.Slot == "" {
 				return hosttest.Behaviour{CommandDelay: 30 * time.Second}
 			}

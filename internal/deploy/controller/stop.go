@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // stopper stops instances once gateways and clients no longer route to them.
@@ -146,12 +147,12 @@ func (st *stopper) stopLeaving(ctx context.Context, rev service.Revision, reason
 	return rev.RemoveLeaving(stopped), err
 }
 
-func (st *stopper) stopCommand(rev service.Revision, slot, reason string) service.Stop {
+func (st *stopper) stopCommand(rev service.Revision, slot, reason string) workload.Stop {
 	drain := rev.Template.DrainTime()
-	if reason == service.StopScaledDown {
+	if reason == workload.StopScaledDown {
 		drain = rev.Template.ScaleDownDrainTime()
 	}
-	return service.Stop{Slot: slot, RevisionUID: rev.UID, Drain: drain, Reason: reason}
+	return workload.Stop{Slot: slot, RevisionUID: rev.UID, Drain: drain, Reason: reason}
 }
 
 // stopIfUnused removes a revision's instances from discovery and stops them. It does nothing if the
@@ -266,7 +267,7 @@ func (st *stopper) stopStrays(ctx context.Context) error {
 		return err
 	}
 	err := forEachParallel(st.op.cluster.commands, strays, func(i fleet.Instance) error {
-		stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no assignment"}
+		stop := workload.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no assignment"}
 		if err := st.op.hosts.Stop(ctx, st.op.leadership.Epoch(), i.Host, stop); err != nil {
 			return fmt.Errorf("host %s: %w", i.Host, err)
 		}
@@ -376,7 +377,7 @@ func (st *stopper) awaitLostHandover(ctx context.Context, r *saga.Run) error {
 
 // stopPredecessors stops the instances that rev replaces and waits for them to exit. It leaves out the
 // leaving and draining slots on lastHost, which may be "", and returns the commands that stop those.
-func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev service.Revision, lastHost string) (last []service.Stop, err error) {
+func (st *stopper) stopPredecessors(ctx context.Context, r *saga.Run, rev service.Revision, lastHost string) (last []workload.Stop, err error) {
 	reason := "replaced by " + rev.Name
 	spared := service.SlotSet{}
 	for _, i := range rev.In(st.op.clusterState()).Outgoing() {

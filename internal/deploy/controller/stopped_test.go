@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -19,9 +20,9 @@ func TestStopped_RunsNothingUntilItIsStarted(t *testing.T) {
 		return func(r *rolloutFixture) { r.release("two", s); time.Sleep(wait) }
 	}
 	canary := service.Strategy{Canary: []int{50}, StepDuration: time.Minute}
-	exclusive := func(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }
+	exclusive := func(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive }
 	slowRelease := func(r *rolloutFixture) {
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: 10 * time.Second}
 		})
 		release(service.Strategy{}, 3*time.Second)(r)
@@ -51,7 +52,7 @@ func TestStopped_RunsNothingUntilItIsStarted(t *testing.T) {
 			}, serves: rev1,
 		},
 		"crash loop": {before: func(r *rolloutFixture) {
-			r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 				return hosttest.Behaviour{ExitAfter: time.Millisecond}
 			})
 			r.scaleTo(3)
@@ -105,7 +106,7 @@ func TestStopped_RunsNothingUntilItIsStarted(t *testing.T) {
 					t.Errorf("alerts = %v, and generation %d is applied\n%s", alerts, c.ObservedGeneration, r.dump())
 				}
 
-				r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+				r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 				r.scaleTo(2)
 				time.Sleep(20 * time.Second)
 				if c := r.catalog("hello"); tc.watched && (!c.Rollout.Active() || c.Verified == rev2) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // trafficSaga moves traffic or host names between existing revisions. If none of them has to be
@@ -121,7 +122,7 @@ func (t *trafficSaga) recordTraffic(ctx context.Context, r *saga.Run) error {
 }
 
 // reportServing records the revisions that receive traffic as the result of the current step.
-func reportServing(r *saga.Run, c service.Catalog, kind service.WorkloadKind) {
+func reportServing(r *saga.Run, c service.Catalog, kind workload.WorkloadKind) {
 	var serving []string
 	for _, p := range c.Traffic {
 		if p.Percent > 0 {

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -131,7 +132,7 @@ func TestWarm_OnlyPreviousRevisionWithinWindow(t *testing.T) {
 		r.start(options{warm: 5 * time.Minute})
 		for i, release := range []string{"one", "two", "three", "four"} {
 			r.deploy("hello", release)
-			r.awaitServing(10*time.Second, "hello", service.RevisionName("hello", int32(i+1)))
+			r.awaitServing(10*time.Second, "hello", workload.RevisionName("hello", int32(i+1)))
 			time.Sleep(30 * time.Second)
 		}
 		if n := len(r.hosts.Running()); n != 2 || len(r.live("hello-00003")) != 1 {
@@ -184,7 +185,7 @@ func TestRollback_UnreadyRevisionGetsNoTraffic(t *testing.T) {
 		r.deploy("hello", "two")
 		r.awaitServing(10*time.Second, "hello", "hello-00002")
 		r.within(time.Minute, "the first revision is retired", func() bool { return r.revision("hello-00001").State == service.RevisionRetired })
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "one")}
 		})
 		stop := r.forbidOutage("hello", "g1")
@@ -266,7 +267,7 @@ func TestAbort_DeployIsNotRetried(t *testing.T) {
 		}
 		stop()
 		// Deploying the same release again creates a new revision.
-		r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
 		r.write("hello", func(d *service.Desired) { d.Template.Command, d.AbortedGeneration = []string{"two"}, 0 })
 		r.awaitServing(10*time.Second, "hello", "hello-00003")
 	})
@@ -323,7 +324,7 @@ func TestRollback_SupersedesDeployAndPinsTraffic(t *testing.T) {
 		r.start(options{})
 		for i, release := range []string{"one", "two"} {
 			r.deploy("hello", release)
-			r.awaitServing(10*time.Second, "hello", service.RevisionName("hello", int32(i+1)))
+			r.awaitServing(10*time.Second, "hello", workload.RevisionName("hello", int32(i+1)))
 		}
 		r.breakRelease("three", hostError)
 		r.deploy("hello", "three")
@@ -352,7 +353,7 @@ func TestRollback_RepeatedGoesFurtherBack(t *testing.T) {
 		r.start(options{warm: time.Hour})
 		for i, release := range []string{"one", "two", "three"} {
 			r.deploy("hello", release)
-			r.awaitServing(10*time.Second, "hello", service.RevisionName("hello", int32(i+1)))
+			r.awaitServing(10*time.Second, "hello", workload.RevisionName("hello", int32(i+1)))
 		}
 		stop := r.forbidOutage("hello", "g1")
 		for _, want := range []string{"hello-00002", "hello-00001"} {
@@ -449,10 +450,10 @@ func TestRollback_SupersedesPendingTrafficChange(t *testing.T) {
 		r.start(options{})
 		for i, release := range []string{"one", "two", "three"} {
 			r.deploy("hello", release)
-			r.awaitServing(10*time.Second, "hello", service.RevisionName("hello", int32(i+1)))
+			r.awaitServing(10*time.Second, "hello", workload.RevisionName("hello", int32(i+1)))
 		}
 		r.within(time.Minute, "the old revisions stop", func() bool { return len(r.hosts.Running()) == 1 })
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: runs(a, "two")}
 		})
 		stop := r.forbidOutage("hello", "g1")

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // baselineOf returns the revision to which the gateway sends the requests that the named one fails, and its percentage.
@@ -29,7 +30,7 @@ func TestTrial_AppliesFromTheFirstRequestWhereARollbackWould(t *testing.T) {
 		}, rev1},
 		"no automatic rollback": {func(e *service.DeployEdit) { e.StrategyOverride = service.Strategy{AutoRollback: new(false)} }, ""},
 		"a plaintext baseline":  {func(e *service.DeployEdit) { e.Template.MTLS = true }, ""},
-		"an exclusive handover": {func(e *service.DeployEdit) { e.Template.Handover = service.HandoverExclusive }, ""},
+		"an exclusive handover": {func(e *service.DeployEdit) { e.Template.Handover = workload.HandoverExclusive }, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withRollout(t, 1, nil, func(r *rolloutFixture) {

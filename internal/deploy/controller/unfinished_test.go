@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -63,7 +64,7 @@ func TestExclusive_DeadRevisionIsReplacedAlthoughAGatewayCannotSaveRoutes(t *tes
 		r.startExclusive(1)
 		defer r.forbidOverlap(1)()
 		r.gateways.Gateway("g1").FailPersist(errors.New("no space left"))
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{NeverListens: a.Revision == "solo-00001"}
 		})
 		r.hosts.Kill(r.live("solo-00001")[0].ID)
@@ -81,19 +82,19 @@ func TestUnfinishedDeploy_IsCancelledByAbortAndRollback(t *testing.T) {
 	for name, c := range map[string]struct {
 		handover string
 		surge    service.Surge
-		kind     service.WorkloadKind
+		kind     workload.WorkloadKind
 		after    time.Duration
 	}{
 		"waiting for room": {surge: "1", after: time.Second},
 		"surge":            {surge: "1", after: 40 * time.Second},
 		"plain":            {after: 15 * time.Second},
-		"exclusive":        {handover: service.HandoverExclusive, after: 15 * time.Second},
-		"pool":             {kind: service.PoolWorkload, after: 15 * time.Second},
+		"exclusive":        {handover: workload.HandoverExclusive, after: 15 * time.Second},
+		"pool":             {kind: workload.PoolWorkload, after: 15 * time.Second},
 	} {
 		for verb, command := range commands {
 			t.Run(name+"/"+verb, func(t *testing.T) {
 				withCluster(t, 1, func(r *fixture) {
-					r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+					r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 						if runs(a, "three") {
 							return hosttest.Behaviour{ReadyAfter: 45 * time.Second}
 						}
@@ -114,7 +115,7 @@ func TestUnfinishedDeploy_IsCancelledByAbortAndRollback(t *testing.T) {
 					got := r.catalog("hello")
 					if !applied() || got.Latest != "hello-00002" || service.Primary(got.Traffic) != got.Latest ||
 						len(r.live(got.Latest)) != 1 || len(r.live("hello-00003")) > 0 ||
-						c.kind != service.PoolWorkload && r.queueing("hello", "g1") {
+						c.kind != workload.PoolWorkload && r.queueing("hello", "g1") {
 						t.Errorf("catalog = %+v, processes = %+v; want hello-00002 to serve", got, r.hosts.Running())
 					}
 				})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -37,7 +38,7 @@ type tenure struct {
 func (t tenure) ended() bool { return t.slots == 0 && time.Now().After(t.stoppedBy) }
 
 // longestStop bounds the time from the removal of a slot until its process exits.
-func longestStop(t service.Template) time.Duration {
+func longestStop(t workload.Template) time.Duration {
 	return t.ScaleDownDrainTime() + t.StopTime() + time.Minute
 }
 

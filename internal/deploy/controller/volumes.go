@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func (sc *storeCache) volume(name string) service.Doc[service.Volume] {
@@ -167,7 +168,7 @@ func (rp *repairer) followVolumes(ctx context.Context, work service.Work) error 
 // pinNewVolumes chooses the host of t's new volumes, and of the new ones that other workloads mount with them. That
 // is the given host, unless one of those volumes already has another. All are pinned in one commit, so concurrent
 // deploys agree.
-func (w *writer) pinNewVolumes(ctx context.Context, t service.Template, host string, cs *service.ClusterState) error {
+func (w *writer) pinNewVolumes(ctx context.Context, t workload.Template, host string, cs *service.ClusterState) error {
 	names := slices.DeleteFunc(t.VolumeNames(), func(name string) bool { return !cs.IsNewVolume(name) })
 	if len(names) == 0 {
 		return nil
@@ -195,7 +196,7 @@ func (w *writer) pinNewVolumes(ctx context.Context, t service.Template, host str
 
 // bindVolumes records that host has the data of t's managed and local volumes. It must succeed just before an
 // instance of t is assigned there, and fails as [service.ClusterState.CheckVolumeHost] does.
-func (w *writer) bindVolumes(ctx context.Context, t service.Template, host string, cs *service.ClusterState) error {
+func (w *writer) bindVolumes(ctx context.Context, t workload.Template, host string, cs *service.ClusterState) error {
 	if err := w.pinNewVolumes(ctx, t, host, cs); err != nil {
 		return err
 	}
@@ -207,7 +208,7 @@ func (w *writer) bindVolumes(ctx context.Context, t service.Template, host strin
 			if next.Host == "" && slices.Contains(t.LocalVolumes(), name) {
 				next.Host = host
 			}
-			if next != old.Value && (next.Host != "" || service.CanManageVolume(name)) {
+			if next != old.Value && (next.Host != "" || workload.CanManageVolume(name)) {
 				writes = append(writes, put(service.KindVolume, name, old.Version, next))
 			}
 		}
@@ -251,7 +252,7 @@ func (c *Controller) BindOneOffVolumes(ctx context.Context, r service.Revision, 
 }
 
 // bindVolumes disregards the writers on host for which isOwn is true.
-func (c *Controller) bindVolumes(ctx context.Context, t service.Template, host string, isOwn func(fleet.VolumeWriter) bool) error {
+func (c *Controller) bindVolumes(ctx context.Context, t workload.Template, host string, isOwn func(fleet.VolumeWriter) bool) error {
 	term, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return err
@@ -273,7 +274,7 @@ func (op *operation) checkVolumeMove(revision string) error {
 
 // awaitVolumes returns the error of [service.Snapshot.CheckVolumes], unless it ends within reportTimeout.
 // Hosts report the end of a writer only with their next heartbeat.
-func (st *starter) awaitVolumes(ctx context.Context, t service.Template, host string) error {
+func (st *starter) awaitVolumes(ctx context.Context, t workload.Template, host string) error {
 	if len(t.AllVolumes()) == 0 {
 		return nil
 	}
@@ -332,7 +333,7 @@ func (c *cluster) volumesOfRetiredHosts(retired map[string]bool) map[string]stri
 
 // localVolumeList returns the [fleet.Host.DeclaredVolumes] of a host that declares the named volumes.
 func localVolumeList(names []string) string {
-	onNetwork := func(name string) bool { return service.VolumeMount{Name: name}.OnNetwork() }
+	onNetwork := func(name string) bool { return workload.VolumeMount{Name: name}.OnNetwork() }
 	return strings.Join(slices.DeleteFunc(slices.Sorted(slices.Values(names)), onNetwork), " ")
 }
 

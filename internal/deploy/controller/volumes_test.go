@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -26,8 +27,8 @@ func TestVolume_HasOneWriterOnOneHost(t *testing.T) {
 	deploy := func(r *fixture, volume, release string) {
 		r.write("solo", func(d *service.Desired) {
 			d.Template.Command = []string{release}
-			d.Template.Container = service.Container{Image: "db"}
-			d.Template.Volumes = []service.VolumeMount{{Name: volume, Path: "/data"}}
+			d.Template.Container = workload.Container{Image: "db"}
+			d.Template.Volumes = []workload.VolumeMount{{Name: volume, Path: "/data"}}
 		})
 	}
 	remove := func(r *fixture) {
@@ -78,7 +79,7 @@ func TestVolume_HasOneWriterOnOneHost(t *testing.T) {
 			withCluster(t, 1, func(r *fixture) {
 				r.hosts.SetVolumes("a", local, network)
 				r.hosts.SetVolumes("b", local, network)
-				r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+				r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 					return hosttest.Behaviour{ReadyAfter: time.Second, DrainFor: 8 * time.Second}
 				})
 				c := r.start(options{warm: time.Hour})
@@ -123,10 +124,10 @@ func withVolumes(t *testing.T, f func(*volumeFixture)) {
 	})
 }
 
-func volumeTemplate(volume string) service.Template {
-	return service.Template{
+func volumeTemplate(volume string) workload.Template {
+	return workload.Template{
 		Command:   []string{"run"},
-		Container: service.Container{Image: "db"}, Volumes: []service.VolumeMount{{Name: volume, Path: "/data"}},
+		Container: workload.Container{Image: "db"}, Volumes: []workload.VolumeMount{{Name: volume, Path: "/data"}},
 	}
 }
 
@@ -238,7 +239,7 @@ func TestVolume_CommandWritesBesideTheInstanceOnItsHost(t *testing.T) {
 				t.Fatal(err)
 			}
 			wantOn("a", "web-00002")
-			if r.hosts.SetOneOff("a", service.Assignment{}); volume == networkVolume {
+			if r.hosts.SetOneOff("a", workload.Assignment{}); volume == networkVolume {
 				wantOn("b", "web-00002")
 			}
 		})
@@ -297,7 +298,7 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 		},
 		"deploy on the newer volume fails": func(r *volumeFixture) {
 			restoreMoved(r, false)
-			r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+			r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 				if a.Revision == "db-00003" {
 					return hosttest.Behaviour{ExitAfter: time.Second}
 				}
@@ -445,7 +446,7 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 			r.expect("old@a")
 		},
 		"a host's refusal moves nothing": func(r *volumeFixture) {
-			r.hosts.SetBehaviour(func(host string, _ service.Assignment) hosttest.Behaviour {
+			r.hosts.SetBehaviour(func(host string, _ workload.Assignment) hosttest.Behaviour {
 				if host == "b" {
 					r.t.Error("the writer was moved")
 				}

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -39,7 +40,7 @@ func TestWatch_FollowsADeployThatBeginsAfterLaterChanges(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, 1, func(r *fixture) {
-				r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+				r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 					if runs(a, "bad") {
 						return hosttest.Behaviour{ExitAfter: time.Millisecond}
 					}
@@ -76,7 +77,7 @@ func TestScale_ShowsAFailedDownload(t *testing.T) {
 		r.mount("db", "x")
 		r.scaleTo("db", 0)
 		time.Sleep(time.Minute)
-		r.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		r.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			if a.Slot == "" { // the command is Prepare
 				return hosttest.Behaviour{RejectReason: "connection refused"}
 			}
@@ -96,7 +97,7 @@ func TestWatch_InterruptedExclusiveRestartEndsOnceReady(t *testing.T) {
 		withCluster(t, 1, func(r *fixture) {
 			c := r.startExclusive(1)
 			defer r.forbidOverlap(n)()
-			r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+			r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 				return hosttest.Behaviour{ReadyAfter: 30 * time.Second}
 			})
 			r.restart("solo")
@@ -142,7 +143,7 @@ func TestWatch_FollowsACommandThatIsOvertaken(t *testing.T) {
 					r.awaitServing(time.Minute, "web", "web-00001")
 					r.deploy("web", "two")
 					r.awaitServing(time.Minute, "web", "web-00002")
-					r.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+					r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 						return hosttest.Behaviour{ReadyAfter: 5 * time.Second}
 					})
 					r.hosts.Kill(r.live("web-00001")[0].ID) // so that a traffic change has to wait

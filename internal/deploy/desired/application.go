@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -72,7 +73,7 @@ func (w *Writer) ReadApplication(ctx context.Context, name string) (service.Appl
 	}
 	var tx records.Tx
 	for _, m := range a {
-		if m.Template.Kind == service.JobWorkload {
+		if m.Template.Kind == workload.JobWorkload {
 			tx.RequireVersion(job.KindJob, m.Name, m.Version)
 		} else {
 			tx.RequireVersion(service.KindDesired, m.Name, m.Version)
@@ -83,7 +84,7 @@ func (w *Writer) ReadApplication(ctx context.Context, name string) (service.Appl
 
 // storeRelease adds m's release to the generation that the transaction has just written.
 func (w *Writer) storeRelease(ctx context.Context, m *service.Member, h service.Hold) error {
-	if m.Template.Kind != service.JobWorkload {
+	if m.Template.Kind != workload.JobWorkload {
 		return w.annotate(ctx, m.Name, func(d *service.Desired) { d.Release = m.Release })
 	}
 	return w.updateJob(ctx, m.Name, func(j job.Job) (job.Job, error) {
@@ -164,7 +165,7 @@ func (w *Writer) Undo(ctx context.Context, u service.Undo, author service.Author
 	}
 	r := Request{Service: u.Name, Author: author}
 	switch {
-	case u.Template.Kind == service.JobWorkload:
+	case u.Template.Kind == workload.JobWorkload:
 		return 0, w.updateJob(ctx, u.Name, func(j job.Job) (job.Job, error) {
 			return j.Undo(u, cmp.Or(target.Template, u.Template).Digest(w.Store.Incarnation()), author), nil
 		})
@@ -188,7 +189,7 @@ func (w *Writer) Undo(ctx context.Context, u service.Undo, author service.Author
 }
 
 // checkTakeover refuses to move a workload from one application to another, whose names may overlap.
-func checkTakeover(name string, current, requested service.Template) error {
+func checkTakeover(name string, current, requested workload.Template) error {
 	if have, want := current.Application, requested.Application; have != "" && want != "" && have != want {
 		return errcode.New(errcode.Exists, "rename the workload or application "+want,
 			"%s belongs to application %s, so application %s cannot use that name", name, have, want)

@@ -3,7 +3,7 @@ package desired
 import (
 	"context"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // changesTemplate reports whether c creates the service, or gives it another template.
@@ -12,7 +12,7 @@ func (c *change) changesTemplate() bool {
 }
 
 // checkConfinement refuses a new template that would wait forever for a host that isolates it or enforces its limits.
-func (w *Writer) checkConfinement(ctx context.Context, t service.Template, user service.UserNumber) error {
+func (w *Writer) checkConfinement(ctx context.Context, t workload.Template, user workload.UserNumber) error {
 	if !user.NeedsIsolation && !t.Limited() {
 		return nil
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -137,7 +138,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		return Result{}, err
 	}
 	if c.changesTemplate() {
-		user := c.newState.UserNumber.ChosenBy(r.Author, c.newState.Template)
+		user := service.UserNumberChosenBy(c.newState.UserNumber, r.Author, c.newState.Template)
 		if err := w.checkConfinement(ctx, c.newState.Template, user); err != nil {
 			return Result{}, err
 		}
@@ -187,14 +188,14 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 }
 
 // resolveUploads adds the lists of t's artifacts, except in a dry run, which precedes the upload.
-func (w *Writer) resolveUploads(ctx context.Context, r Request, t service.Template) (service.Template, error) {
+func (w *Writer) resolveUploads(ctx context.Context, r Request, t workload.Template) (workload.Template, error) {
 	if r.DryRun {
 		return t, nil
 	}
 	return w.Artifacts.Resolve(ctx, t)
 }
 
-func (w *Writer) checkUploaded(ctx context.Context, r Request, t service.Template) error {
+func (w *Writer) checkUploaded(ctx context.Context, r Request, t workload.Template) error {
 	if r.Batch {
 		return nil
 	}
@@ -259,7 +260,7 @@ func noOpDeployMessage(d service.Desired, catalog service.Catalog) string {
 }
 
 // usesHostDir reports whether instances run in an existing directory on their host.
-func usesHostDir(t service.Template) bool { return t.Dir != "" && t.Source == "" && !t.IsContainer() }
+func usesHostDir(t workload.Template) bool { return t.Dir != "" && t.Source == "" && !t.IsContainer() }
 
 // deployNotes returns notes for the user about an accepted deployment.
 func deployNotes(d service.Desired, catalog service.Catalog, revisions []service.Revision) []string {

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -267,7 +268,7 @@ func (w *Writer) update(ctx context.Context, r Request, action string, modify fu
 		}
 		c.newState.SetAuthor(r.Author)
 		kept := c.newState.Template.Attachments()
-		c.newState.Attachments = slices.DeleteFunc(slices.Clone(old.Attachments), func(a service.Attachment) bool { return !slices.Contains(kept, a) })
+		c.newState.Attachments = slices.DeleteFunc(slices.Clone(old.Attachments), func(a workload.Attachment) bool { return !slices.Contains(kept, a) })
 		err = w.commitWithQueue(ctx, c)
 		if attempt == maxAttempts || store.AsConflict(err) == nil && !errors.Is(err, errcode.Conflict) {
 			return c.newState.Generation, err

@@ -10,13 +10,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 func TestCommit_ReversesAVolumeMoveOnlyIfForced(t *testing.T) {
-	mounting := func(volume string) service.Template {
-		return service.Template{Volumes: []service.VolumeMount{{Name: volume, Path: "/data"}}}
+	mounting := func(volume string) workload.Template {
+		return workload.Template{Volumes: []workload.VolumeMount{{Name: volume, Path: "/data"}}}
 	}
 	for _, tc := range []struct {
 		name    string

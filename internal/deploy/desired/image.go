@@ -10,13 +10,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // pinImages applies pinImage to each container of t.
-func (w *Writer) pinImages(ctx context.Context, r Request, t *service.Template) error {
+func (w *Writer) pinImages(ctx context.Context, r Request, t *workload.Template) error {
 	pods := t.KubernetesRuntime() != ""
-	return t.EditContainers(func(_ string, c *service.Template) error { return w.pinImage(ctx, r, &c.Container, pods) })
+	return t.EditContainers(func(_ string, c *workload.Template) error { return w.pinImage(ctx, r, &c.Container, pods) })
 }
 
 // pinImage sets the digest of c's image, unless it has one, so that every host and every later rollback
@@ -24,13 +25,13 @@ func (w *Writer) pinImages(ctx context.Context, r Request, t *service.Template) 
 //
 // Hosts do not ask the registry about a cached image. A private one is therefore resolved even if it has a
 // digest, unless the named workload already has it.
-func (w *Writer) pinImage(ctx context.Context, r Request, c *service.Container, pods bool) error {
+func (w *Writer) pinImage(ctx context.Context, r Request, c *workload.Container, pods bool) error {
 	c.ImageUser, c.ExposedPort = "", 0
 	if c.Image == "" || c.IsUploaded() || !pods && (r.DryRun || c.Digest != "" && c.PullSecret == "") {
 		return nil
 	}
 	earlier, err := w.earlierUses(ctx, r.Service, *c, pods)
-	if i := slices.IndexFunc(earlier, func(o service.Container) bool { return o.ImageUser != "" }); pods && i >= 0 {
+	if i := slices.IndexFunc(earlier, func(o workload.Container) bool { return o.ImageUser != "" }); pods && i >= 0 {
 		c.ImageUser, c.ExposedPort = earlier[i].ImageUser, earlier[i].ExposedPort
 	}
 	if err != nil || r.DryRun || c.ImageUser != "" || !pods && len(earlier) > 0 {
@@ -63,7 +64,7 @@ func (w *Writer) pinImage(ctx context.Context, r Request, c *service.Container, 
 
 // checkUnreadImage keeps a scoped user from giving a workload an image that the control plane cannot read. That user's
 // own registry could tell a node to use any image in its cache.
-func (w *Writer) checkUnreadImage(ctx context.Context, r Request, c service.Container) error {
+func (w *Writer) checkUnreadImage(ctx context.Context, r Request, c workload.Container) error {
 	earlier, err := w.earlierUses(ctx, r.Service, c, true)
 	if err != nil || r.Author.Tenant == "" || len(earlier) > 0 {
 		return err
@@ -74,11 +75,11 @@ func (w *Writer) checkUnreadImage(ctx context.Context, r Request, c service.Cont
 
 // earlierUses returns the containers for which deploys of the named workload pinned c's image with the same secret.
 // For pods, it omits the deploys to hosts, which check a public image only when they pull it.
-func (w *Writer) earlierUses(ctx context.Context, name string, c service.Container, pods bool) (uses []service.Container, _ error) {
+func (w *Writer) earlierUses(ctx context.Context, name string, c workload.Container, pods bool) (uses []workload.Container, _ error) {
 	if c.Digest == "" {
 		return nil, nil
 	}
-	add := func(t service.Template) {
+	add := func(t workload.Template) {
 		for _, other := range t.Containers() {
 			if o := other.Container; o.Image == c.Image && o.Digest == c.Digest && o.PullSecret == c.PullSecret && (!pods || t.KubernetesRuntime() != "") {
 				uses = append(uses, o)

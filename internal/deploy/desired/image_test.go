@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -24,7 +25,7 @@ func TestPinImage_DigestDoesNotProveAccessToAPrivateImage(t *testing.T) {
 	st := memory.Open(memory.Options{})
 	defer st.Close()
 	w := &Writer{Store: st, State: &state.Reader{Store: st}, Secrets: &secret.Store{Records: st}}
-	private := service.Template{Container: service.Container{Image: "r.example/app:1", Digest: "sha256:" + strings.Repeat("a", 64), PullSecret: "login"}}
+	private := workload.Template{Container: workload.Container{Image: "r.example/app:1", Digest: "sha256:" + strings.Repeat("a", 64), PullSecret: "login"}}
 	var tx records.Tx
 	records.Put(&tx, service.KindDesired, "web", 0, service.Desired{Template: private})
 	records.Put(&tx, service.KindDesired, "deleted", 0, service.Desired{Template: private, Deleted: true})
@@ -52,10 +53,10 @@ func TestPinImage_ForPodsWithoutAccessToTheRegistry(t *testing.T) {
 	w := &Writer{Store: st, State: &state.Reader{Store: st}, Secrets: &secret.Store{Records: st}, Registry: image.Client{Insecure: []string{address}}}
 	tagged, pinned := address+"/app:1", address+"/app@"+digest
 	var tx records.Tx
-	known := service.Container{Image: tagged, Digest: digest, ImageUser: "101"}
-	records.Put(&tx, service.KindDesired, "web", 0, service.Desired{Template: service.Template{Runtime: "k", Container: known}})
+	known := workload.Container{Image: tagged, Digest: digest, ImageUser: "101"}
+	records.Put(&tx, service.KindDesired, "web", 0, service.Desired{Template: workload.Template{Runtime: "k", Container: known}})
 	for name, runtime := range map[string]string{"team-old": "k", "team-hosts": ""} {
-		unread := service.Template{Runtime: runtime, Container: service.Container{Image: pinned, Digest: digest}}
+		unread := workload.Template{Runtime: runtime, Container: workload.Container{Image: pinned, Digest: digest}}
 		records.Put(&tx, service.KindDesired, name, 0, service.Desired{Template: unread})
 	}
 	if err := tx.Commit(t.Context(), st); err != nil {
@@ -63,17 +64,17 @@ func TestPinImage_ForPodsWithoutAccessToTheRegistry(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		workload string
-		in       service.Container
+		in       workload.Container
 		pods     bool
 		want     string // the image's user, or "error"
 	}{
-		"read by an earlier deploy": {"web", service.Container{Image: tagged, Digest: digest}, true, "101"},
-		"read for another workload": {"other", service.Container{Image: tagged, Digest: digest}, true, "error"},
-		"left to the nodes":         {"other", service.Container{Image: pinned}, true, ""},
-		"by a scoped user":          {"team-new", service.Container{Image: pinned}, true, "error"},
-		"kept by a scoped user":     {"team-old", service.Container{Image: pinned}, true, ""},
-		"moved by a scoped user":    {"team-hosts", service.Container{Image: pinned}, true, "error"},
-		"with a pull secret":        {"other", service.Container{Image: pinned, PullSecret: "login"}, true, "error"},
+		"read by an earlier deploy": {"web", workload.Container{Image: tagged, Digest: digest}, true, "101"},
+		"read for another workload": {"other", workload.Container{Image: tagged, Digest: digest}, true, "error"},
+		"left to the nodes":         {"other", workload.Container{Image: pinned}, true, ""},
+		"by a scoped user":          {"team-new", workload.Container{Image: pinned}, true, "error"},
+		"kept by a scoped user":     {"team-old", workload.Container{Image: pinned}, true, ""},
+		"moved by a scoped user":    {"team-hosts", workload.Container{Image: pinned}, true, "error"},
+		"with a pull secret":        {"other", workload.Container{Image: pinned, PullSecret: "login"}, true, "error"},
 		"moved to hosts":            {"web", known, false, ""},
 	} {
 		tc.in.ImageUser = "claimed"
@@ -120,7 +121,7 @@ func TestPinImage_ScopedUsersIndexCannotNameAnotherImage(t *testing.T) {
 	for _, tag := range []string{"honest", "foreign", "nested"} {
 		for _, tenant := range []string{"", "team"} {
 			r := Request{Service: "web", Author: service.Author{Tenant: tenant}}
-			if err := w.pinImage(t.Context(), r, &service.Container{Image: address + "/app:" + tag}, true); (err == nil) != (tag == "honest" || tenant == "") {
+			if err := w.pinImage(t.Context(), r, &workload.Container{Image: address + "/app:" + tag}, true); (err == nil) != (tag == "honest" || tenant == "") {
 				t.Errorf("%s, deployed by %q: error = %v", tag, tenant, err)
 			}
 		}

@@ -7,12 +7,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // InspectImage returns the digest and settings of the image that a deploy of t would give its main container.
 // The caller must have authorized that deploy.
-func (w *Writer) InspectImage(ctx context.Context, t service.Template) (digest string, settings image.Settings, _ error) {
+func (w *Writer) InspectImage(ctx context.Context, t workload.Template) (digest string, settings image.Settings, _ error) {
 	c := t.Container
 	if err := t.Validate(); err != nil {
 		return "", settings, err
@@ -28,7 +28,7 @@ func (w *Writer) InspectImage(ctx context.Context, t service.Template) (digest s
 	return digest, image.SettingsOf(config), hideNetworkError(ctx, c, err)
 }
 
-func (w *Writer) pullCredentials(ctx context.Context, c service.Container) (image.Credentials, error) {
+func (w *Writer) pullCredentials(ctx context.Context, c workload.Container) (image.Credentials, error) {
 	if c.PullSecret == "" {
 		return nil, nil
 	}
@@ -37,7 +37,7 @@ func (w *Writer) pullCredentials(ctx context.Context, c service.Container) (imag
 
 // hideNetworkError tells only operators why c's registry is unreachable, because the cause would tell open ports
 // from closed ones on the control plane's network.
-func hideNetworkError(ctx context.Context, c service.Container, err error) error {
+func hideNetworkError(ctx context.Context, c workload.Container, err error) error {
 	if p := identity.PeerFromContext(ctx); errcode.HasReason(err, image.ReasonUnreachable) &&
 		p.User != nil && !p.Grants().Allow(rbac.OperateCluster, rbac.Object{}) {
 		return &errcode.Error{

@@ -10,13 +10,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // DeployJob creates or replaces the job named r.Service. It returns the version of the job's record,
 // and whether that record is new.
 func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (version uint64, changed bool, err error) {
-	spec.Template.Kind = service.JobWorkload
+	spec.Template.Kind = workload.JobWorkload
 	if err := cmp.Or(naming.CheckServiceName(r.Service), service.CheckApplication(r.Service, spec.Template.Application), spec.Validate()); err != nil {
 		return 0, false, err
 	}
@@ -80,7 +81,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 		}
 	}
 	if !found || !old.Spec.Template.Equal(spec.Template) {
-		old.UserNumber = old.UserNumber.ChosenBy(r.Author, spec.Template)
+		old.UserNumber = service.UserNumberChosenBy(old.UserNumber, r.Author, spec.Template)
 		if err := w.checkConfinement(ctx, spec.Template, old.UserNumber); err != nil {
 			return 0, false, err
 		}
@@ -97,7 +98,7 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 
 // checkOpenRuns fails if an open run has an attachment that t lacks, and that a team has only through the job. It makes tx
 // conditional on no run being added meanwhile.
-func (w *Writer) checkOpenRuns(ctx context.Context, tx *records.Tx, old job.Job, t service.Template) error {
+func (w *Writer) checkOpenRuns(ctx context.Context, tx *records.Tx, old job.Job, t workload.Template) error {
 	_, version, _, err := records.Get(ctx, w.Store, job.KindStatus, old.Name) // first, because every new run changes it
 	runs, listErr := records.List(ctx, w.Store, job.KindRun, old.Name+"/")
 	if err := cmp.Or(err, listErr); err != nil {
@@ -130,7 +131,7 @@ func (w *Writer) dropSharedTemplates(ctx context.Context, j *job.Job) error {
 }
 
 // sharedBeyond returns an attachment of old that next lacks and that is shared with a team or one of the tenants, or nil.
-func (w *Writer) sharedBeyond(ctx context.Context, workload string, old, next service.Template, tenants ...string) (*service.Attachment, error) {
+func (w *Writer) sharedBeyond(ctx context.Context, workload string, old, next workload.Template, tenants ...string) (*workload.Attachment, error) {
 	for _, a := range old.Attachments() {
 		if w.IsShared == nil || slices.Contains(next.Attachments(), a) {
 			continue

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -41,11 +42,11 @@ func (d DefaultRuntime) Apply(ctx context.Context, c *resource.Change[*pb.Defaul
 }
 
 func checkKnown(ctx context.Context, rd *state.Reader, name string) error {
-	if name == "" || name == service.RuntimeHosts {
+	if name == "" || name == workload.RuntimeHosts {
 		return nil
 	}
 	hosts, err := rd.ActiveHosts(ctx)
-	known := []string{service.RuntimeHosts}
+	known := []string{workload.RuntimeHosts}
 	for _, h := range hosts {
 		if h.Kubernetes {
 			known = append(known, h.Name)
@@ -60,9 +61,9 @@ func checkKnown(ctx context.Context, rd *state.Reader, name string) error {
 
 // chooseRuntime gives t the runtime that it inherits, unless it names one, and validates the result. The caller's
 // commit must be conditional on the workload's generation.
-func (w *Writer) chooseRuntime(ctx context.Context, name string, t *service.Template) error {
+func (w *Writer) chooseRuntime(ctx context.Context, name string, t *workload.Template) error {
 	inherited, err := w.inheritedRuntime(ctx, name, t.Kind)
-	t.Runtime = cmp.Or(t.Runtime, inherited, service.RuntimeHosts)
+	t.Runtime = cmp.Or(t.Runtime, inherited, workload.RuntimeHosts)
 	if err == nil && t.Runtime != inherited {
 		err = checkKnown(ctx, w.State, t.Runtime)
 	}
@@ -72,8 +73,8 @@ func (w *Writer) chooseRuntime(ctx context.Context, name string, t *service.Temp
 }
 
 // inheritedRuntime returns the runtime of a workload's last successful deploy, or the default if it is new.
-func (w *Writer) inheritedRuntime(ctx context.Context, name string, kind service.WorkloadKind) (string, error) {
-	if kind == service.JobWorkload {
+func (w *Writer) inheritedRuntime(ctx context.Context, name string, kind workload.WorkloadKind) (string, error) {
+	if kind == workload.JobWorkload {
 		if j, _, found, err := records.Get(ctx, w.Store, job.KindJob, name); found || err != nil {
 			return j.Spec.Template.Runtime, err
 		}

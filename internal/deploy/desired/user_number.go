@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -23,10 +24,10 @@ const preferredNumbers = 4096
 
 // allocateUserNumber reserves a number for a new workload in tx. A creator who has used the name before
 // gets the same number again, and so the same files.
-func (w *Writer) allocateUserNumber(ctx context.Context, tx *records.Tx, name, creator string) (service.UserNumber, error) {
+func (w *Writer) allocateUserNumber(ctx context.Context, tx *records.Tx, name, creator string) (workload.UserNumber, error) {
 	cluster, _, found, err := records.Get(ctx, w.Store, service.KindUserNumber, service.UserNumberCluster)
 	if err != nil {
-		return service.UserNumber{}, err
+		return workload.UserNumber{}, err
 	} else if !found {
 		cluster.ID = rand.Text()
 		records.Put(tx, service.KindUserNumber, service.UserNumberCluster, 0, cluster)
@@ -42,8 +43,8 @@ func (w *Writer) allocateUserNumber(ctx context.Context, tx *records.Tx, name, c
 		func(h service.UserNumberHolder) bool { return h.Creator == creator },
 		func(service.UserNumberHolder) bool { return isAdmin },
 	} {
-		for i := range uint32(service.UserNumbers) {
-			n := (start + i) % service.UserNumbers
+		for i := range uint32(workload.UserNumbers) {
+			n := (start + i) % workload.UserNumbers
 			holder, version, taken, err := records.Get(ctx, w.Store, service.KindUserNumber, strconv.Itoa(int(n)))
 			if errors.Is(err, errcode.NeedsOperator) { // unreadable, so it may be anyone's
 				continue
@@ -56,17 +57,17 @@ func (w *Writer) allocateUserNumber(ctx context.Context, tx *records.Tx, name, c
 			}
 			if err != nil || !taken || holder == want {
 				records.Put(tx, service.KindUserNumber, strconv.Itoa(int(n)), version, want)
-				return service.UserNumber{Holder: want.ID, Index: n}, err
+				return workload.UserNumber{Holder: want.ID, Index: n}, err
 			}
 		}
 	}
-	return service.UserNumber{}, errcode.New(errcode.Exhausted, "delete a workload that you created, or ask an administrator to deploy this one",
+	return workload.UserNumber{}, errcode.New(errcode.Exhausted, "delete a workload that you created, or ask an administrator to deploy this one",
 		"cannot give %s user IDs: all %d sets belong to other workloads, or to deleted ones that %s did not create",
-		name, service.UserNumbers, cmp.Or(creator, "you"))
+		name, workload.UserNumbers, cmp.Or(creator, "you"))
 }
 
 // withWorkloadUID completes the number of a workload that is new, or that an earlier release created.
-func withWorkloadUID(n service.UserNumber) service.UserNumber {
+func withWorkloadUID(n workload.UserNumber) workload.UserNumber {
 	if n.WorkloadUID == "" {
 		n.WorkloadUID = rand.Text()
 	}

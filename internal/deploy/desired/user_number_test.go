@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -46,7 +47,7 @@ func TestUserNumber_NeverPassesToAnotherOwner(t *testing.T) {
 	commit(func(tx *records.Tx) {
 		records.Put(tx, ownership.Kind, "live", 0, ownership.Record{Source: ownership.Host})
 	})
-	for n := range uint32(service.UserNumbers) {
+	for n := range uint32(workload.UserNumbers) {
 		if !used[n] {
 			commit(func(tx *records.Tx) {
 				records.Put(tx, service.KindUserNumber, strconv.Itoa(int(n)), 0, service.UserNumberHolder{Workload: "live", Creator: "eve", ID: "x"})
@@ -71,7 +72,7 @@ func TestUserNumber_HolderTellsApartWorkloadsThatARestoreLost(t *testing.T) {
 	if _, err := w.allocateUserNumber(t.Context(), &first, "old", "ann"); err != nil || first.Commit(t.Context(), w.Store) != nil {
 		t.Fatal("cannot allocate the first number", err)
 	}
-	lost := func(name, creator string) service.UserNumber {
+	lost := func(name, creator string) workload.UserNumber {
 		n, _ := w.allocateUserNumber(t.Context(), new(records.Tx), name, creator)
 		return n
 	}

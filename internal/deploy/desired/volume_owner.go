@@ -7,8 +7,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -23,7 +23,7 @@ var KindVolumeOwner = kind.New[VolumeOwner]("volume-owner")
 
 // OwnVolumes makes t's application the owner of the volumes that are named after it. It refuses to give the
 // workload another application's volume, unless the user has confirmed that they share it.
-func (w *Writer) OwnVolumes(ctx context.Context, workload string, t service.Template, confirmed bool) error {
+func (w *Writer) OwnVolumes(ctx context.Context, workload string, t workload.Template, confirmed bool) error {
 	for _, name := range t.VolumeNames() {
 		if !isNamedAfter(name, t.Application) {
 			continue

@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -16,18 +17,18 @@ const ReasonVolumeInUse = "VolumeInUse"
 // claimVolumes returns an error if the named workload, whose template changes from before to after,
 // would write to a volume that another workload writes, or whose host is retired. Otherwise it adds a
 // write of each new volume's record to tx, so that of two concurrent claims only one is committed.
-func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, before, after service.Template) error {
+func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, before, after workload.Template) error {
 	if err := w.checkVolumeRuntimes(ctx, before, after); err != nil {
 		return err
 	}
-	added := slices.DeleteFunc(slices.Clone(after.AllVolumes()), func(v service.VolumeMount) bool {
+	added := slices.DeleteFunc(slices.Clone(after.AllVolumes()), func(v workload.VolumeMount) bool {
 		return v.ReadOnly || slices.Contains(before.AllVolumes(), v)
 	})
 	if len(added) == 0 {
 		return nil
 	}
 	for i, v := range added {
-		sameName := func(o service.VolumeMount) bool { return o.Name == v.Name }
+		sameName := func(o workload.VolumeMount) bool { return o.Name == v.Name }
 		if slices.ContainsFunc(added[:i], sameName) {
 			continue
 		}
@@ -52,7 +53,7 @@ func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, 
 
 // checkVolumeRuntimes refuses a change that would part a workload from its data. Placement would too, but only once a
 // stopped workload starts.
-func (w *Writer) checkVolumeRuntimes(ctx context.Context, before, after service.Template) error {
+func (w *Writer) checkVolumeRuntimes(ctx context.Context, before, after workload.Template) error {
 	for _, v := range after.AllVolumes() {
 		if before.Runtime == after.Runtime && slices.Contains(before.AllVolumes(), v) {
 			continue
@@ -67,7 +68,7 @@ func (w *Writer) checkVolumeRuntimes(ctx context.Context, before, after service.
 		if err != nil {
 			return err
 		} else if !home.Retired && (home.Kubernetes || after.KubernetesRuntime() != "") {
-			return errcode.New(errcode.Invalid, service.VolumeMoveHint, "the data of volume %s is on %s; nothing was changed", v.Name, volume.Host)
+			return errcode.New(errcode.Invalid, workload.VolumeMoveHint, "the data of volume %s is on %s; nothing was changed", v.Name, volume.Host)
 		}
 	}
 	return nil
@@ -75,7 +76,7 @@ func (w *Writer) checkVolumeRuntimes(ctx context.Context, before, after service.
 
 // checkOtherWriters returns an error if a mount conflicts with one that another workload has or may
 // return to.
-func (w *Writer) checkOtherWriters(ctx context.Context, name string, mounts []service.VolumeMount) error {
+func (w *Writer) checkOtherWriters(ctx context.Context, name string, mounts []workload.VolumeMount) error {
 	definitions, revisions, err := state.References(ctx, w.Store)
 	if err != nil {
 		return err
@@ -86,7 +87,7 @@ func (w *Writer) checkOtherWriters(ctx context.Context, name string, mounts []se
 				continue
 			}
 			return errcode.New(errcode.Invalid, "mount it read-only, use another subPath, or remove it from "+other.Name+
-				" and wait for that to finish; "+service.SharingHint+", in both workloads",
+				" and wait for that to finish; "+workload.SharingHint+", in both workloads",
 				"cannot write to volume %s: %s %s writes to it; nothing was changed", v.Name, other.Template.Kind.Noun(), other.Name).
 				WithReason(ReasonVolumeInUse)
 		}

@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -39,7 +40,7 @@ type Writer struct {
 	EnsureQueue func(ctx context.Context, name string) error
 	// IsShared reports whether a team has an attachment only through the named workload. tenant is as in [service.Desired].
 	// It may be nil.
-	IsShared func(ctx context.Context, workload, tenant string, a service.Attachment) (bool, error)
+	IsShared func(ctx context.Context, workload, tenant string, a workload.Attachment) (bool, error)
 
 	// Diff returns the settings that differ, without credentials. It may be nil.
 	Diff func(before, after service.Desired) []service.FieldChange
@@ -71,7 +72,7 @@ type change struct {
 	action   string // names the change in the event log, such as "scale"
 	tenant   string // see [service.Author]
 
-	needsIsolation bool // see [service.UserNumber]
+	needsIsolation bool // see [workload.UserNumber]
 }
 
 // checkVolumeMove refuses a change that would reverse a [service.VolumeMove].
@@ -232,7 +233,7 @@ func retryOnConflict(attempt func() error) error {
 // commitWithQueue is like commit, but first claims the volumes and creates the queue that the workload
 // begins to use.
 func (w *Writer) commitWithQueue(ctx context.Context, c *change) error {
-	var before service.Template
+	var before workload.Template
 	if c.oldState != nil && !c.oldState.Deleted {
 		before = c.oldState.Template
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -53,12 +54,12 @@ func deployingFacts() Input {
 	return f
 }
 
-func template(command string) service.Template {
-	return service.Template{Command: []string{"shop", command}}
+func template(command string) workload.Template {
+	return workload.Template{Command: []string{"shop", command}}
 }
 
 func revision(n int32, state service.RevisionState) service.Revision {
-	name := service.RevisionName("shop", n)
+	name := workload.RevisionName("shop", n)
 	digest := map[int32]string{1: "digest of one", 2: "digest of two"}[n]
 	return service.Revision{
 		Name: name, Service: "shop", Number: n, Digest: digest, State: state, Generation: n,
@@ -67,7 +68,7 @@ func revision(n int32, state service.RevisionState) service.Revision {
 }
 
 func plan(n int32) routing.Route {
-	name := service.RevisionName("shop", n)
+	name := workload.RevisionName("shop", n)
 	return routing.Route{
 		Service: "shop", Hosts: []string{"shop.localhost"},
 		Splits: []routing.Split{{Revision: name, Percent: 100, Group: name, Allowed: []string{name}}},
@@ -93,7 +94,7 @@ func (f *Input) setGateway(name string, table uint64, sinceLastSeen time.Duratio
 
 // addInstance puts an instance in the only slot of revision n.
 func (f *Input) addInstance(n int32, i fleet.Instance) {
-	i.Service, i.Revision, i.Host, i.Zone = "shop", service.RevisionName("shop", n), "h1", "a"
+	i.Service, i.Revision, i.Host, i.Zone = "shop", workload.RevisionName("shop", n), "h1", "a"
 	i.Slot = fleet.SlotID(i.Revision, 0)
 	f.Cluster.Reports("shop").BySlot[i.Slot] = []fleet.Instance{i}
 	f.Cluster.Reports("shop").All = append(f.Cluster.Reports("shop").All, i)

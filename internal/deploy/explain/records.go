@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // describeDesiredState returns report lines on the requested settings and who requested them.
@@ -41,7 +42,7 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 	}
 	if t := d.Template; len(t.ReleaseCommand) > 0 {
 		out.Add("ReleaseCommand", "Each new revision first runs `{command}`, for at most {timeout}.",
-			service.DescribeCommand(t.ReleaseCommand), t.EffectiveReleaseTimeout())
+			workload.DescribeCommand(t.ReleaseCommand), t.EffectiveReleaseTimeout())
 	}
 	if d.Template.Handover != "" {
 		out.Add("Handover", "The handover mode is {mode}: the old revision stops before the new one starts.", d.Template.Handover)
@@ -58,8 +59,8 @@ func describeCount(d service.Desired) string {
 }
 
 // describeProgram returns the template's pinned image, if any, followed by its command.
-func describeProgram(t service.Template) string {
-	return strings.TrimSpace(t.Container.PinnedImage() + " " + service.DescribeCommand(slices.Concat(t.Command, t.Container.Args)))
+func describeProgram(t workload.Template) string {
+	return strings.TrimSpace(t.Container.PinnedImage() + " " + workload.DescribeCommand(slices.Concat(t.Command, t.Container.Args)))
 }
 
 func (e *explainer) corruptRecordAlerts(kind string) (out alert.List) {

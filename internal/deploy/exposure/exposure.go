@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Normalize returns e with its defaults applied, or a [*naming.InputError].
@@ -34,7 +35,7 @@ func Normalize(e policy.Exposure) (_ policy.Exposure, err error) {
 	if e.HostNames, err = service.NormalizeHostNames(e.Service, e.HostNames); err != nil {
 		return e, err
 	}
-	e.Concurrency = cmp.Or(e.Concurrency, service.DefaultConcurrency)
+	e.Concurrency = cmp.Or(e.Concurrency, workload.DefaultConcurrency)
 	return e, service.CheckRouteSettings(e.Service, e.HostNames, e.Concurrency, e.RequestTimeout)
 }
 
@@ -141,7 +142,7 @@ func (ix *Index) Route(s *service.Snapshot, deployed routing.Route, routed bool)
 		// As in the service's view, the only request group is named after the service.
 		Splits:          []routing.Split{{Percent: 100, Group: s.Service, Allowed: []string{routing.AnyRevision}}},
 		Limits:          routing.Limits{FirstByte: e.Value.RequestTimeout, Idempotent: e.Value.Idempotent},
-		ViewConcurrency: cmp.Or(e.Value.Concurrency, service.DefaultConcurrency),
+		ViewConcurrency: cmp.Or(e.Value.Concurrency, workload.DefaultConcurrency),
 	}
 	if !live { // it replaces any tombstone
 		return r, true

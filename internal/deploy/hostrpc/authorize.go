@@ -13,8 +13,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Signer issues and verifies assignment tokens, which prove that a slot was assigned to a host.
@@ -49,7 +49,7 @@ func connectsLocally(ctx context.Context) bool {
 }
 
 // assignmentToken returns signed proof that a slot is assigned to host, or "" without a Signer.
-func (s *Server) assignmentToken(host fleet.Host, a service.Assignment) (string, error) {
+func (s *Server) assignmentToken(host fleet.Host, a workload.Assignment) (string, error) {
 	if s.cfg.Signer == nil {
 		return "", nil
 	}
@@ -177,14 +177,14 @@ func (s *Server) hostRunsService(host, serviceName string) bool {
 // Secrets provides the secrets that hosts fetch.
 type Secrets interface {
 	// Authorize returns an error unless host is assigned a revision that refers to the values.
-	Authorize(ctx context.Context, host string, sel service.SecretSelector) error
-	Read(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error)
+	Authorize(ctx context.Context, host string, sel workload.SecretSelector) error
+	Read(ctx context.Context, sel workload.SecretSelector) (workload.SecretValues, error)
 }
 
 // FetchSecret returns values of a secret to a host that is preparing or running a revision that
 // refers to them.
 func (s *Server) FetchSecret(ctx context.Context, r *pb.FetchSecretRequest) (*pb.FetchSecretResponse, error) {
-	sel := service.SecretSelector{Name: r.GetName(), Version: int(r.GetVersion()), Key: r.GetKey()}
+	sel := workload.SecretSelector{Name: r.GetName(), Version: int(r.GetVersion()), Key: r.GetKey()}
 	values, err := s.readSecret(ctx, sel)
 	s.cfg.OnSecretFetch(err)
 	if err != nil {
@@ -193,12 +193,12 @@ func (s *Server) FetchSecret(ctx context.Context, r *pb.FetchSecretRequest) (*pb
 	return &pb.FetchSecretResponse{Values: values}, nil
 }
 
-func (s *Server) readSecret(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error) {
+func (s *Server) readSecret(ctx context.Context, sel workload.SecretSelector) (workload.SecretValues, error) {
 	host, err := s.cfg.PeerName(ctx)
 	if err != nil {
 		return nil, errcode.Wrap(errcode.Unauthenticated, "", err)
 	}
-	needsSecret := func(t service.Template) bool { return slices.Contains(t.SecretSelectors(), sel) }
+	needsSecret := func(t workload.Template) bool { return slices.Contains(t.SecretSelectors(), sel) }
 	if !s.isPreparing(host, needsSecret) {
 		if err := s.cfg.Secrets.Authorize(ctx, host, sel); err != nil {
 			return nil, err

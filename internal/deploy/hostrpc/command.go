@@ -12,20 +12,21 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Prepare asks a host to fetch a revision's artifact and check that its command can run.
-func (s *Server) Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error {
-	prepare := &pb.PrepareCommand{Revision: revision, Template: workloadpb.TemplateProto(t)}
+func (s *Server) Prepare(ctx context.Context, e view.Epoch, host, revision string, t workload.Template) error {
+	prepare := &pb.PrepareCommand{Revision: revision, Template: templatepb.TemplateProto(t)}
 	return s.sendCommand(ctx, e, host, &pb.HostCommand{Command: &pb.HostCommand_Prepare{Prepare: prepare}})
 }
 
 // Assign asks a host to start the instance that the assignment describes, and to keep it running.
-func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
+func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a workload.Assignment) error {
 	assign, err := s.AssignCommand(host, a)
 	if err != nil {
 		return err
@@ -34,7 +35,7 @@ func (s *Server) Assign(ctx context.Context, e view.Epoch, host string, a servic
 }
 
 // AssignCommand returns the message for an assignment to host, with the token that proves it.
-func (s *Server) AssignCommand(host string, a service.Assignment) (*pb.AssignCommand, error) {
+func (s *Server) AssignCommand(host string, a workload.Assignment) (*pb.AssignCommand, error) {
 	c := s.hostConn(host)
 	if c == nil {
 		return nil, unreachableError(host, ErrNotConnected)
@@ -43,14 +44,14 @@ func (s *Server) AssignCommand(host string, a service.Assignment) (*pb.AssignCom
 }
 
 // assignCommand is like AssignCommand, for a host that need not be connected yet.
-func (s *Server) assignCommand(host fleet.Host, a service.Assignment) (*pb.AssignCommand, error) {
+func (s *Server) assignCommand(host fleet.Host, a workload.Assignment) (*pb.AssignCommand, error) {
 	token, err := s.assignmentToken(host, a)
 	if err != nil {
 		return nil, err
 	}
 	return &pb.AssignCommand{
 		Slot: a.Slot, Service: a.Service, Revision: a.Revision, RevisionUid: a.RevisionUID, Group: a.Group,
-		Template: workloadpb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
+		Template: templatepb.TemplateProto(a.Template), RestartGeneration: a.RestartGeneration, MinReady: durationpb.New(a.MinReady),
 		AssignmentToken: token, ProbeHostNames: a.ProbeHostNames, SleepGeneration: uint64(a.Sleep), Tasks: taskSourceProto(a),
 		Replaces: wire.MapSlice(a.Replaces, stopProto), KeepInstance: a.KeepInstance, UserNumber: a.UserNumber.Index, UserHolder: a.UserNumber.Holder,
 		DisruptionBudget: wire.BudgetProto(a.Budget), NeedsIsolation: a.UserNumber.NeedsIsolation, WorkloadUid: a.UserNumber.WorkloadUID,
@@ -58,11 +59,11 @@ func (s *Server) assignCommand(host fleet.Host, a service.Assignment) (*pb.Assig
 }
 
 // Stop asks a host to drain and stop the instance that it runs for an earlier Assign.
-func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st service.Stop) error {
+func (s *Server) Stop(ctx context.Context, e view.Epoch, host string, st workload.Stop) error {
 	return s.sendCommand(ctx, e, host, &pb.HostCommand{Command: &pb.HostCommand_Stop{Stop: stopProto(st)}})
 }
 
-func stopProto(st service.Stop) *pb.StopCommand {
+func stopProto(st workload.Stop) *pb.StopCommand {
 	return &pb.StopCommand{
 		Slot: st.Slot, RevisionUid: st.RevisionUID, Drain: durationpb.New(st.Drain), Reason: st.Reason,
 		KeepLogs: true,
@@ -70,7 +71,7 @@ func stopProto(st service.Stop) *pb.StopCommand {
 }
 
 // PermitExit tells a host that is waiting to shut down that it may now exit.
-func (s *Server) PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
+func (s *Server) PermitExit(ctx context.Context, e view.Epoch, host string, r workload.ExitPermission) error {
 	release := &pb.ReleaseCommand{Empty: r.Empty, Reason: r.Reason}
 	return s.sendCommand(ctx, e, host, &pb.HostCommand{Command: &pb.HostCommand_Release{Release: release}})
 }
@@ -117,15 +118,15 @@ type pendingCommand struct {
 
 // isPreparing reports whether host is executing a Prepare command for a matching template, or runs a one-off
 // instance of one. The host has then been chosen to run the template, but the store does not show that.
-func (s *Server) isPreparing(host string, match func(service.Template) bool) bool {
+func (s *Server) isPreparing(host string, match func(workload.Template) bool) bool {
 	if c := s.hostConn(host); c != nil {
 		for _, pending := range c.pendingCommands.Range {
-			if t := pending.(pendingCommand).preparing; t != nil && match(workloadpb.TemplateFromProto(t)) {
+			if t := pending.(pendingCommand).preparing; t != nil && match(templatepb.TemplateFromProto(t)) {
 				return true
 			}
 		}
 	}
-	return s.hasOneOff(host, func(a *pb.AssignCommand) bool { return match(workloadpb.TemplateFromProto(a.GetTemplate())) })
+	return s.hasOneOff(host, func(a *pb.AssignCommand) bool { return match(templatepb.TemplateFromProto(a.GetTemplate())) })
 }
 
 func unreachableError(host string, cause error) error {

@@ -15,8 +15,8 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -35,10 +35,10 @@ type logRequest struct {
 	ctx     context.Context // ends with the request
 	abort   context.CancelCauseFunc
 	id      string
-	query   service.LogQuery
-	pattern *regexp.Regexp        // query.Grep, for the hosts that do not apply it
-	live    chan service.LogBatch // lines that are not merged, for query.Follow
-	uploads map[string]*logUpload // by host name; guarded by Server.mu
+	query   workload.LogQuery
+	pattern *regexp.Regexp         // query.Grep, for the hosts that do not apply it
+	live    chan workload.LogBatch // lines that are not merged, for query.Follow
+	uploads map[string]*logUpload  // by host name; guarded by Server.mu
 }
 
 // logUpload is one host's response to a logRequest.
@@ -55,14 +55,14 @@ type logUpload struct {
 }
 
 type logChunk struct {
-	lines []service.LogLine
+	lines []workload.LogLine
 	last  bool
 }
 
 // Logs sends a service's existing log lines from all hosts, in time order. If q.Follow is set, it
 // then sends new lines as they arrive, until ctx is done. It calls send from the calling goroutine.
-func (s *Server) Logs(ctx context.Context, q service.LogQuery, send func(service.LogBatch) error) error {
-	pattern, err := service.CompileLogPattern(q.Grep)
+func (s *Server) Logs(ctx context.Context, q workload.LogQuery, send func(workload.LogBatch) error) error {
+	pattern, err := workload.CompileLogPattern(q.Grep)
 	if err != nil {
 		return err
 	}
@@ -70,7 +70,7 @@ func (s *Server) Logs(ctx context.Context, q service.LogQuery, send func(service
 	defer cancel(nil)
 	req := &logRequest{
 		ctx: ctx, abort: cancel, id: rand.Text(), query: q, pattern: pattern,
-		live: make(chan service.LogBatch, 16), uploads: map[string]*logUpload{},
+		live: make(chan workload.LogBatch, 16), uploads: map[string]*logUpload{},
 	}
 	uploads := s.startLogRequest(req)
 	defer func() {
@@ -147,23 +147,23 @@ func (req *logRequest) runUpload(c *conn, u *logUpload, m *pb.LogRequest) {
 		return
 	}
 	if req.query.Follow && slices.Contains(req.query.Hosts, u.host) {
-		req.sendLive(service.LogBatch{SkippedHosts: []string{u.host}})
+		req.sendLive(workload.LogBatch{SkippedHosts: []string{u.host}})
 	}
 }
 
 // sendExisting merges the hosts' existing lines. The last batch names the hosts that were skipped.
-func (req *logRequest) sendExisting(uploads []*logUpload, send func(service.LogBatch) error) error {
-	var sources []func() (service.LogLine, bool)
+func (req *logRequest) sendExisting(uploads []*logUpload, send func(workload.LogBatch) error) error {
+	var sources []func() (workload.LogLine, bool)
 	for _, u := range uploads {
-		sources = append(sources, func() (service.LogLine, bool) { return u.nextExisting(req.ctx) })
+		sources = append(sources, func() (workload.LogLine, bool) { return u.nextExisting(req.ctx) })
 	}
-	batch, size := service.LogBatch{}, 0
-	for l := range fleet.MergeSorted(sources, func(a, b service.LogLine) int { return a.Time.Compare(b.Time) }) {
+	batch, size := workload.LogBatch{}, 0
+	for l := range fleet.MergeSorted(sources, func(a, b workload.LogLine) int { return a.Time.Compare(b.Time) }) {
 		if size >= logBatchBytes {
 			if err := send(batch); err != nil {
 				return err
 			}
-			batch, size = service.LogBatch{}, 0
+			batch, size = workload.LogBatch{}, 0
 		}
 		batch.Lines, size = append(batch.Lines, l), size+len(l.Instance)+len(l.Revision)+len(l.Text)
 	}
@@ -178,13 +178,13 @@ func (req *logRequest) sendExisting(uploads []*logUpload, send func(service.LogB
 
 // nextExisting returns the host's next existing line. It returns false at their end, or if the host
 // stops responding, and must not be called after that.
-func (u *logUpload) nextExisting(ctx context.Context) (service.LogLine, bool) {
+func (u *logUpload) nextExisting(ctx context.Context) (workload.LogLine, bool) {
 	if len(u.current.lines) == 0 && !u.current.last {
 		u.current = u.nextChunk(ctx)
 	}
 	if len(u.current.lines) == 0 {
 		close(u.merged)
-		return service.LogLine{}, false
+		return workload.LogLine{}, false
 	}
 	l := u.current.lines[0]
 	u.current.lines = u.current.lines[1:]
@@ -211,7 +211,7 @@ func (u *logUpload) nextChunk(ctx context.Context) logChunk {
 	return logChunk{}
 }
 
-func (req *logRequest) sendLive(batch service.LogBatch) {
+func (req *logRequest) sendLive(batch workload.LogBatch) {
 	select {
 	case req.live <- batch:
 	case <-req.ctx.Done():
@@ -269,7 +269,7 @@ func (req *logRequest) deliver(u *logUpload, m *pb.SendLogRequest) error {
 		if !m.GetSearched() && !req.pattern.Match(l.GetText()) {
 			continue
 		}
-		chunk.lines = append(chunk.lines, service.LogLine{
+		chunk.lines = append(chunk.lines, workload.LogLine{
 			Instance: l.GetInstance(), Revision: l.GetRevision(), Text: string(l.GetText()), Time: l.GetTime().AsTime(),
 			Task: int(l.GetTask()), Attempt: int(l.GetAttempt()),
 		})
@@ -280,7 +280,7 @@ func (req *logRequest) deliver(u *logUpload, m *pb.SendLogRequest) error {
 	select {
 	case u.existing <- chunk:
 	case <-u.merged:
-		req.sendLive(service.LogBatch{Lines: chunk.lines})
+		req.sendLive(workload.LogBatch{Lines: chunk.lines})
 	case <-req.ctx.Done():
 		return errcode.New(errcode.NotFound, "", "log request was canceled")
 	}

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestLogs_MergesHostsAndNamesSkippedOnes(t *testing.T) {
@@ -30,8 +30,8 @@ func TestLogs_MergesHostsAndNamesSkippedOnes(t *testing.T) {
 		}
 		var seconds []int64
 		var skipped []string
-		q := service.LogQuery{Hosts: []string{"a", "b", "disconnected", "stalled"}}
-		err := s.Logs(t.Context(), q, func(b service.LogBatch) error {
+		q := workload.LogQuery{Hosts: []string{"a", "b", "disconnected", "stalled"}}
+		err := s.Logs(t.Context(), q, func(b workload.LogBatch) error {
 			for _, l := range b.Lines {
 				seconds = append(seconds, l.Time.Unix())
 			}
@@ -61,7 +61,7 @@ func TestLogs_WaitsOnlyForReachableHosts(t *testing.T) {
 			_ = req.deliver(upload, &pb.SendLogRequest{CaughtUp: true}) // if it is too late, the host is skipped
 		}()
 		var skipped []string
-		err := s.Logs(t.Context(), service.LogQuery{Hosts: []string{"silent1", "slow"}}, func(b service.LogBatch) error {
+		err := s.Logs(t.Context(), workload.LogQuery{Hosts: []string{"silent1", "slow"}}, func(b workload.LogBatch) error {
 			skipped = append(skipped, b.SkippedHosts...)
 			return nil
 		})
@@ -87,7 +87,7 @@ func TestLogs_SearchesForAHostThatCannot(t *testing.T) {
 			}()
 		}
 		var got []string
-		err := s.Logs(t.Context(), service.LogQuery{Grep: "mat?ch"}, func(b service.LogBatch) error {
+		err := s.Logs(t.Context(), workload.LogQuery{Grep: "mat?ch"}, func(b workload.LogBatch) error {
 			for _, l := range b.Lines {
 				got = append(got, l.Text)
 			}

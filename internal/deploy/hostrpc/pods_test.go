@@ -16,10 +16,10 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // deniesTeam is an empty Kubernetes API server that denies access to the namespace team.
@@ -47,12 +47,12 @@ func TestRuntime_WithoutStateKeepsThePodsOfADeniedNamespace(t *testing.T) {
 			api, pod := httptest.NewServer(http.HandlerFunc(deniesTeam)), httptest.NewServer(http.NotFoundHandler())
 			defer api.Close()
 			defer pod.Close()
-			a := service.Assignment{Slot: "web-00001.0", Service: "web", Revision: "web-00001", RevisionUID: "uid", Template: service.Template{
-				Runtime: "k", MTLS: mtls, Kubernetes: service.KubernetesSettings{Namespace: "team"},
+			a := workload.Assignment{Slot: "web-00001.0", Service: "web", Revision: "web-00001", RevisionUID: "uid", Template: workload.Template{
+				Runtime: "k", MTLS: mtls, Kubernetes: workload.KubernetesSettings{Namespace: "team"},
 			}}
 			p := newFixture(t, nil, func(c *hostrpc.Config) {
 				c.Signer = nil // a token for pods does not allow loopback addresses
-				c.AssignmentOf = func(i fleet.Instance) (service.Assignment, bool) { return a, i.Slot == a.Slot }
+				c.AssignmentOf = func(i fleet.Instance) (workload.Assignment, bool) { return a, i.Slot == a.Slot }
 			})
 			cfg := hostConfig("k", p.dir, p.addr)
 			report := func(id, slot, state string) *pb.InstanceReport {

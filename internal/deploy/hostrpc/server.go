@@ -18,8 +18,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -42,7 +42,7 @@ type Config struct {
 	// found on its disk.
 	ObsoleteSlots func(hostEpoch view.Epoch, stored []fleet.Instance) []string
 	// AssignmentOf returns the assignment for which an instance runs, or false if its slot has been removed.
-	AssignmentOf func(fleet.Instance) (service.Assignment, bool)
+	AssignmentOf func(fleet.Instance) (workload.Assignment, bool)
 	// OpenArtifact opens an artifact by digest.
 	OpenArtifact func(ctx context.Context, digest string) (io.ReadCloser, error)
 	// AuthorizeArtifact decides whether a host may download an artifact. It is skipped while the host

@@ -23,9 +23,9 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -78,11 +78,11 @@ func TestCommand_TimeoutHasUnknownOutcome(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	err := p.Stop(ctx, epoch, "alpha", service.Stop{Slot: "x-00001.0"})
+	err := p.Stop(ctx, epoch, "alpha", workload.Stop{Slot: "x-00001.0"})
 	if !errors.Is(err, hostrpc.ErrNoResponse) || !errors.Is(err, errcode.Unknown) || !strings.Contains(err.Error(), `cannot confirm that host "alpha" executed`) {
 		t.Errorf("got %v", err)
 	}
-	if err := p.Stop(t.Context(), epoch, "beta", service.Stop{}); !errors.Is(err, hostrpc.ErrNotConnected) || !errors.Is(err, errcode.Unavailable) {
+	if err := p.Stop(t.Context(), epoch, "beta", workload.Stop{}); !errors.Is(err, hostrpc.ErrNotConnected) || !errors.Is(err, errcode.Unavailable) {
 		t.Errorf("Stop on an unknown host = %v, want ErrNotConnected", err)
 	}
 }
@@ -146,7 +146,7 @@ func TestStepDown_StopsLogStreams(t *testing.T) {
 	p.start(t, "alpha")
 	ended := make(chan error, 1)
 	go func() {
-		ended <- p.Logs(t.Context(), service.LogQuery{Service: "hello", Follow: true}, func(service.LogBatch) error { return nil })
+		ended <- p.Logs(t.Context(), workload.LogQuery{Service: "hello", Follow: true}, func(workload.LogBatch) error { return nil })
 	}()
 	for { // repeat, because the log request may not be registered yet
 		p.StepDown("leadership lost")
@@ -161,9 +161,9 @@ func TestStepDown_StopsLogStreams(t *testing.T) {
 	}
 }
 
-func (p *fixture) run(t *testing.T, tmpl service.Template) fleet.Instance {
+func (p *fixture) run(t *testing.T, tmpl workload.Template) fleet.Instance {
 	t.Helper()
-	a := service.Assignment{Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: tmpl}
+	a := workload.Assignment{Slot: "hello-00001.0", Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: tmpl}
 	if err := p.Assign(t.Context(), epoch, "alpha", a); err != nil {
 		t.Fatal(err)
 	}
@@ -189,10 +189,10 @@ func TestLogs_FollowAcrossHostRestart(t *testing.T) {
 	get("/before")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	lines := make(chan service.LogLine, 100)
+	lines := make(chan workload.LogLine, 100)
 	ended := make(chan error, 1)
 	go func() {
-		ended <- p.Logs(ctx, service.LogQuery{Service: "hello", Follow: true}, func(l service.LogBatch) error {
+		ended <- p.Logs(ctx, workload.LogQuery{Service: "hello", Follow: true}, func(l workload.LogBatch) error {
 			for _, one := range l.Lines {
 				lines <- one
 			}
@@ -253,7 +253,7 @@ func TestLogs_TailReturnsLastLines(t *testing.T) {
 	// The shim writes the log asynchronously.
 	for deadline := time.Now().Add(30 * time.Second); strings.Join(got, ",") != "request /3,request /4"; {
 		got = nil
-		err := p.Logs(t.Context(), service.LogQuery{Service: "hello", Tail: 2}, func(b service.LogBatch) error {
+		err := p.Logs(t.Context(), workload.LogQuery{Service: "hello", Tail: 2}, func(b workload.LogBatch) error {
 			for _, l := range b.Lines {
 				got = append(got, l.Text)
 			}
@@ -272,7 +272,7 @@ func TestStop_ReportsForcedKill(t *testing.T) {
 	tmpl := hosttest.TemplateOf(hosttest.IgnoresSIGTERM)
 	tmpl.GracePeriod = time.Millisecond
 	in := p.run(t, tmpl)
-	if err := p.Stop(t.Context(), epoch, "alpha", service.Stop{Slot: in.Slot}); err != nil {
+	if err := p.Stop(t.Context(), epoch, "alpha", workload.Stop{Slot: in.Slot}); err != nil {
 		t.Fatal(err)
 	}
 	p.await(t, "no instance", func(st fleet.HostState) bool { return len(st.Instances) == 0 })

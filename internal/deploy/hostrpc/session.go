@@ -11,7 +11,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 )
 
 // sessionOpenTimeout is how long a host may take to answer a SessionStart.
@@ -149,7 +149,7 @@ func (s *Server) RunsOneOff(host, workload, revisionUID string) bool {
 // OneOffWithVolume returns the workload of a one-off instance on the host that mounts the volume, or "".
 func (s *Server) OneOffWithVolume(host, volume string) (workload string) {
 	s.hasOneOff(host, func(a *pb.AssignCommand) bool {
-		if slices.Contains(workloadpb.TemplateFromProto(a.GetTemplate()).VolumeNames(), volume) {
+		if slices.Contains(templatepb.TemplateFromProto(a.GetTemplate()).VolumeNames(), volume) {
 			workload = a.GetService()
 		}
 		return workload != ""

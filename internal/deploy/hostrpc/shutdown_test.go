@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // startInProcess runs a host in the test process and waits until it attaches.
@@ -35,7 +35,7 @@ func TestShutdown_HostWaitsForRelease(t *testing.T) {
 	}
 	end()
 	p.await(t, "the shutdown notice", func(st fleet.HostState) bool { return st.Leaving && st.Connected && !st.Left })
-	if err := p.PermitExit(t.Context(), epoch, "alpha", service.ExitPermission{Empty: true}); err != nil {
+	if err := p.PermitExit(t.Context(), epoch, "alpha", workload.ExitPermission{Empty: true}); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-ended; err != nil {

@@ -17,9 +17,9 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -307,7 +307,7 @@ func (s *Server) authorizeArtifact(ctx context.Context, digest string) error {
 	if err != nil {
 		return errcode.Wrap(errcode.Unauthenticated, "", err)
 	}
-	if s.isPreparing(host, func(t service.Template) bool { return slices.Contains(t.Artifacts(), digest) }) {
+	if s.isPreparing(host, func(t workload.Template) bool { return slices.Contains(t.Artifacts(), digest) }) {
 		return nil
 	}
 	return s.cfg.AuthorizeArtifact(ctx, host, digest)

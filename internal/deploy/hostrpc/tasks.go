@@ -8,14 +8,14 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // JobTasks hands the tasks of jobs to the workers of their runs. grant is a worker's verified
 // assignment.
 type JobTasks interface {
-	LeaseTask(ctx context.Context, grant fleet.Placement) (*service.TaskAttempt, error)
+	LeaseTask(ctx context.Context, grant fleet.Placement) (*workload.TaskAttempt, error)
 	FinishTask(ctx context.Context, grant fleet.Placement, lease, failure string) error
 }
 
@@ -60,7 +60,7 @@ func (s *Server) verifyGrant(ctx context.Context, token string) (grant fleet.Pla
 	return grant, nil
 }
 
-func taskSourceProto(a service.Assignment) *pb.TaskSource {
+func taskSourceProto(a workload.Assignment) *pb.TaskSource {
 	if !a.RunsTasks() {
 		return nil
 	}

@@ -11,8 +11,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -26,9 +26,9 @@ func (rejectingSigner) VerifyAssignment(token string) ([]byte, error) {
 // grantRecorder records the grants that reach the job controller.
 type grantRecorder struct{ grants []fleet.Placement }
 
-func (r *grantRecorder) LeaseTask(_ context.Context, grant fleet.Placement) (*service.TaskAttempt, error) {
+func (r *grantRecorder) LeaseTask(_ context.Context, grant fleet.Placement) (*workload.TaskAttempt, error) {
 	r.grants = append(r.grants, grant)
-	return &service.TaskAttempt{Lease: "lease"}, nil
+	return &workload.TaskAttempt{Lease: "lease"}, nil
 }
 
 func (r *grantRecorder) FinishTask(_ context.Context, grant fleet.Placement, _, _ string) error {

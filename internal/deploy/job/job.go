@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Kinds of stored records.
@@ -45,7 +46,7 @@ type Job struct {
 	Spec       Spec       `json:"spec"`
 	Deployment Deployment `json:"deployment,omitzero"`
 	// UserNumber selects the same IDs until the job is deleted.
-	UserNumber service.UserNumber `json:"userNumber,omitzero"`
+	UserNumber workload.UserNumber `json:"userNumber,omitzero"`
 	// Tenant is as in [service.Desired].
 	Tenant string `json:"tenant,omitempty"`
 	// ScheduleSince is when the schedule's times last changed or it was resumed. Earlier times create no
@@ -94,9 +95,9 @@ const (
 
 // Spec defines a job. Except for MaxRetries, zero fields select defaults.
 type Spec struct {
-	Template    service.Template `json:"template"`
-	Tasks       int              `json:"tasks,omitempty"`
-	Parallelism int              `json:"parallelism,omitempty"`
+	Template    workload.Template `json:"template"`
+	Tasks       int               `json:"tasks,omitempty"`
+	Parallelism int               `json:"parallelism,omitempty"`
 	// MaxRetries is the number of attempts that each task gets after its first.
 	MaxRetries  int           `json:"maxRetries"`
 	TaskTimeout time.Duration `json:"taskTimeout,omitempty"` // for each attempt

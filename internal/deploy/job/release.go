@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Stage is the progress of a job's template. Until it is [InEffect], runs use the one before, except for the run
@@ -35,7 +36,7 @@ func IsDeployFailure(r alert.Reason) bool {
 
 // Details of [Job.Condition] that describe the template that runs still use.
 const (
-	DetailProgram = "program" // its [service.Template.Program]
+	DetailProgram = "program" // its [workload.Template.Program]
 	// DetailEquivalent is its image's digest, if it was requested with the same settings as the new one.
 	DetailEquivalent = "equivalent"
 )
@@ -74,8 +75,8 @@ type Deployment struct {
 
 // EarlierTemplate is a template that a job can return to.
 type EarlierTemplate struct {
-	Template service.Template `json:"template"`
-	Release  service.Release  `json:"release,omitzero"`
+	Template workload.Template `json:"template"`
+	Release  service.Release   `json:"release,omitzero"`
 }
 
 // EffectiveSpec returns the spec of scheduled and requested runs.

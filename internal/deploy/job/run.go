@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -56,7 +57,7 @@ type Run struct {
 	// DeployDigest is set for a run on deploy. It is the [Deployment.Digest] of its template.
 	DeployDigest string `json:"deployDigest,omitempty"`
 
-	UserNumber service.UserNumber `json:"userNumber,omitzero"` // of the job
+	UserNumber workload.UserNumber `json:"userNumber,omitzero"` // of the job
 
 	ScheduledFor time.Time `json:"scheduledFor,omitzero"`
 	CreatedAt    time.Time `json:"createdAt"`
@@ -135,7 +136,7 @@ type Task struct {
 // NewRun returns a pending run of spec. A scheduled run is named after its time, in UTC, and any other
 // after its number.
 func NewRun(jobName string, spec Spec, number int32, uid string, scheduledFor, now time.Time) Run {
-	name := service.RevisionName(jobName, number)
+	name := workload.RevisionName(jobName, number)
 	if !scheduledFor.IsZero() {
 		name = jobName + "-" + scheduledFor.UTC().Format("20060102t150405")
 	}
@@ -219,9 +220,9 @@ func (r Run) Place(n int, misplaced []service.Slot, cs *service.ClusterState) (W
 }
 
 // Assignment returns the command that makes a host run the run's tasks in a slot.
-func (r Run) Assignment(slot string) service.Assignment {
+func (r Run) Assignment(slot string) workload.Assignment {
 	a := r.Revision().Assignment(slot, 0)
-	a.Tasks = service.TaskSource{Queue: r.QueueName(), QueueID: r.QueueID, Count: r.Spec.Tasks, Timeout: r.Spec.TaskTimeout}
+	a.Tasks = workload.TaskSource{Queue: r.QueueName(), QueueID: r.QueueID, Count: r.Spec.Tasks, Timeout: r.Spec.TaskTimeout}
 	if !r.ScheduledFor.IsZero() {
 		a.Tasks.ScheduledTime = r.ScheduledFor.UTC().Format(time.RFC3339)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func at(t *testing.T, s string) time.Time {
@@ -63,7 +64,7 @@ func TestCalendar_DailyTimeOccursOncePerDay(t *testing.T) {
 }
 
 func TestSpec_Validate(t *testing.T) {
-	template := service.Template{Kind: service.JobWorkload, Command: []string{"true"}}
+	template := workload.Template{Kind: workload.JobWorkload, Command: []string{"true"}}
 	if err := (Spec{Template: template, QueueMode: PerRunQueue, Schedule: Schedule{Cron: "0 0 29 2 *", Overlap: OverlapAllow, CatchUp: CatchUpAll}}).Validate(); err != nil {
 		t.Errorf("a valid spec was rejected: %v", err)
 	}

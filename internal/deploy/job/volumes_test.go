@@ -4,14 +4,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestSpec_WritableVolumeAllowsOneTask(t *testing.T) {
 	for _, shared := range []bool{false, true} {
 		s := Spec{Tasks: 5, QueueMode: PerRunQueue}
-		s.Template.Container = service.Container{Image: "app"}
-		s.Template.Volumes = []service.VolumeMount{{Name: "data", Path: "/data", Shared: shared}}
+		s.Template.Container = workload.Container{Image: "app"}
+		s.Template.Volumes = []workload.VolumeMount{{Name: "data", Path: "/data", Shared: shared}}
 		first, second := NewRun("batch", s, 1, "", time.Time{}, time.Time{}), NewRun("batch", s, 2, "", time.Time{}, time.Time{})
 		_, parallel := Overrides{Parallelism: 2}.Apply(s)
 		s.Schedule = Schedule{Cron: "* * * * *", Overlap: OverlapAllow}

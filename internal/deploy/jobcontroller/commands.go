@@ -85,7 +85,7 @@ func (c *Controller) Run(ctx context.Context, name string, req RunRequest) (crea
 		r := job.NewRun(name, spec, status.LastNumber, ulid.Make().String(), time.Time{}, req.Author.At)
 		r.UserNumber = s.job.Value.UserNumber
 		if len(req.Overrides.Env) > 0 { // variables such as LD_PRELOAD choose the code that a program runs
-			r.UserNumber = r.UserNumber.ChosenBy(req.Author, spec.Template)
+			r.UserNumber = service.UserNumberChosenBy(r.UserNumber, req.Author, spec.Template)
 		}
 		r.RequestID, r.By, r.Tenant = req.ID, req.Author.By, req.Author.Tenant
 		created.Run = r

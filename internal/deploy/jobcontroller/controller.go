@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -57,10 +58,10 @@ type Queues interface {
 // Hosts sends commands to hosts. They are idempotent, and one that returns an error may still have
 // taken effect.
 type Hosts interface {
-	Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error
-	Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error
+	Prepare(ctx context.Context, e view.Epoch, host, revision string, t workload.Template) error
+	Assign(ctx context.Context, e view.Epoch, host string, a workload.Assignment) error
 	// Stop returns nil once the host has persisted the command and reported the slot's process.
-	Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error
+	Stop(ctx context.Context, e view.Epoch, host string, s workload.Stop) error
 }
 
 // Placer shares the cluster's capacity with other workloads.

@@ -116,7 +116,7 @@ func (m *workerManager) podConditions(r job.Run, h fleet.HostState) (conditions 
 		return alert.List{alert.New("RuntimePaused", "The run is {cause}.", h.PauseReason())}
 	}
 	for _, i := range h.Tasks {
-		if w := r.Spec.Template.WaitOf(*i); i.RevisionUID == r.UID {
+		if w := service.PodWaitOf(r.Spec.Template, *i); i.RevisionUID == r.UID {
 			if hopeless = hopeless && w.Blocked() && !w.Expected && w.Reason != fleet.WaitQuota; w.Blocked() && conditions == nil {
 				conditions.Add(alert.Reason(w.Reason), "A task cannot start: {error}. "+service.PodAdvice(saga.Code(w.Reason)), strings.TrimSuffix(w.Text, "."))
 			}

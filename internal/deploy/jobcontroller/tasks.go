@@ -9,12 +9,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // LeaseTask returns the task that a worker must run next, or nil if none became ready for a while.
 // grant is the worker's verified assignment. Until the worker reports a result, every call returns the
 // same attempt. The error is errcode.Forbidden if the worker must stop.
-func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*service.TaskAttempt, error) {
+func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*workload.TaskAttempt, error) {
 	t, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return nil, err
@@ -34,7 +35,7 @@ func (c *Controller) LeaseTask(ctx context.Context, grant fleet.Placement) (*ser
 	if err != nil || len(tasks) == 0 {
 		return nil, err
 	}
-	return &service.TaskAttempt{Index: tasks[0].Index, Attempt: tasks[0].Attempts - 1, Lease: tasks[0].Lease}, nil
+	return &workload.TaskAttempt{Index: tasks[0].Index, Attempt: tasks[0].Attempts - 1, Lease: tasks[0].Lease}, nil
 }
 
 func (t *term) checkWorker(grant fleet.Placement) error {

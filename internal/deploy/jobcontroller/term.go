@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -149,7 +150,7 @@ func (t *term) stopStrays(ctx context.Context) {
 				continue
 			}
 			t.start("stop/"+i.Slot, func() {
-				stop := service.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "the task was given up while the host was lost"}
+				stop := workload.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "the task was given up while the host was lost"}
 				if err := t.stopSlot(ctx, h.Name, stop); err != nil && ctx.Err() == nil {
 					t.Logger.Warn("cannot stop an unassigned task", "host", h.Name, "slot", i.Slot, "error", err)
 				}
@@ -173,7 +174,7 @@ func (t *term) noteOrphan(jobName, run, uid string) bool {
 	return orphaned
 }
 
-func (t *term) stopSlot(ctx context.Context, host string, stop service.Stop) error {
+func (t *term) stopSlot(ctx context.Context, host string, stop workload.Stop) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	return t.Hosts.Stop(ctx, t.leadership.Epoch(), host, stop)

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // workerManager places one run's workers, and sends hosts the commands that start and stop them.
@@ -252,7 +253,7 @@ func (m *workerManager) nextCommandLocked(r job.Run, host string, c *hostCommand
 	epoch := m.leadership.Epoch()
 	for _, s := range r.Workers.Leaving {
 		if s.Host == host && !c.stopped[s.ID] {
-			stop := service.Stop{Slot: s.ID, RevisionUID: r.UID, Reason: "the run is over or the host is draining"}
+			stop := workload.Stop{Slot: s.ID, RevisionUID: r.UID, Reason: "the run is over or the host is draining"}
 			return func(ctx context.Context) error { return m.Hosts.Stop(ctx, epoch, host, stop) }, c.stopped, s.ID
 		}
 	}

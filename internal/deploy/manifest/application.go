@@ -1,6 +1,9 @@
 package manifest
 
-import "github.com/fairlead-platform/fairlead/internal/deploy/service"
+import (
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+)
 
 // applicationSpec has the fields that place a service, pool or job in an application.
 type applicationSpec struct {
@@ -13,7 +16,7 @@ type applicationSpec struct {
 func (c converter) application() {
 	in := c.doc.Fairlead.applicationSpec
 	c.t.Application, c.t.ServiceAliases = in.Application, in.ServiceAliases
-	c.checkPart("fairlead.serviceAliases", service.Template{ServiceAliases: in.ServiceAliases})
+	c.checkPart("fairlead.serviceAliases", workload.Template{ServiceAliases: in.ServiceAliases})
 	err := service.CheckApplication(c.out.Name, in.Application)
 	if c.check("fairlead.application", err); err == nil {
 		c.out.DependsOn, err = service.NormalizeDependencies(c.out.Name, in.Application, in.DependsOn)

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Build describes how to build an image. Its paths are relative to the manifest.
@@ -39,12 +39,12 @@ func (c converter) localImage() string {
 			c.add(Unsupported, "fairlead.build.context", "must be a directory on this machine; clone the repository first")
 		}
 	}
-	return service.UploadedImage("")
+	return workload.UploadedImage("")
 }
 
 // assumeImage returns the digest for [Service.Template]. An image that has not been built yet is taken to be
 // the one in deployed, so that a comparison shows only the changes that are certain.
-func (s Service) assumeImage(digest string, deployed service.Template) string {
+func (s Service) assumeImage(digest string, deployed workload.Template) string {
 	if digest == "" && s.UploadsImage() && deployed.Container.IsUploaded() {
 		return deployed.Container.Digest
 	}

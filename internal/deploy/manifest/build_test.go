@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestParse_LocalImage(t *testing.T) {
@@ -47,11 +47,11 @@ func TestRequest_KeepsUploadedImageUntilAnotherIsBuilt(t *testing.T) {
 		"spec: {template: {spec: {containers: [{}]}}}, fairlead: {build: {}}}").Services[0]
 	old, built := "sha256:"+strings.Repeat("a", 64), "sha256:"+strings.Repeat("b", 64)
 	deployed := &fairleadv1.GetServiceResponse{Service: &fairleadv1.Service{Template: &fairleadv1.Template{
-		Container: &fairleadv1.Container{Image: service.UploadedImage(old), Digest: old, Blobs: []string{built}},
+		Container: &fairleadv1.Container{Image: workload.UploadedImage(old), Digest: old, Blobs: []string{built}},
 	}}}
 	for digest, want := range map[string]string{"": old, old: old, built: built} {
 		req, err := s.Request(deployed, digest, false)
-		if c := req.GetTemplate().GetContainer(); err != nil || c.GetImage() != service.UploadedImage(want) || (len(c.GetBlobs()) > 0) != (want == old) {
+		if c := req.GetTemplate().GetContainer(); err != nil || c.GetImage() != workload.UploadedImage(want) || (len(c.GetBlobs()) > 0) != (want == old) {
 			t.Errorf("digest %q: got %v, %v", digest, c, err)
 		}
 	}

@@ -1,6 +1,8 @@
 package manifest
 
-import "github.com/fairlead-platform/fairlead/internal/deploy/service"
+import (
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+)
 
 // containerSpec has the settings of a service's, pool's or job's main container that Knative lacks.
 type containerSpec struct {
@@ -13,11 +15,11 @@ type containerSpec struct {
 func (c converter) containerSettings() {
 	in, out := c.doc.Fairlead.containerSpec, &c.t.Container
 	out.Hostname, out.StopSignal, out.IgnoredVolumes = in.Hostname, in.StopSignal, in.IgnoreImageVolumes
-	c.checkPart("fairlead.hostname", service.Template{Container: service.Container{Hostname: in.Hostname}})
-	c.checkPart("fairlead.stopSignal", service.Template{Container: service.Container{StopSignal: in.StopSignal}})
-	c.checkPart("fairlead.ignoreImageVolumes", service.Template{Container: service.Container{IgnoredVolumes: in.IgnoreImageVolumes}})
+	c.checkPart("fairlead.hostname", workload.Template{Container: workload.Container{Hostname: in.Hostname}})
+	c.checkPart("fairlead.stopSignal", workload.Template{Container: workload.Container{StopSignal: in.StopSignal}})
+	c.checkPart("fairlead.ignoreImageVolumes", workload.Template{Container: workload.Container{IgnoredVolumes: in.IgnoreImageVolumes}})
 }
 
-func exportContainerSettings(c service.Container) containerSpec {
+func exportContainerSettings(c workload.Container) containerSpec {
 	return containerSpec{c.Hostname, c.StopSignal, c.IgnoredVolumes}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -38,7 +39,7 @@ type converter struct {
 	path      string    // of container
 	isSidecar bool
 	out       *Service
-	t         *service.Template // part of out, or else the settings of a sidecar
+	t         *workload.Template // part of out, or else the settings of a sidecar
 	scaling   *scalingAnnotations
 }
 
@@ -98,7 +99,7 @@ func (c converter) validate() {
 }
 
 // checkPart validates some of a template's settings alone, so that an error can name their field.
-func (c converter) checkPart(path string, part service.Template) {
+func (c converter) checkPart(path string, part workload.Template) {
 	part.Container.Image = "image"
 	c.check(path, part.Validate())
 }
@@ -139,7 +140,7 @@ func (c converter) image() {
 	if strings.ContainsAny(in.Image, "${<") || strings.HasPrefix(in.Image, "ko://") {
 		c.add(Invalid, path, "%q contains a placeholder; replace it with the name of a built image", in.Image)
 	} else {
-		c.check(path, service.Template{Container: c.t.Container}.Validate())
+		c.check(path, workload.Template{Container: c.t.Container}.Validate())
 	}
 	if upperCaseRepository.MatchString(in.Image) && !c.failed() {
 		c.add(NeedsImage, path, "%q cannot be pulled, because repository names are lower-case; "+
@@ -176,7 +177,7 @@ func (c converter) port() {
 		number = knativePort
 	}
 	c.t.Container.Port = number
-	c.checkPart(c.path+".ports", service.Template{Container: service.Container{Port: number}})
+	c.checkPart(c.path+".ports", workload.Template{Container: workload.Container{Port: number}})
 }
 
 func (c converter) resources() {
@@ -186,13 +187,13 @@ func (c converter) resources() {
 		return n
 	}
 	in := c.container.Resources
-	c.t.Resources = service.Resources{
+	c.t.Resources = workload.Resources{
 		MemoryBytes:        quantity("limits.memory", in.Limits.Memory, ParseMemory),
 		MemoryRequestBytes: quantity("requests.memory", in.Requests.Memory, ParseMemory),
 		MilliCPU:           quantity("limits.cpu", in.Limits.CPU, ParseCPU),
 		MilliCPURequest:    quantity("requests.cpu", in.Requests.CPU, ParseCPU),
 	}
-	c.checkPart(c.path+".resources", service.Template{Resources: c.t.Resources})
+	c.checkPart(c.path+".resources", workload.Template{Resources: c.t.Resources})
 	c.extendedResources()
 }
 
@@ -213,13 +214,13 @@ func (c converter) limits() {
 }
 
 func (c converter) probes() {
-	c.t.Probes = service.Probes{
+	c.t.Probes = workload.Probes{
 		Startup:   c.probe(c.path+".startupProbe", c.container.StartupProbe),
 		Readiness: c.probe(c.path+".readinessProbe", c.container.ReadinessProbe),
 		Liveness:  c.probe(c.path+".livenessProbe", c.container.LivenessProbe),
 	}
 	if !c.failed() {
-		c.checkPart(c.path, service.Template{Probes: c.t.Probes})
+		c.checkPart(c.path, workload.Template{Probes: c.t.Probes})
 	}
 }
 
@@ -282,7 +283,7 @@ func (c converter) extensions() {
 	t.Protocol = cmp.Or(view.Protocol(in.Protocol), t.Protocol)
 	t.ReadyTimeout = cmp.Or(in.ReadyTimeout, t.ReadyTimeout)
 	t.ReleaseCommand, t.ReleaseTimeout = in.Release.Command, in.Release.Timeout
-	c.checkPart("fairlead.release", service.Template{ReleaseCommand: t.ReleaseCommand, ReleaseTimeout: t.ReleaseTimeout})
+	c.checkPart("fairlead.release", workload.Template{ReleaseCommand: t.ReleaseCommand, ReleaseTimeout: t.ReleaseTimeout})
 	if n := in.Instances; n != nil {
 		c.out.Instances, c.out.zeroInstances = *n, *n == 0
 	}
@@ -291,7 +292,7 @@ func (c converter) extensions() {
 	c.check("fairlead.hostNames", err)
 	t.Container.ShmBytes, err = ParseMemory(in.ShmSize)
 	c.check("fairlead.shmSize", err)
-	c.checkPart("fairlead.shmSize", service.Template{Container: service.Container{ShmBytes: t.Container.ShmBytes}})
+	c.checkPart("fairlead.shmSize", workload.Template{Container: workload.Container{ShmBytes: t.Container.ShmBytes}})
 }
 
 // unusedFields reports the fields that another overrides, and the zeros that stand for a default.
@@ -304,7 +305,7 @@ func (c converter) unusedFields() {
 		c.add(NoEffect, c.path+".ports[0].name", "has no effect: fairlead.protocol overrides it")
 	}
 	if path := podPath + ".terminationGracePeriodSeconds"; c.lines[path] != 0 && pod.GracePeriod == 0 {
-		c.add(Differs, path, "0 stands for the default of %s; to kill instances at once, use 0.001", service.DefaultGracePeriod)
+		c.add(Differs, path, "0 stands for the default of %s; to kill instances at once, use 0.001", workload.DefaultGracePeriod)
 	}
 	if c.scaling.manual && c.out.Instances == 0 && !c.out.zeroInstances && !c.failed() {
 		c.add(NoEffect, "metadata.annotations", "manual scaling has no effect without %smanualInstanceCount", cloudRun)
@@ -343,7 +344,7 @@ func (c converter) security() {
 	c.t.Container.RunAsNonRoot = *cmp.Or(own.RunAsNonRoot, pod.RunAsNonRoot, new(false))
 	c.t.Container.ReadOnlyRoot, c.t.Container.DropCapabilities = own.ReadOnlyRoot, own.Capabilities.Drop
 	c.checkPart(path+".capabilities.drop",
-		service.Template{Container: service.Container{DropCapabilities: own.Capabilities.Drop}})
+		workload.Template{Container: workload.Container{DropCapabilities: own.Capabilities.Drop}})
 }
 
 func (c converter) traffic() {

@@ -15,7 +15,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -72,8 +74,8 @@ var envField = regexp.MustCompile(`^([a-z0-9-]+: )?env `)
 
 func compare(name string, before, after side, showEnv bool) []Difference {
 	current, desired := before.fieldMap(), after.fieldMap()
-	deployed := maps.Collect(workloadpb.TemplateFromProto(before.template).Containers())
-	for container, c := range workloadpb.TemplateFromProto(after.template).Containers() {
+	deployed := maps.Collect(templatepb.TemplateFromProto(before.template).Containers())
+	for container, c := range templatepb.TemplateFromProto(after.template).Containers() {
 		from, to, field := deployed[container].Container, c.Container, containerField(container, "image digest")
 		if from.Digest != "" && to.Digest == "" && from.Image == to.Image && !strings.Contains(to.Image, "@") {
 			current[field], desired[field] = from.Digest, "(the tag is resolved again)"
@@ -91,7 +93,7 @@ func compare(name string, before, after side, showEnv bool) []Difference {
 		case showEnv:
 		case envField.MatchString(field):
 			from, to = emptyIf(Redacted, from == ""), emptyIf(Redacted, to == "")
-		case strings.Contains(before.safe[field]+after.safe[field], service.HiddenText):
+		case strings.Contains(before.safe[field]+after.safe[field], workload.HiddenText):
 			from, to = before.safe[field], after.safe[field]
 		}
 		out = append(out, Difference{name, field, from, to})
@@ -147,7 +149,7 @@ func (s side) fieldMap() map[string]string {
 	for _, f := range s.fields {
 		out[f[0]] = f[1]
 	}
-	for container, c := range workloadpb.TemplateFromProto(s.template).Containers() {
+	for container, c := range templatepb.TemplateFromProto(s.template).Containers() {
 		delete(out, containerField(container, "env"))
 		delete(out, containerField(container, "image digest")) // not known until the deploy
 		for k, v := range c.Env {
@@ -159,7 +161,7 @@ func (s side) fieldMap() map[string]string {
 
 // Fields returns the settings of a service as (name, value) pairs. Unset values are empty.
 func Fields(s *fairleadv1.Service) [][2]string {
-	t := workloadpb.TemplateFromProto(s.GetTemplate())
+	t := templatepb.TemplateFromProto(s.GetTemplate())
 	a := workloadpb.AutoscalingFromProto(s.GetAutoscaling())
 	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Volumes), [][2]string{
 		{"instances", cmp.Or(emptyIf(a.String(), !a.Enabled()), fmt.Sprint(s.GetInstances()))},
@@ -178,7 +180,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"application", t.Application},
 		{"depends on", strings.Join(s.GetDependsOn(), " ")},
 		{"request group", t.Group},
-		{"handover", cmp.Or(t.Handover, emptyIf(service.HandoverExclusive+" (a volume allows one writer)", !t.Exclusive()))},
+		{"handover", cmp.Or(t.Handover, emptyIf(workload.HandoverExclusive+" (a volume allows one writer)", !t.Exclusive()))},
 		{"idempotent", emptyIf("every method", !t.Idempotent)},
 		{"session affinity", emptyIf("by cookie", !t.SessionAffinity)},
 		{"startup probe", probeText(t.Probes.Startup)},
@@ -189,7 +191,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"drain", textIfSet(t.Drain)},
 		{"grace period", textIfSet(t.GracePeriod)},
 		{"ready timeout", textIfSet(t.ReadyTimeout)},
-		{"release command", service.ShellQuote(t.ReleaseCommand)},
+		{"release command", workload.ShellQuote(t.ReleaseCommand)},
 		{"release timeout", textIfSet(t.ReleaseTimeout)},
 		{"revision name", t.Metadata.Name},
 	},
@@ -199,23 +201,23 @@ func Fields(s *fairleadv1.Service) [][2]string {
 	)
 }
 
-func programFields(t service.Template) [][2]string {
+func programFields(t workload.Template) [][2]string {
 	c, r, k := t.Container, t.Resources, t.Kubernetes
 	return [][2]string{
 		{"image", c.Image},
 		{"image digest", c.Digest},
 		{"pull secret", c.PullSecret},
 		{"source", t.Source},
-		{"command", service.ShellQuote(t.Command)},
-		{"arguments", service.ShellQuote(c.Args)},
+		{"command", workload.ShellQuote(t.Command)},
+		{"arguments", workload.ShellQuote(c.Args)},
 		{"artifact", t.Artifact},
 		{"port", textIfSet(c.Port)},
 		{"directory", t.Dir},
-		{"empty dirs", service.ShellQuote(c.EmptyDirs)},
-		{"read-only dirs", service.ShellQuote(c.ReadOnlyDirs)},
+		{"empty dirs", workload.ShellQuote(c.EmptyDirs)},
+		{"read-only dirs", workload.ShellQuote(c.ReadOnlyDirs)},
 		{"shared dirs", sharedDirsText(c.EmptyDirNames)},
 		{"tmpfs", selectorText(c.Tmpfs)},
-		{"ignored volumes", service.ShellQuote(c.IgnoredVolumes)},
+		{"ignored volumes", workload.ShellQuote(c.IgnoredVolumes)},
 		{"hostname", c.Hostname},
 		{"stop signal", c.StopSignal},
 		{"shm size", formatMemory(c.ShmBytes)},
@@ -241,7 +243,7 @@ func programFields(t service.Template) [][2]string {
 }
 
 // secretFields returns one field for each variable or path, in the syntax of `deploy --secret`.
-func secretFields(refs []service.SecretRef) [][2]string {
+func secretFields(refs []workload.SecretRef) [][2]string {
 	byTarget := map[string]string{}
 	for _, r := range refs {
 		target := cmp.Or(r.Path, r.Env) + emptyIf("*", !r.AllKeys)
@@ -252,7 +254,7 @@ func secretFields(refs []service.SecretRef) [][2]string {
 	return mapFields("secret", byTarget)
 }
 
-func volumeFields(volumes []service.VolumeMount) (fields [][2]string) {
+func volumeFields(volumes []workload.VolumeMount) (fields [][2]string) {
 	for _, v := range volumes {
 		fields = append(fields, [2]string{"volume " + v.Path, v.Source()})
 		if v.BackupCommand != "" {
@@ -262,7 +264,7 @@ func volumeFields(volumes []service.VolumeMount) (fields [][2]string) {
 	return fields
 }
 
-func tolerationText(t service.Toleration) string {
+func tolerationText(t workload.Toleration) string {
 	return t.Key + prefixed("=", t.Value) + prefixed(":", t.Effect) + prefixed(" ", t.Operator)
 }
 
@@ -282,7 +284,7 @@ func mapFields(kind string, m map[string]string) (fields [][2]string) {
 }
 
 func probeText(p fleet.Probe) string {
-	text := string(p.Type) + prefixed(" ", p.Path+p.GRPCService+service.ShellQuote(p.Command))
+	text := string(p.Type) + prefixed(" ", p.Path+p.GRPCService+workload.ShellQuote(p.Command))
 	for _, header := range mapFields("header", p.Headers) {
 		text += ", " + header[0] + ": " + header[1]
 	}
@@ -332,12 +334,12 @@ func Changes(before, after *fairleadv1.Service) []service.FieldChange {
 	var out []service.FieldChange
 	for _, d := range compare(after.GetService(), sideOf(before, Fields), sideOf(after, Fields), false) {
 		if envField.MatchString(d.Field) {
-			d.Current, d.Desired = emptyIf(service.HiddenText, d.Current == ""), emptyIf(service.HiddenText, d.Desired == "")
+			d.Current, d.Desired = emptyIf(workload.HiddenText, d.Current == ""), emptyIf(workload.HiddenText, d.Desired == "")
 		}
 		out = append(out, service.FieldChange{Field: d.Field, Before: d.Current, After: d.Desired})
 	}
-	deployed := maps.Collect(workloadpb.TemplateFromProto(before.GetTemplate()).Containers())
-	for container, c := range workloadpb.TemplateFromProto(after.GetTemplate()).Containers() {
+	deployed := maps.Collect(templatepb.TemplateFromProto(before.GetTemplate()).Containers())
+	for container, c := range templatepb.TemplateFromProto(after.GetTemplate()).Containers() {
 		from, to := deployed[container].Container, c.Container
 		if from.Image == to.Image && to.Digest != "" && from.Digest != to.Digest {
 			out = append(out, service.FieldChange{Field: containerField(container, "image digest"), Before: from.Digest, After: to.Digest})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func (c converter) environment() {
@@ -19,7 +20,7 @@ func (c converter) environment() {
 			continue
 		}
 		from := cmp.Or(in.Secret, in.ConfigMap)
-		c.addSecretRef(at, in.ConfigMap != nil, service.SecretRef{
+		c.addSecretRef(at, in.ConfigMap != nil, workload.SecretRef{
 			Name: from.Name, Version: from.Version, Optional: from.Optional, AllKeys: true, Env: in.Prefix,
 		})
 	}
@@ -42,10 +43,10 @@ func (c converter) environment() {
 }
 
 func (c converter) variable(at string, in envVar) {
-	c.check(at+".name", service.CheckEnvName(in.Name))
+	c.check(at+".name", workload.CheckEnvName(in.Name))
 	value, from := c.expand(at+".value", in.Value), in.ValueFrom
 	delete(c.t.Env, in.Name)
-	c.t.Secrets = slices.DeleteFunc(c.t.Secrets, func(s service.SecretRef) bool { return !s.AllKeys && s.Env == in.Name })
+	c.t.Secrets = slices.DeleteFunc(c.t.Secrets, func(s workload.SecretRef) bool { return !s.AllKeys && s.Env == in.Name })
 	switch {
 	case from == nil:
 		c.t.Env[in.Name] = value
@@ -70,7 +71,7 @@ func (c converter) expand(at, value string) string {
 			return "$"
 		}
 		name := reference[2 : len(reference)-1]
-		mayDefine := func(s service.SecretRef) bool { return s.Env == name || s.AllKeys && strings.HasPrefix(name, s.Env) }
+		mayDefine := func(s workload.SecretRef) bool { return s.Env == name || s.AllKeys && strings.HasPrefix(name, s.Env) }
 		switch earlier, defined := c.t.Env[name]; {
 		case earlier == Redacted || len(earlier) > maxReferencedBytes:
 			c.add(Invalid, at, "cannot expand %s: its value is hidden or too long", reference)
@@ -118,8 +119,8 @@ func keyAsVersion(key string) (version int, ok bool) {
 	return int(n), key == "latest" || err == nil && n > 0
 }
 
-func (k keyRef) secretRef(isConfigMap bool) service.SecretRef {
-	ref := service.SecretRef{Name: k.Name, Key: k.Key, Optional: k.Optional}
+func (k keyRef) secretRef(isConfigMap bool) workload.SecretRef {
+	ref := workload.SecretRef{Name: k.Name, Key: k.Key, Optional: k.Optional}
 	if k.Version != nil {
 		ref.Version = *k.Version
 	} else if version, ok := keyAsVersion(k.Key); ok && !isConfigMap {
@@ -128,8 +129,8 @@ func (k keyRef) secretRef(isConfigMap bool) service.SecretRef {
 	return ref
 }
 
-func (c converter) addSecretRef(at string, isConfigMap bool, ref service.SecretRef) {
-	c.check(at, service.CheckSecretName(ref.Name))
+func (c converter) addSecretRef(at string, isConfigMap bool, ref workload.SecretRef) {
+	c.check(at, workload.CheckSecretName(ref.Name))
 	if isConfigMap {
 		ref.Name = rbac.ConfigMapPrefix + ref.Name
 		c.configMapUses = append(c.configMapUses, configMapUse{at, ref.Name})

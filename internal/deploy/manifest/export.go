@@ -12,17 +12,18 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Export writes a YAML manifest for s and its settings, which may be nil. Applying it to the same
 // cluster changes nothing. Uploaded programs appear as digests.
 func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSettings) error {
-	t := workloadpb.TemplateFromProto(s.GetTemplate())
-	if t.Kind == service.PoolWorkload {
+	t := templatepb.TemplateFromProto(s.GetTemplate())
+	if t.Kind == workload.PoolWorkload {
 		return exportPool(w, s, t)
 	}
 	doc := serviceDocument{
@@ -84,11 +85,11 @@ func exportMetadata(s *fairleadv1.Service) objectMeta {
 	return m
 }
 
-func exportRevision(t service.Template) revisionSpec {
+func exportRevision(t workload.Template) revisionSpec {
 	pod := revisionSpec{
 		Concurrency: nilIfZero(t.Concurrency), Timeout: toSeconds(t.RequestTimeout), GracePeriod: toSeconds(t.GracePeriod),
 		NodeSelector: t.HostSelector, ServiceAccount: t.Kubernetes.ServiceAccount,
-		Tolerations: wire.MapSlice(t.Kubernetes.Tolerations, func(t service.Toleration) toleration { return toleration(t) }),
+		Tolerations: wire.MapSlice(t.Kubernetes.Tolerations, func(t workload.Toleration) toleration { return toleration(t) }),
 	}
 	for _, name := range t.PullSecrets() {
 		pod.ImagePullSecrets = append(pod.ImagePullSecrets, objectName{name})
@@ -106,7 +107,7 @@ func exportRevision(t service.Template) revisionSpec {
 }
 
 // sharedVolumes returns the names under which pod, the export of t, lists t's shared volumes.
-func (pod revisionSpec) sharedVolumes(t service.Template) (names []string) {
+func (pod revisionSpec) sharedVolumes(t workload.Template) (names []string) {
 	mounts := slices.Clone(t.Volumes) // in the order of their export
 	for _, s := range t.Sidecars {
 		mounts = append(mounts, s.Volumes...)
@@ -121,7 +122,7 @@ func (pod revisionSpec) sharedVolumes(t service.Template) (names []string) {
 }
 
 // exportContainer returns t's main container, and adds its volumes to pod.
-func (pod *revisionSpec) exportContainer(t service.Template) container {
+func (pod *revisionSpec) exportContainer(t workload.Template) container {
 	c := exportProgram(t)
 	for _, ref := range t.Secrets {
 		pod.addSecret(&c, ref)
@@ -141,7 +142,7 @@ func (pod *revisionSpec) exportContainer(t service.Template) container {
 	return c
 }
 
-func exportProgram(t service.Template) container {
+func exportProgram(t workload.Template) container {
 	c := container{
 		Image: t.Container.Image, Command: t.Command, Args: t.Container.Args, WorkingDir: t.Dir,
 		Resources: resources{
@@ -170,7 +171,7 @@ func exportProgram(t service.Template) container {
 	return c
 }
 
-func (pod *revisionSpec) addSecret(c *container, ref service.SecretRef) {
+func (pod *revisionSpec) addSecret(c *container, ref workload.SecretRef) {
 	key := keyRef{Name: ref.Name, Key: ref.Key, Version: nilIfZero(ref.Version), Optional: ref.Optional}
 	if _, ambiguous := keyAsVersion(ref.Key); ambiguous {
 		key.Version = &ref.Version

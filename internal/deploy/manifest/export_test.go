@@ -15,6 +15,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -54,40 +56,40 @@ func drawProbe(t *rapid.T) fleet.Probe {
 		fleet.Probe{Type: fleet.ProbeExec, Command: []string{"sh", drawText(t)}, InitialDelay: drawDuration(t), SuccessThreshold: 1})
 }
 
-func drawTemplate(t *rapid.T) service.Template {
+func drawTemplate(t *rapid.T) workload.Template {
 	flag := func() bool { return oneOf(t, false, true) }
 	out := oneOf(t,
-		service.Template{Command: []string{"server", drawText(t)}, Artifact: oneOf(t, "", testDigest)},
-		service.Template{Command: []string{"./run.sh"}, Source: testDigest},
-		service.Template{Command: oneOf(t, nil, []string{"/bin/sh"}), Dir: "/app", Container: service.Container{
+		workload.Template{Command: []string{"server", drawText(t)}, Artifact: oneOf(t, "", testDigest)},
+		workload.Template{Command: []string{"./run.sh"}, Source: testDigest},
+		workload.Template{Command: oneOf(t, nil, []string{"/bin/sh"}), Dir: "/app", Container: workload.Container{
 			Image: "web:1", Digest: testDigest, PullSecret: oneOf(t, "", "login"), Args: []string{drawText(t)},
 			Port: oneOf(t, 0, 80), EmptyDirs: []string{"/b", "/a"}, ReadOnlyRoot: flag(), RunAsNonRoot: flag(),
 			DropCapabilities: oneOf(t, nil, []string{"ALL"}),
 			ReadOnlyDirs:     []string{"/keys"}, ShmBytes: 1 << 30,
-		}, Volumes: []service.VolumeMount{{Name: "nas:/a", Path: "/v", SubPath: oneOf(t, "", "x/y"), ReadOnly: flag()}, {Name: "b", Path: "/w", Shared: true}}})
-	out.Metadata = oneOf(t, service.Metadata{}, service.Metadata{
+		}, Volumes: []workload.VolumeMount{{Name: "nas:/a", Path: "/v", SubPath: oneOf(t, "", "x/y"), ReadOnly: flag()}, {Name: "b", Path: "/w", Shared: true}}})
+	out.Metadata = oneOf(t, workload.Metadata{}, workload.Metadata{
 		Name: "web-blue", Labels: map[string]string{"a": "1"}, Annotations: map[string]string{autoscaling + "window": "7s"},
 	})
 	out.Env = map[string]string{"A": drawText(t), "b.c": drawText(t)}
-	out.User, out.Group, out.Handover = oneOf(t, "", "0"), oneOf(t, "", "g"), oneOf(t, "", service.HandoverExclusive)
+	out.User, out.Group, out.Handover = oneOf(t, "", "0"), oneOf(t, "", "g"), oneOf(t, "", workload.HandoverExclusive)
 	out.Protocol, out.Concurrency, out.Idempotent = oneOf(t, "", view.HTTP, view.GRPC), oneOf(t, 0, 5), flag()
 	out.SessionAffinity = flag()
 	out.RequestTimeout, out.Drain, out.GracePeriod = drawDuration(t), drawDuration(t), drawDuration(t)/100
 	out.ReadyTimeout = drawDuration(t)
-	out.Probes = service.Probes{Startup: drawProbe(t), Readiness: drawProbe(t), Liveness: drawProbe(t)}
-	out.Resources = oneOf(t, service.Resources{}, service.Resources{
+	out.Probes = workload.Probes{Startup: drawProbe(t), Readiness: drawProbe(t), Liveness: drawProbe(t)}
+	out.Resources = oneOf(t, workload.Resources{}, workload.Resources{
 		MemoryBytes: rapid.Int64Range(1<<30, 1<<40).Draw(t, "memory"), MemoryRequestBytes: 1000,
 		MilliCPU: rapid.Int64Range(0, 1e6).Draw(t, "cpu"), MaxProcesses: 50,
 	})
 	if out.IsContainer() && flag() {
 		out.Runtime, out.Container.ImageUser, out.Container.ExposedPort = "prod-1", "101", 80
-		out.Kubernetes = service.KubernetesSettings{
+		out.Kubernetes = workload.KubernetesSettings{
 			Namespace: "shop", ServiceAccount: "web", ExtendedResources: map[string]int64{"nvidia.com/gpu": 2},
-			Tolerations: []service.Toleration{{Key: "a", Operator: "Equal", Value: "b", Effect: "NoSchedule"}, {Operator: "Exists"}},
+			Tolerations: []workload.Toleration{{Key: "a", Operator: "Equal", Value: "b", Effect: "NoSchedule"}, {Operator: "Exists"}},
 		}
 	}
 	for _, i := range rapid.Permutation([]int{0, 1, 2}).Draw(t, "order") {
-		ref := oneOf(t, service.SecretRef{AllKeys: true}, service.SecretRef{Key: oneOf(t, "", "k", "latest", "2")})
+		ref := oneOf(t, workload.SecretRef{AllKeys: true}, workload.SecretRef{Key: oneOf(t, "", "k", "latest", "2")})
 		ref.Name, ref.Version, ref.ResolvedVersion, ref.Optional = "db", oneOf(t, 0, 4), 4, flag()
 		switch {
 		case flag():
@@ -105,7 +107,7 @@ func drawTemplate(t *rapid.T) service.Template {
 func TestExport_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		deployed := &fairleadv1.Service{
-			Service: "web", Template: workloadpb.TemplateProto(drawTemplate(t)), Instances: oneOf[int32](t, 0, 1, 3),
+			Service: "web", Template: templatepb.TemplateProto(drawTemplate(t)), Instances: oneOf[int32](t, 0, 1, 3),
 			HostNames: oneOf(t, nil, []string{"*.example.com"}), ClusterLocal: oneOf(t, false, true),
 			Labels:      oneOf(t, nil, map[string]string{namespaceLabel: "prod", "empty": ""}),
 			Annotations: map[string]string{"note": drawText(t)},
@@ -113,7 +115,7 @@ func TestExport_RoundTrip(t *testing.T) {
 		}
 		deployed.Autoscaling = workloadpb.AutoscalingProto(oneOf(t,
 			service.Autoscaling{}, service.Autoscaling{Max: 5}, service.Autoscaling{Min: 3, Max: 9, TargetConcurrency: 7, IdleTimeout: time.Hour}))
-		tmpl := workloadpb.TemplateFromProto(deployed.GetTemplate())
+		tmpl := templatepb.TemplateFromProto(deployed.GetTemplate())
 		if tmpl.SingleWriter() {
 			deployed.Instances, deployed.Autoscaling = 1, nil
 		}
@@ -136,7 +138,7 @@ func TestDiff_ShowsThatTheTagIsResolvedAgain(t *testing.T) {
 	s := mustParse(t, minimal).Services[0]
 	deployed := s.Template("")
 	deployed.Container.Digest = "sha256:" + strings.Repeat("a", 64)
-	base := &fairleadv1.Service{Template: workloadpb.TemplateProto(deployed), Instances: 1}
+	base := &fairleadv1.Service{Template: templatepb.TemplateProto(deployed), Instances: 1}
 	for text, want := range map[string]bool{minimal: false, inContainer("args: [a]"): true} {
 		req, err := mustParse(t, text).Services[0].Request(&fairleadv1.GetServiceResponse{Service: base}, "", false)
 		diffs := Diff(base, req, false)
@@ -148,14 +150,14 @@ func TestDiff_ShowsThatTheTagIsResolvedAgain(t *testing.T) {
 
 func TestDiff_CoversEveryTemplateField(t *testing.T) {
 	for seed := range 15 {
-		base := &fairleadv1.Service{Template: workloadpb.TemplateProto(rapid.Custom(drawTemplate).Example(seed)), Instances: 1}
+		base := &fairleadv1.Service{Template: templatepb.TemplateProto(rapid.Custom(drawTemplate).Example(seed)), Instances: 1}
 		req := &fairleadv1.DeployRequest{Template: proto.CloneOf(base.GetTemplate())}
 		var clearEach func(protoreflect.Message)
 		clearEach = func(m protoreflect.Message) {
 			for f, v := range proto.Clone(m.Interface()).ProtoReflect().Range {
 				m.Clear(f)
 				same := f.Name() != "digest" && // Equivalent ignores it
-					workloadpb.TemplateFromProto(req.GetTemplate()).Equivalent(workloadpb.TemplateFromProto(base.GetTemplate()))
+					templatepb.TemplateFromProto(req.GetTemplate()).Equivalent(templatepb.TemplateFromProto(base.GetTemplate()))
 				if diffs := Diff(base, req, false); same != (len(diffs) == 0) {
 					t.Fatalf("after clearing %s, the differences are %v", f.FullName(), diffs)
 				}

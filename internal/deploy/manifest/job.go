@@ -20,7 +20,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // A job's settings that Cloud Run lacks are annotations, so that Cloud Run still accepts the manifest.
@@ -65,10 +67,10 @@ func (f *File) addJob(r *report, n *yaml.Node) {
 	checkSettings(r, "metadata.annotations", spec)
 	dropServiceSettings(r, &doc)
 	job := Job{convertTask(r, doc), spec}
-	job.template.Kind = service.JobWorkload
+	job.template.Kind = workload.JobWorkload
 	spec.RunOnDeploy, spec.DependsOn = doc.Fairlead.RunOnDeploy, job.DependsOn
 	if s := workloadpb.JobSpecFromProto(spec); !r.failed() {
-		s.Template.Container = service.Container{Image: "image"}
+		s.Template.Container = workload.Container{Image: "image"}
 		for i, v := range job.template.AllVolumes() { // only the number of writers matters here
 			v.Path = fmt.Sprint("/", i)
 			s.Template.Volumes = append(s.Template.Volumes, v)
@@ -193,7 +195,7 @@ func convertTask(r *report, doc jobDocument) Service {
 // suspended.
 func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fairleadv1.DeployJobRequest, error) {
 	current := deployed.GetSpec()
-	t := j.Template(j.assumeImage(digest, workloadpb.TemplateFromProto(current.GetTemplate())))
+	t := j.Template(j.assumeImage(digest, templatepb.TemplateFromProto(current.GetTemplate())))
 	if have := cmp.Or(current.GetLabels()[namespaceLabel], service.DefaultNamespace); deployed != nil && have != j.Namespace() {
 		return nil, errcode.New(errcode.Exists, "choose another name, or move the existing job: fairlead job deploy "+
 			j.Name+" --label "+namespaceLabel+"="+j.Namespace(), "the name is taken by a job in namespace %s", have)
@@ -201,7 +203,7 @@ func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fair
 	if err := restoreRedacted(&t, current.GetTemplate()); err != nil {
 		return nil, err
 	}
-	if base := workloadpb.TemplateFromProto(current.GetTemplate()); withoutIdleSettings(t, base).Equivalent(base) && !force {
+	if base := templatepb.TemplateFromProto(current.GetTemplate()); withoutIdleSettings(t, base).Equivalent(base) && !force {
 		t = base // keeps its image even if the tag has moved
 		for _, c := range deployed.GetConditions() {
 			if job.IsDeployFailure(alert.Reason(c.GetReason())) { // as for a service, only an image that has succeeded is kept
@@ -210,7 +212,7 @@ func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fair
 		}
 	}
 	spec := proto.CloneOf(j.spec)
-	spec.Template, spec.Labels, spec.Annotations = workloadpb.TemplateProto(t), j.Labels, j.Annotations
+	spec.Template, spec.Labels, spec.Annotations = templatepb.TemplateProto(t), j.Labels, j.Annotations
 	if spec.GetSchedule() != nil {
 		spec.Schedule.Suspended = current.GetSchedule().GetSuspended()
 	}
@@ -220,7 +222,7 @@ func (j Job) Request(deployed *fairleadv1.Job, digest string, force bool) (*fair
 // ExportJob is like [Export] for a job.
 func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 	spec := job.GetSpec()
-	t, schedule := workloadpb.TemplateFromProto(spec.GetTemplate()), spec.GetSchedule()
+	t, schedule := templatepb.TemplateFromProto(spec.GetTemplate()), spec.GetSchedule()
 	annotations := map[string]string{
 		scheduleKey: schedule.GetCron(), timeZoneKey: schedule.GetTimeZone(),
 		overlapKey: schedule.GetOverlap(), catchUpKey: schedule.GetCatchUp(),

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func jobRequest(t *testing.T, text string, deployed *fairleadv1.Job) *fairleadv1.DeployJobRequest {
@@ -30,15 +30,15 @@ func TestParse_CloudRunJob(t *testing.T) {
 		Tasks: 10, Parallelism: 2, MaxRetries: new(int32(0)), TaskTimeout: durationpb.New(15 * time.Minute),
 		QueueMode: "per-run", HistoryLimit: 5, Labels: map[string]string{"team": "sales", namespaceLabel: "123456"},
 		Schedule: &fairleadv1.JobSchedule{Cron: "0 3 * * *", TimeZone: "Europe/Berlin", Overlap: "allow", CatchUp: "none"},
-		Template: workloadpb.TemplateProto(service.Template{
-			Kind: service.JobWorkload,
-			Metadata: service.Metadata{
+		Template: templatepb.TemplateProto(workload.Template{
+			Kind: workload.JobWorkload,
+			Metadata: workload.Metadata{
 				Labels:      map[string]string{"client.knative.dev/nonce": "abc"},
 				Annotations: map[string]string{cloudRun + "execution-environment": "gen2"},
 			},
-			Container: service.Container{Image: "europe-docker.pkg.dev/shop/jobs/report:3", Args: []string{"--days", "7"}},
-			Env:       map[string]string{"MODE": "full"}, Secrets: []service.SecretRef{{Name: "db", Env: "DATABASE_URL"}},
-			Resources: service.Resources{MemoryBytes: 512 << 20, MilliCPU: 1000},
+			Container: workload.Container{Image: "europe-docker.pkg.dev/shop/jobs/report:3", Args: []string{"--days", "7"}},
+			Env:       map[string]string{"MODE": "full"}, Secrets: []workload.SecretRef{{Name: "db", Env: "DATABASE_URL"}},
+			Resources: workload.Resources{MemoryBytes: 512 << 20, MilliCPU: 1000},
 		}),
 	}
 	if d := cmp.Diff(want, jobRequest(t, text, nil).GetSpec(), protocmp.Transform()); d != "" {

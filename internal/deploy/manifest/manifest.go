@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // File is the content of a manifest file.
@@ -38,7 +39,7 @@ type File struct {
 // Secret is a Secret or ConfigMap object.
 type Secret struct {
 	Namespace string // never empty
-	Values    service.SecretValues
+	Values    workload.SecretValues
 }
 
 // ParseAll parses and validates streams of YAML or JSON documents, which may all be empty. It returns the
@@ -207,7 +208,7 @@ func (f *File) addSecret(r *report, n *yaml.Node, isConfigMap bool) {
 	if r.decode("", n, reflect.ValueOf(&doc).Elem()); r.failed() {
 		return
 	}
-	values := service.SecretValues{}
+	values := workload.SecretValues{}
 	read := func(field string, data map[string]string, encoded bool) {
 		for key, text := range data {
 			var err error
@@ -223,7 +224,7 @@ func (f *File) addSecret(r *report, n *yaml.Node, isConfigMap bool) {
 	r.check("data", values.Validate())
 
 	name := doc.Metadata.Name
-	r.check("metadata.name", service.CheckSecretName(name))
+	r.check("metadata.name", workload.CheckSecretName(name))
 	if isConfigMap {
 		name = rbac.ConfigMapPrefix + name
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -70,27 +71,27 @@ func TestParse_CloudRunService(t *testing.T) {
 			Autoscaling: service.Autoscaling{Min: 2, Max: 100}, Traffic: []service.Target{{Percent: 100}},
 			Labels: map[string]string{"team": "sales", namespaceLabel: "123456"},
 		},
-		template: service.Template{
-			Metadata: service.Metadata{Name: "shop-00007-xyz"},
-			Container: service.Container{
+		template: workload.Template{
+			Metadata: workload.Metadata{Name: "shop-00007-xyz"},
+			Container: workload.Container{
 				Image: "registry.example.com/shop:7", Args: []string{"serve"}, Port: 8080, PullSecret: "registry",
 				EmptyDirs: []string{"/cache"}, ReadOnlyRoot: true, RunAsNonRoot: true, DropCapabilities: []string{"ALL"},
 				ReadOnlyDirs: []string{"/keys"},
 			},
 			Env: map[string]string{"app.project": "123456", "URL": "123456:8080/$(PORT)/$(OTHER)"},
-			Secrets: []service.SecretRef{
+			Secrets: []workload.SecretRef{
 				{Name: "settings", AllKeys: true, Env: "APP_", Optional: true},
 				{Name: "db", Env: "A"},
 				{Name: "db", Key: "password", Env: "B"},
 				{Name: "tls", Version: 3, Path: "/keys/key.pem"},
 			},
 			User: "3:2", Protocol: view.HTTP2, Concurrency: 80, RequestTimeout: 5 * time.Minute, Drain: 5 * time.Second,
-			Resources: service.Resources{MemoryBytes: 1 << 30, MemoryRequestBytes: 1e8, MilliCPU: 500},
-			Probes: service.Probes{
+			Resources: workload.Resources{MemoryBytes: 1 << 30, MemoryRequestBytes: 1e8, MilliCPU: 500},
+			Probes: workload.Probes{
 				Startup:  fleet.Probe{Type: fleet.ProbeTCP, Period: 4 * time.Minute},
 				Liveness: fleet.Probe{Type: fleet.ProbeHTTP, Path: "/up", Headers: map[string]string{"Host": "shop"}},
 			},
-			Kubernetes: service.KubernetesSettings{ServiceAccount: "shop"},
+			Kubernetes: workload.KubernetesSettings{ServiceAccount: "shop"},
 		},
 		ownUsers: true,
 	}}}
@@ -300,8 +301,8 @@ items:
 `
 	f := mustParse(t, strings.ReplaceAll(text, "\n", "\r\n"))
 	want := map[string]Secret{
-		"db":           {"default", service.SecretValues{"a": []byte("x")}},
-		"configmap.db": {"default", service.SecretValues{"a": []byte("eA==")}},
+		"db":           {"default", workload.SecretValues{"a": []byte("x")}},
+		"configmap.db": {"default", workload.SecretValues{"a": []byte("eA==")}},
 	}
 	if d := cmp.Diff(want, f.Secrets); d != "" || len(f.Services) != 1 {
 		t.Errorf("%d services; secrets differ: %s", len(f.Services), d)

@@ -14,6 +14,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // poolDocument is a Cloud Run WorkerPool.
@@ -95,9 +96,9 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 			ReadyTimeout: ext.ReadyTimeout, Handover: ext.Handover, SharedVolumes: ext.SharedVolumes,
 		},
 	})
-	s.template.Kind, s.template.Queue, s.template.Container.Port = service.PoolWorkload, queue, 0
+	s.template.Kind, s.template.Queue, s.template.Container.Port = workload.PoolWorkload, queue, 0
 	s.applyBacklogSettings(r, backlog)
-	part := service.Template{Kind: service.PoolWorkload, Queue: queue, Container: service.Container{Image: "image"}}
+	part := workload.Template{Kind: workload.PoolWorkload, Queue: queue, Container: workload.Container{Image: "image"}}
 	if r.check(queuePath, part.Validate()); !r.failed() {
 		d := service.Desired{Service: s.Name, Template: part, Instances: 1, Autoscaling: s.Autoscaling, ClusterLocal: s.Visibility.Hides(false)}
 		r.check("metadata.annotations", d.Validate())
@@ -200,7 +201,7 @@ func dropPortSettings(r *report, doc *poolDocument) {
 }
 
 // exportPool is [Export] for a pool.
-func exportPool(w io.Writer, s *fairleadv1.Service, t service.Template) error {
+func exportPool(w io.Writer, s *fairleadv1.Service, t workload.Template) error {
 	settings := map[string]string{poolModeKey: "manual", poolCountKey: strconv.Itoa(int(s.GetInstances()))}
 	if a := workloadpb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
 		settings = map[string]string{

@@ -9,6 +9,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestParse_WorkerPool(t *testing.T) {
@@ -47,7 +48,7 @@ func TestParse_WorkerPool(t *testing.T) {
 				return
 			}
 			s := f.Services[0]
-			if tmpl := s.Template(""); tmpl.Validate() != nil || tmpl.Kind != service.PoolWorkload || tmpl.Queue != "mail" ||
+			if tmpl := s.Template(""); tmpl.Validate() != nil || tmpl.Kind != workload.PoolWorkload || tmpl.Queue != "mail" ||
 				s.Instances != tc.instances || s.Autoscaling != tc.scaling {
 				t.Fatalf("got %+v", s)
 			}

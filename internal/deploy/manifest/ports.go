@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -16,7 +16,7 @@ func (c converter) furtherPorts() {
 			c.add(Invalid, elementPath(list, i), "needs a port number from 1 to 65535")
 			return
 		}
-		c.t.FurtherPorts = service.WithFurtherPort(c.t.FurtherPorts, uint32(number))
+		c.t.FurtherPorts = workload.WithFurtherPort(c.t.FurtherPorts, uint32(number))
 	}
 	for i, number := range in.FurtherPorts {
 		add("fairlead.furtherPorts", i, number)
@@ -33,12 +33,12 @@ func (c converter) furtherPorts() {
 // lacksMainPort reports whether the manifest describes a service that may listen anywhere, or not at all.
 func (c converter) lacksMainPort() bool {
 	in := c.doc.Fairlead
-	t := service.Template{AllPorts: in.AllPorts, Protocol: view.Protocol(in.Protocol), ServicePort: in.ServicePort}
+	t := workload.Template{AllPorts: in.AllPorts, Protocol: view.Protocol(in.Protocol), ServicePort: in.ServicePort}
 	t.Container.Port = c.declaredPort().ContainerPort
 	return !t.HasMainPort()
 }
 
-func exportPorts(t service.Template, out *fairleadSpec) {
+func exportPorts(t workload.Template, out *fairleadSpec) {
 	out.AllPorts, out.AllPortsCallers = t.AllPorts, t.AllPortsCallers
 	for _, port := range t.FurtherPorts {
 		out.FurtherPorts = append(out.FurtherPorts, int(port))

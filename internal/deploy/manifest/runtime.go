@@ -4,8 +4,8 @@ import (
 	"strconv"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // runtimeSpec has the fields that say where a service, pool or job runs.
@@ -31,17 +31,17 @@ const qualifiedKeys = "DOMAIN/NAME"
 func (c converter) runtime() {
 	k := &c.t.Kubernetes
 	c.t.Runtime, c.out.ownUsers = c.doc.Fairlead.Runtime, c.pod.HostUsers != nil && !*c.pod.HostUsers
-	if account := c.pod.ServiceAccount; (service.KubernetesSettings{ServiceAccount: account}).Validate() == nil {
+	if account := c.pod.ServiceAccount; (workload.KubernetesSettings{ServiceAccount: account}).Validate() == nil {
 		k.ServiceAccount = account
 	} else { // such as one of Google Cloud
 		c.add(NoEffect, podPath+".serviceAccountName", "has no effect")
 	}
-	k.Tolerations = wire.MapSlice(c.pod.Tolerations, func(t toleration) service.Toleration { return service.Toleration(t) })
-	c.check(podPath+".tolerations", service.KubernetesSettings{Tolerations: k.Tolerations}.Validate())
-	c.t.HostAccess = service.NormalizeHostAccess(c.doc.Fairlead.HostAccess)
-	c.checkPart("fairlead.hostAccess", service.Template{HostAccess: c.t.HostAccess})
+	k.Tolerations = wire.MapSlice(c.pod.Tolerations, func(t toleration) workload.Toleration { return workload.Toleration(t) })
+	c.check(podPath+".tolerations", workload.KubernetesSettings{Tolerations: k.Tolerations}.Validate())
+	c.t.HostAccess = workload.NormalizeHostAccess(c.doc.Fairlead.HostAccess)
+	c.checkPart("fairlead.hostAccess", workload.Template{HostAccess: c.t.HostAccess})
 	k.Namespace = c.doc.Fairlead.Namespace
-	c.check("fairlead.kubernetesNamespace", service.KubernetesSettings{Namespace: k.Namespace}.Validate())
+	c.check("fairlead.kubernetesNamespace", workload.KubernetesSettings{Namespace: k.Namespace}.Validate())
 }
 
 func (c converter) extendedResources() {
@@ -63,7 +63,7 @@ func (c converter) extendedResources() {
 	}
 }
 
-func exportExtended(t service.Template) map[string]string {
+func exportExtended(t workload.Template) map[string]string {
 	amounts := map[string]string{}
 	for name, n := range t.Kubernetes.ExtendedResources {
 		amounts[name] = strconv.FormatInt(n, 10)
@@ -71,7 +71,7 @@ func exportExtended(t service.Template) map[string]string {
 	return amounts
 }
 
-func exportRuntime(t service.Template) runtimeSpec {
+func exportRuntime(t workload.Template) runtimeSpec {
 	return runtimeSpec{t.KubernetesRuntime(), t.Kubernetes.Namespace, t.HostAccess}
 }
 
@@ -85,9 +85,9 @@ func (s Service) CheckRuntime() error {
 
 // withoutIdleSettings drops t's Kubernetes settings if it runs on hosts, and they are all that it adds to base.
 // Manifests from other platforms often have some, which are no reason to replace the instances.
-func withoutIdleSettings(t, base service.Template) service.Template {
+func withoutIdleSettings(t, base workload.Template) workload.Template {
 	bare := t
-	if bare.Kubernetes = (service.KubernetesSettings{}); t.KubernetesRuntime() == "" && bare.Equivalent(base) {
+	if bare.Kubernetes = (workload.KubernetesSettings{}); t.KubernetesRuntime() == "" && bare.Equivalent(base) {
 		return bare
 	}
 	return t

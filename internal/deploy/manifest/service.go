@@ -11,7 +11,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const namespaceLabel = "fairlead.dev/namespace"
@@ -31,19 +33,19 @@ type Service struct {
 	Build        *Build
 	ImageArchive string
 
-	template      service.Template
+	template      workload.Template
 	zeroInstances bool // Instances is zero, rather than unset
 	ownUsers      bool // the manifest requires a user namespace
 	disablesMTLS  bool // fairlead.mtls is false, rather than unset
 }
 
 // Template returns the revision template, given the digest of the local program or image, if any.
-func (s Service) Template(digest string) service.Template {
+func (s Service) Template(digest string) workload.Template {
 	t := s.template
 	t.Command, t.Env = slices.Clone(t.Command), maps.Clone(t.Env)
 	switch {
 	case s.UploadsImage():
-		t.Container.Image = service.UploadedImage(digest)
+		t.Container.Image = workload.UploadedImage(digest)
 	case s.SourceDir != "":
 		t.Source = digest
 	case s.Executable != "":
@@ -53,7 +55,7 @@ func (s Service) Template(digest string) service.Template {
 }
 
 // EditTemplate lets edit change the revision template.
-func (s *Service) EditTemplate(edit func(*service.Template)) { edit(&s.template) }
+func (s *Service) EditTemplate(edit func(*workload.Template)) { edit(&s.template) }
 
 // Request returns the request that applies s over the deployed service, which is nil if there is
 // none. digest is as for [Service.Template]. force asks for a new revision. Request fails if the
@@ -61,9 +63,9 @@ func (s *Service) EditTemplate(edit func(*service.Template)) { edit(&s.template)
 // different settings under the same revision name.
 func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string, force bool) (*fairleadv1.DeployRequest, error) {
 	current := deployed.GetService()
-	t := s.Template(s.assumeImage(digest, workloadpb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())))
+	t := s.Template(s.assumeImage(digest, templatepb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())))
 	if current != nil {
-		d := service.Desired{Service: s.Name, Deleted: current.GetDeleted(), Template: workloadpb.TemplateFromProto(current.GetTemplate())}
+		d := service.Desired{Service: s.Name, Deleted: current.GetDeleted(), Template: templatepb.TemplateFromProto(current.GetTemplate())}
 		if err := d.CheckKind(t.Kind, "deploy"); err != nil {
 			return nil, err
 		}
@@ -74,7 +76,7 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 	if err := cmp.Or(s.checkNamespace(current), restoreRedacted(&t, current.GetTemplate())); err != nil {
 		return nil, err
 	}
-	base := workloadpb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())
+	base := templatepb.TemplateFromProto(cmp.Or(deployed.GetLastSuccessful(), current).GetTemplate())
 	if !force {
 		t = withoutIdleSettings(t, base)
 	}
@@ -84,12 +86,12 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 	// As in Knative, an unchanged template keeps its image even if the tag has moved.
 	if t.Equivalent(base) && !force {
 		t = base
-	} else if pending := workloadpb.TemplateFromProto(current.GetTemplate()); t.Equivalent(pending) {
+	} else if pending := templatepb.TemplateFromProto(current.GetTemplate()); t.Equivalent(pending) {
 		t = t.WithSecretsOf(pending) // keeps their order
 	}
 	req := &fairleadv1.DeployRequest{
 		Service: s.Name, ExpectedGeneration: deployed.GetService().GetGeneration(), Force: force,
-		Template: workloadpb.TemplateProto(t), Instances: wire.ClampInt32(s.Instances), HostNames: s.HostNames,
+		Template: templatepb.TemplateProto(t), Instances: wire.ClampInt32(s.Instances), HostNames: s.HostNames,
 		Labels: s.Labels, Annotations: s.Annotations, SetTraffic: len(s.Traffic) > 0,
 		Autoscaling: workloadpb.AutoscalingProto(s.Autoscaling), Strategy: workloadpb.StrategyProto(s.Strategy),
 	}
@@ -124,9 +126,9 @@ func (s Service) checkNamespace(current *fairleadv1.Service) error {
 }
 
 // restoreRedacted replaces each [Redacted] value in t with the one that the same container has in current.
-func restoreRedacted(t *service.Template, current *fairleadv1.Template) error {
-	deployed := maps.Collect(workloadpb.TemplateFromProto(current).Containers())
-	return t.EditContainers(func(container string, c *service.Template) error {
+func restoreRedacted(t *workload.Template, current *fairleadv1.Template) error {
+	deployed := maps.Collect(templatepb.TemplateFromProto(current).Containers())
+	return t.EditContainers(func(container string, c *workload.Template) error {
 		c.Env = maps.Clone(c.Env)
 		for _, name := range slices.Sorted(maps.Keys(c.Env)) {
 			if c.Env[name] != Redacted {

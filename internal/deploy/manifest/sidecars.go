@@ -11,7 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // dependenciesKey is an annotation that maps each container to those that must start before it. It is not
@@ -42,7 +42,7 @@ func (pod revisionSpec) mountCount(volume string) (n int) {
 func (c converter) sidecars() {
 	main, afterMain := c.pod.mainIndex(), false
 	for i, in := range c.pod.InitContainers {
-		c.addSidecar(elementPath(podPath+".initContainers", i), in, service.Sidecar{
+		c.addSidecar(elementPath(podPath+".initContainers", i), in, workload.Sidecar{
 			Name: cmp.Or(in.Name, fmt.Sprint("init-", i)), Init: in.RestartPolicy != restartAlways,
 		})
 	}
@@ -58,21 +58,21 @@ func (c converter) sidecars() {
 		if len(in.Ports) > 0 {
 			c.add(Invalid, at+".ports", "only one container receives requests; remove the ports of the others")
 		}
-		c.addSidecar(at, in, service.Sidecar{Name: cmp.Or(in.Name, fmt.Sprint("sidecar-", i)), AfterMain: afterMain})
+		c.addSidecar(at, in, workload.Sidecar{Name: cmp.Or(in.Name, fmt.Sprint("sidecar-", i)), AfterMain: afterMain})
 	}
 	if name := c.container.Name; name != "" && c.t.Sidecar(name).Name != "" {
 		c.add(Invalid, c.path+".name", "two containers are named %s", name)
 	}
 }
 
-func (c converter) addSidecar(at string, in container, s service.Sidecar) {
+func (c converter) addSidecar(at string, in container, s workload.Sidecar) {
 	if in.Image == "" {
 		c.add(Invalid, at+".image", "is required in a sidecar or init container")
 		return
 	}
 	// The fields under "fairlead" that describe a program apply to the main container.
 	own := c
-	own.container, own.path, own.isSidecar, own.t = in, at, true, &service.Template{Dir: in.WorkingDir}
+	own.container, own.path, own.isSidecar, own.t = in, at, true, &workload.Template{Dir: in.WorkingDir}
 	own.image()
 	own.environment()
 	own.mounts()
@@ -166,7 +166,7 @@ func (c converter) dependencies() (at string, byIndex map[int][]int) {
 
 // exportSidecars adds t's sidecars to pod, which has only the main container. Those that precede it become
 // initContainers, and exportAnnotations orders the others.
-func (pod *revisionSpec) exportSidecars(t service.Template) {
+func (pod *revisionSpec) exportSidecars(t workload.Template) {
 	for _, s := range t.Sidecars {
 		own := s.Template(t.Kind)
 		c := pod.exportContainer(own)
@@ -203,7 +203,7 @@ func (p *probe) setPort(number int) {
 }
 
 // exportedMainName returns a name for the main container, which has none in a template.
-func exportedMainName(t service.Template) string {
+func exportedMainName(t workload.Template) string {
 	name := "main"
 	for i := 1; t.Sidecar(name).Name != ""; i++ {
 		name = fmt.Sprint("main-", i)
@@ -212,7 +212,7 @@ func exportedMainName(t service.Template) string {
 }
 
 // exportAnnotations returns the annotations of t's revision template.
-func exportAnnotations(t service.Template) map[string]string {
+func exportAnnotations(t workload.Template) map[string]string {
 	dependencies := map[string][]string{}
 	for _, s := range t.Sidecars {
 		if s.AfterMain { // they keep their order among themselves
@@ -230,7 +230,7 @@ func exportAnnotations(t service.Template) map[string]string {
 }
 
 // sidecarFields returns the start order, and the settings of each sidecar under its name.
-func sidecarFields(t service.Template) (fields [][2]string) {
+func sidecarFields(t workload.Template) (fields [][2]string) {
 	var order []string
 	for name, c := range t.Containers() {
 		order = append(order, cmp.Or(name, "(main)")+emptyIf(" (init)", !t.Sidecar(name).Init))
@@ -256,5 +256,5 @@ func sharedDirsText(names map[string]string) string {
 	for _, dir := range slices.Sorted(maps.Keys(names)) {
 		mounts = append(mounts, names[dir]+":"+dir)
 	}
-	return service.ShellQuote(mounts)
+	return workload.ShellQuote(mounts)
 }

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // podOf returns a Service with the given pod fields and container dependencies.
@@ -93,15 +93,15 @@ const everySidecarField = `imagePullSecrets: [{name: login}],
     {name: last, image: last}]`
 
 // resolved returns t as the control plane stores it.
-func resolved(t service.Template) *fairleadv1.Template {
-	_ = t.EditContainers(func(_ string, c *service.Template) error {
+func resolved(t workload.Template) *fairleadv1.Template {
+	_ = t.EditContainers(func(_ string, c *workload.Template) error {
 		c.Container.Digest, c.Secrets = testDigest, slices.Clone(c.Secrets)
 		for i := range c.Secrets {
 			c.Secrets[i].ResolvedVersion = 3
 		}
 		return nil
 	})
-	return workloadpb.TemplateProto(t)
+	return templatepb.TemplateProto(t)
 }
 
 func TestExport_RoundTripsSidecars(t *testing.T) {
@@ -121,7 +121,7 @@ func TestExport_RoundTripsSidecars(t *testing.T) {
 		t.Fatalf("request = %v, %v", req, err)
 	}
 	deployed := &fairleadv1.Job{Name: "web", Spec: req.GetSpec()}
-	deployed.Spec.Template = resolved(workloadpb.TemplateFromProto(req.GetSpec().GetTemplate()))
+	deployed.Spec.Template = resolved(templatepb.TemplateFromProto(req.GetSpec().GetTemplate()))
 	var exported strings.Builder
 	if err := ExportJob(&exported, deployed); err != nil {
 		t.Fatal(err)

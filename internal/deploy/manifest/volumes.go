@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func (c converter) volumes() {
@@ -100,7 +101,7 @@ func (c converter) limitEmptyDir(at string, m volumeMount, v emptyDir) {
 		if size > 0 {
 			options += fmt.Sprint(",size=", size)
 		}
-		c.check(at, service.CheckTmpfsOptions(options))
+		c.check(at, workload.CheckTmpfsOptions(options))
 		if c.t.Container.Tmpfs == nil {
 			c.t.Container.Tmpfs = map[string]string{}
 		}
@@ -112,10 +113,10 @@ func (c converter) mountFiles(at string, m volumeMount, v secretVolume, isConfig
 	mount := func(key, target string, allKeys bool, mode int) {
 		ref := keyRef{Name: v.Name, Key: key, Version: v.Version, Optional: v.Optional}.secretRef(isConfigMap)
 		ref.Path, ref.AllKeys = target, allKeys
-		access := service.FileAccess{Owner: v.Owner, Mode: fs.FileMode(cmp.Or(mode, v.Mode))}
+		access := workload.FileAccess{Owner: v.Owner, Mode: fs.FileMode(cmp.Or(mode, v.Mode))}
 		if c.t.IsContainer() {
 			ref.FileAccess = access
-		} else if access != (service.FileAccess{}) {
+		} else if access != (workload.FileAccess{}) {
 			c.add(NoEffect, at, "a mode or owner has no effect without an image: only the process's user can read the file")
 		}
 		c.addSecretRef(at, isConfigMap, ref)
@@ -146,7 +147,7 @@ func (c converter) mountFiles(at string, m volumeMount, v secretVolume, isConfig
 func (v volume) isOnHost() bool { return v.CSI != nil || v.NFS != nil || v.Claim != nil }
 
 func (c converter) mountHostVolume(at string, m volumeMount, v volume) {
-	var out service.VolumeMount
+	var out workload.VolumeMount
 	switch {
 	case v.CSI != nil:
 		out = c.bucketMount(at, *v.CSI)
@@ -161,21 +162,21 @@ func (c converter) mountHostVolume(at string, m volumeMount, v volume) {
 	}
 	out.Path, out.SubPath, out.ReadOnly = m.MountPath, cmp.Or(m.SubPath, out.SubPath), out.ReadOnly || m.ReadOnly
 	out.Shared = !out.ReadOnly && slices.Contains(c.doc.Fairlead.SharedVolumes, m.Name)
-	if part := (service.Template{Volumes: []service.VolumeMount{out}}); c.t.IsContainer() {
+	if part := (workload.Template{Volumes: []workload.VolumeMount{out}}); c.t.IsContainer() {
 		c.checkPart(at, part)
 	} else {
 		part.Command = []string{"program"}
 		c.check(at, part.Validate())
 	}
-	if !service.CanManageVolume(out.Name) {
+	if !workload.CanManageVolume(out.Name) {
 		c.add(NeedsVolume, at, "needs a host volume: mount the storage on a host, and start it with --volume %s=DIR", out.Name)
 	}
 	c.t.Volumes = append(c.t.Volumes, out)
 }
 
 // bucketMount applies the gcsfuse options that limit access to a bucket.
-func (c converter) bucketMount(at string, v csiVolume) service.VolumeMount {
-	out := service.VolumeMount{Name: service.BucketVolumePrefix + v.Bucket.Name, ReadOnly: v.ReadOnly}
+func (c converter) bucketMount(at string, v csiVolume) workload.VolumeMount {
+	out := workload.VolumeMount{Name: service.BucketVolumePrefix + v.Bucket.Name, ReadOnly: v.ReadOnly}
 	if v.Bucket.Name == "" {
 		c.add(Invalid, at, "the volume has no bucketName")
 	}

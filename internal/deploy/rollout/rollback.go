@@ -89,7 +89,7 @@ func (r *release) caveats() (text string) {
 		text = " " + r.Baseline + " has no mTLS, so its traffic is plaintext."
 	}
 	if rollback {
-		for _, a := range own.SecretsRolledBack(baseline, r.service, false) {
+		for _, a := range service.SecretsRolledBack(own, baseline, r.service, false) {
 			text += " " + a.Message
 		}
 	}

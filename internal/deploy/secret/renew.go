@@ -8,13 +8,14 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Renew gives t, which was resolved at an earlier deploy, the current version of each secret. It leaves those whose
 // reference names a version, and configuration, which belongs to the program. serving is the template that t replaces.
-func (s *Store) Renew(ctx context.Context, t, serving service.Template) (service.Renewal, error) {
+func (s *Store) Renew(ctx context.Context, t, serving workload.Template) (service.Renewal, error) {
 	r := service.Renewal{Template: t}
-	err := r.Template.EditContainers(func(_ string, c *service.Template) error {
+	err := r.Template.EditContainers(func(_ string, c *workload.Template) error {
 		c.Secrets = slices.Clone(c.Secrets)
 		for i, ref := range c.Secrets {
 			if ref.Version != 0 || t.IsConfiguration(ref) {
@@ -36,13 +37,13 @@ func (s *Store) Renew(ctx context.Context, t, serving service.Template) (service
 
 // currentVersion returns the latest version of ref's secret, provided that it still has what ref delivers. It passes over
 // those of releases that the workload has not served, because such a value may be why the release failed.
-func (s *Store) currentVersion(ctx context.Context, ref service.SecretRef, serving service.Template) (int, error) {
+func (s *Store) currentVersion(ctx context.Context, ref workload.SecretRef, serving workload.Template) (int, error) {
 	secret, _, err := s.load(ctx, ref.Name)
 	if err != nil {
 		return 0, err
 	}
 	secret.dropUnserved(max(ref.ResolvedVersion, versionIn(serving, ref.Name)))
-	version, err := secret.find(service.SecretSelector{Name: ref.Name, Key: ref.Key})
+	version, err := secret.find(workload.SecretSelector{Name: ref.Name, Key: ref.Key})
 	switch {
 	case err != nil && ref.Optional:
 		return 0, nil
@@ -56,7 +57,7 @@ func (s *Store) currentVersion(ctx context.Context, ref service.SecretRef, servi
 }
 
 // versionIn returns the newest version of a secret that t uses, or zero.
-func versionIn(t service.Template, name string) (version int) {
+func versionIn(t workload.Template, name string) (version int) {
 	for _, ref := range t.ResolvedSecrets() {
 		if ref.Name == name {
 			version = max(version, ref.ResolvedVersion)
@@ -78,7 +79,7 @@ func (s *Secret) dropUnserved(served int) {
 }
 
 // checkDelivers returns an error if the latest version does not suit ref, which selects no key.
-func (s *Secret) checkDelivers(ref service.SecretRef) error {
+func (s *Secret) checkDelivers(ref workload.SecretRef) error {
 	if lost := s.KeysLostSince(ref.ResolvedVersion); ref.AllKeys && len(lost) > 0 {
 		return fmt.Errorf("secret %s no longer has %s", ref.Name, strings.Join(lost, ", "))
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/keyring"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -73,7 +74,7 @@ func (s *Secret) KeysLostSince(version int) []string {
 }
 
 // find returns the number of the version that sel selects, or an [errcode.NotFound] error.
-func (s *Secret) find(sel service.SecretSelector) (int, error) {
+func (s *Secret) find(sel workload.SecretSelector) (int, error) {
 	number := cmp.Or(sel.Version, s.Latest)
 	i := slices.IndexFunc(s.Versions, func(v Version) bool { return v.Number == number })
 	switch {
@@ -111,7 +112,7 @@ type Store struct {
 
 // load returns a secret and the version of its record. A missing secret has no versions.
 func (s *Store) load(ctx context.Context, name string) (Secret, uint64, error) {
-	if err := service.CheckSecretName(name); err != nil {
+	if err := workload.CheckSecretName(name); err != nil {
 		return Secret{}, 0, err
 	}
 	secret, recordVersion, _, err := records.Get(ctx, s.Records, kindSecret, name)
@@ -135,7 +136,7 @@ func (s *Store) List(ctx context.Context) ([]Secret, error) {
 }
 
 // Read decrypts the selected values. The caller must have authorized their recipient.
-func (s *Store) Read(ctx context.Context, sel service.SecretSelector) (service.SecretValues, error) {
+func (s *Store) Read(ctx context.Context, sel workload.SecretSelector) (workload.SecretValues, error) {
 	secret, _, err := s.load(ctx, sel.Name)
 	if err != nil {
 		return nil, err
@@ -149,7 +150,7 @@ func (s *Store) Read(ctx context.Context, sel service.SecretSelector) (service.S
 	return values, err
 }
 
-func (s *Store) decrypt(ctx context.Context, name string, version int) (values service.SecretValues, err error) {
+func (s *Store) decrypt(ctx context.Context, name string, version int) (values workload.SecretValues, err error) {
 	key := valuesKey(name, version)
 	r, _, found, err := records.Get(ctx, s.Records, kindValues, key.Name)
 	if !found {
@@ -165,7 +166,7 @@ func (s *Store) decrypt(ctx context.Context, name string, version int) (values s
 
 // PullCredentials returns the Docker config.json file in the latest version of a secret.
 func (s *Store) PullCredentials(ctx context.Context, name string) ([]byte, error) {
-	values, err := s.Read(ctx, service.SecretSelector{Name: name})
+	values, err := s.Read(ctx, workload.SecretSelector{Name: name})
 	if err != nil {
 		return nil, err
 	}
@@ -175,16 +176,16 @@ func (s *Store) PullCredentials(ctx context.Context, name string) ([]byte, error
 // Set adds a version to a secret, creating the secret if necessary, and deletes versions that are no
 // longer retained. It adds nothing if the latest version has the same values. If namespace is not
 // empty, an existing secret must be in that namespace.
-func (s *Store) Set(ctx context.Context, namespace, name string, values service.SecretValues, author service.Author) (result Secret, added bool, err error) {
+func (s *Store) Set(ctx context.Context, namespace, name string, values workload.SecretValues, author service.Author) (result Secret, added bool, err error) {
 	return s.set(ctx, namespace, name, values, Version{By: author.By, At: author.At})
 }
 
 // SetWithRelease is [Store.Set] for values that come with a release of workloads.
-func (s *Store) SetWithRelease(ctx context.Context, namespace, name string, values service.SecretValues, author service.Author) (Secret, bool, error) {
+func (s *Store) SetWithRelease(ctx context.Context, namespace, name string, values workload.SecretValues, author service.Author) (Secret, bool, error) {
 	return s.set(ctx, namespace, name, values, Version{By: author.By, At: author.At, WithRelease: true})
 }
 
-func (s *Store) set(ctx context.Context, namespace, name string, values service.SecretValues, version Version) (result Secret, added bool, err error) {
+func (s *Store) set(ctx context.Context, namespace, name string, values workload.SecretValues, version Version) (result Secret, added bool, err error) {
 	if err := values.Validate(); err != nil {
 		return Secret{}, false, err
 	}

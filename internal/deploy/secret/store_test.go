@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/keyring"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -31,15 +32,15 @@ func newFixture(t *testing.T) fixture {
 // set stores a version of the secret "db", and returns its number.
 func (f fixture) set(url string) int {
 	f.t.Helper()
-	values := service.SecretValues{"url": []byte(url), "admin": []byte("root")}
+	values := workload.SecretValues{"url": []byte(url), "admin": []byte("root")}
 	s, _, err := f.Set(f.t.Context(), "", "db", values, service.Author{})
 	must(f.t, err)
 	return s.Latest
 }
 
-func using(version int) service.Template {
-	ref := service.SecretRef{Name: "db", Key: "url", Env: "URL", ResolvedVersion: version}
-	return service.Template{Secrets: []service.SecretRef{ref}}
+func using(version int) workload.Template {
+	ref := workload.SecretRef{Name: "db", Key: "url", Env: "URL", ResolvedVersion: version}
+	return workload.Template{Secrets: []workload.SecretRef{ref}}
 }
 
 // deployTx returns an uncommitted deploy of a service that uses version 1.
@@ -64,19 +65,19 @@ func TestResolve(t *testing.T) {
 	f.set("two")
 	f.set("two") // adds no version
 	for _, c := range []struct {
-		ref  service.SecretRef
+		ref  workload.SecretRef
 		want int
 		err  error
 	}{
-		{service.SecretRef{Name: "db", Key: "url", ResolvedVersion: 1}, 2, nil},
-		{service.SecretRef{Name: "db", Key: "url", Version: 1}, 1, nil},
-		{service.SecretRef{Name: "db", Key: "url", Version: 3}, 0, errcode.NotFound},
-		{service.SecretRef{Name: "db", Key: "other"}, 0, errcode.NotFound},
-		{service.SecretRef{Name: "other"}, 0, errcode.NotFound},
-		{service.SecretRef{Name: "db", Key: "other", Optional: true, ResolvedVersion: 1}, 0, nil},
+		{workload.SecretRef{Name: "db", Key: "url", ResolvedVersion: 1}, 2, nil},
+		{workload.SecretRef{Name: "db", Key: "url", Version: 1}, 1, nil},
+		{workload.SecretRef{Name: "db", Key: "url", Version: 3}, 0, errcode.NotFound},
+		{workload.SecretRef{Name: "db", Key: "other"}, 0, errcode.NotFound},
+		{workload.SecretRef{Name: "other"}, 0, errcode.NotFound},
+		{workload.SecretRef{Name: "db", Key: "other", Optional: true, ResolvedVersion: 1}, 0, nil},
 	} {
 		c.ref.Env = "URL"
-		got, err := f.Resolve(t.Context(), service.Template{Secrets: []service.SecretRef{c.ref}})
+		got, err := f.Resolve(t.Context(), workload.Template{Secrets: []workload.SecretRef{c.ref}})
 		if !errors.Is(err, c.err) || got.Secrets[0].ResolvedVersion != c.want {
 			t.Errorf("Resolve(%+v) = %+v, %v; want version %d, %v", c.ref, got.Secrets, err, c.want, c.err)
 		}
@@ -161,7 +162,7 @@ func TestAuthorize_AllowsOnlyReferencedValues(t *testing.T) {
 		{"h1", "admin", 1, errcode.Forbidden},
 		{"h1", "", 1, errcode.Forbidden},
 	} {
-		sel := service.SecretSelector{Name: "db", Version: c.version, Key: c.key}
+		sel := workload.SecretSelector{Name: "db", Version: c.version, Key: c.key}
 		if err := f.Authorize(t.Context(), c.host, sel); !errors.Is(err, c.want) {
 			t.Errorf("Authorize(%s, %v) = %v, want %v", c.host, sel, err, c.want)
 		}
@@ -179,7 +180,7 @@ func TestLostKey_IsReportedAndRecoverable(t *testing.T) {
 	if len(alerts) != 1 || alerts[0].Reason != "SecretUnavailable" {
 		t.Errorf("alerts = %v, want SecretUnavailable", alerts)
 	}
-	_, err := f.Resolve(t.Context(), service.Template{})
+	_, err := f.Resolve(t.Context(), workload.Template{})
 	must(t, err)
 	must(t, f.Keyring.Replace(t.Context()))
 	f.set("one")
@@ -197,7 +198,7 @@ func must(t *testing.T, err error) {
 func TestSet_KeepsTheNamespace(t *testing.T) {
 	f := newFixture(t)
 	for _, namespace := range []string{"prod", "", "staging", "prod"} {
-		values := service.SecretValues{"url": []byte(namespace)}
+		values := workload.SecretValues{"url": []byte(namespace)}
 		_, added, err := f.Set(t.Context(), namespace, "db", values, service.Author{})
 		if want := namespace != "staging"; added != want || (err == nil) != want {
 			t.Errorf("Set in %q = %v, %v", namespace, added, err)

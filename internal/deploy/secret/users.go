@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -28,7 +29,7 @@ func (s *Store) Users(ctx context.Context) (map[string][]User, error) {
 		return nil, err
 	}
 	users := map[string][]User{}
-	add := func(t service.Template, u User) {
+	add := func(t workload.Template, u User) {
 		for _, sel := range t.SecretSelectors() {
 			u.Version = sel.Version
 			if !slices.ContainsFunc(users[sel.Name], u.isCoveredBy) {
@@ -77,13 +78,13 @@ func (s *Store) freezeUsers(ctx context.Context, tx *records.Tx, name string) ([
 
 // Resolve returns t with the ResolvedVersion of each secret set. It returns an error if a required
 // secret, version or key is missing, or if the values cannot be delivered as t specifies.
-func (s *Store) Resolve(ctx context.Context, t service.Template) (service.Template, error) {
+func (s *Store) Resolve(ctx context.Context, t workload.Template) (workload.Template, error) {
 	secrets := map[string]Secret{} // read once, so that all references get the same latest version
-	err := t.EditContainers(func(_ string, c *service.Template) error { return s.resolveContainer(ctx, c, secrets) })
+	err := t.EditContainers(func(_ string, c *workload.Template) error { return s.resolveContainer(ctx, c, secrets) })
 	return t, err
 }
 
-func (s *Store) resolveContainer(ctx context.Context, c *service.Template, secrets map[string]Secret) (err error) {
+func (s *Store) resolveContainer(ctx context.Context, c *workload.Template, secrets map[string]Secret) (err error) {
 	c.Secrets = slices.Clone(c.Secrets)
 	for i, ref := range c.Secrets {
 		secret, loaded := secrets[ref.Name]
@@ -93,7 +94,7 @@ func (s *Store) resolveContainer(ctx context.Context, c *service.Template, secre
 			}
 			secrets[ref.Name] = secret
 		}
-		requested := service.SecretSelector{Name: ref.Name, Version: ref.Version, Key: ref.Key}
+		requested := workload.SecretSelector{Name: ref.Name, Version: ref.Version, Key: ref.Key}
 		if c.HoldsMountedFiles(ref.Name) {
 			requested.Version = cmp.Or(ref.Version, ref.ResolvedVersion)
 		}
@@ -101,7 +102,7 @@ func (s *Store) resolveContainer(ctx context.Context, c *service.Template, secre
 			return err
 		}
 	}
-	_, err = c.ExpandSecrets(func(sel service.SecretSelector) (service.SecretValues, error) {
+	_, err = c.ExpandSecrets(func(sel workload.SecretSelector) (workload.SecretValues, error) {
 		return s.Read(ctx, sel)
 	})
 	return err
@@ -109,7 +110,7 @@ func (s *Store) resolveContainer(ctx context.Context, c *service.Template, secre
 
 // Claim returns an [errcode.NotFound] error unless the secrets of the resolved template t exist. It
 // extends tx, which must store t, so that tx and a concurrent deletion cannot both succeed.
-func (s *Store) Claim(ctx context.Context, tx *records.Tx, t service.Template) error {
+func (s *Store) Claim(ctx context.Context, tx *records.Tx, t workload.Template) error {
 	claimed := map[string]bool{}
 	for _, sel := range t.SecretSelectors() {
 		secret, recordVersion, err := s.load(ctx, sel.Name)
@@ -129,8 +130,8 @@ func (s *Store) Claim(ctx context.Context, tx *records.Tx, t service.Template) e
 }
 
 // Authorize returns an error unless host is assigned a revision that refers to exactly these values.
-func (s *Store) Authorize(ctx context.Context, host string, sel service.SecretSelector) error {
-	if err := service.CheckSecretName(sel.Name); err != nil {
+func (s *Store) Authorize(ctx context.Context, host string, sel workload.SecretSelector) error {
+	if err := workload.CheckSecretName(sel.Name); err != nil {
 		return errcode.Wrap(errcode.Invalid, "", err)
 	}
 	revisions, err := state.WorkloadRevisions(ctx, s.Records, "")
@@ -156,7 +157,7 @@ func (s *Store) Alerts(ctx context.Context, d service.Desired) (alerts alert.Lis
 		if err == nil && ref.ResolvedVersion > 0 {
 			_, err = s.Read(ctx, ref.Selector())
 		}
-		next, _ := secret.find(service.SecretSelector{Name: ref.Name, Version: ref.Version, Key: ref.Key})
+		next, _ := secret.find(workload.SecretSelector{Name: ref.Name, Version: ref.Version, Key: ref.Key})
 		switch {
 		case err != nil:
 			alerts.Add("SecretUnavailable",

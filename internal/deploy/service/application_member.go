@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/view"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // StepDepends is the step at which a deploy waits for other workloads of its application.
@@ -15,7 +15,7 @@ const StepDepends = "depends"
 type Release struct {
 	// Number orders the releases of an application. It is zero if the template belongs to none.
 	Number int32 `json:"number,omitempty"`
-	// Program is the [Template.Program] that the release asked for.
+	// Program is the [workload.Template.Program] that the release asked for.
 	Program string `json:"program,omitempty"`
 	// Scope lists the workloads that its author could deploy. It is empty if that is every name in the application.
 	Scope []string `json:"scope,omitempty"`
@@ -45,12 +45,6 @@ func (r Release) same(other Release) bool {
 // withdrawn reports whether the workload no longer asks for the template of a release.
 func (r Release) withdrawn() bool { return r.Number == 0 || r.Rollback }
 
-// Program identifies the image, source directory or executable that t runs. It is empty for a program on the hosts.
-func (t Template) Program() string { return cmp.Or(t.Container.Digest, t.Source, t.Artifact) }
-
-// IsDatabase reports whether t looks like a database, whose data an earlier version may not be able to read.
-func (t Template) IsDatabase() bool { return t.SingleWriter() && t.Protocol == view.TCP }
-
 // MemberState is the progress of a workload toward its requested template.
 type MemberState int
 
@@ -67,7 +61,7 @@ type Member struct {
 	Name       string
 	Generation int32
 	Version    uint64 // of the desired state or the job
-	Template   *Template
+	Template   *workload.Template
 	DependsOn  []string
 	Release    Release
 	State      MemberState
@@ -103,10 +97,10 @@ type Member struct {
 type Version struct {
 	Revision string // empty for a job
 	Release  Release
-	Template *Template
+	Template *workload.Template
 }
 
-func (m *Member) isJob() bool { return m.Template.Kind == JobWorkload }
+func (m *Member) isJob() bool { return m.Template.Kind == workload.JobWorkload }
 
 func (m *Member) pending() bool { return m.State == MemberWaiting || m.State == MemberRunning }
 
@@ -120,17 +114,8 @@ func (m *Member) sharesProgram(other *Member) bool {
 	return p != "" && p == cmp.Or(other.Release.Program, other.Template.Program()) && (len(scope) == 0 || slices.Contains(scope, other.Name))
 }
 
-// weakens reports whether going from t to earlier would bring back an account, or plaintext.
-func (t Template) weakens(earlier Template) bool {
-	return t.givesUpAccount(earlier) || t.MTLS && !earlier.MTLS
-}
-
-func (t Template) givesUpAccount(earlier Template) bool {
-	return earlier.Account() != "" && earlier.Account() != t.Account()
-}
-
 // replaced returns the template that m's pending release takes out of service, or else m's own.
-func (m *Member) replaced() Template {
+func (m *Member) replaced() workload.Template {
 	if v, ok := find(m.History, func(v Version) bool { return !v.Template.Equal(*m.Template) }); ok && m.pending() {
 		return *v.Template
 	}
@@ -138,7 +123,7 @@ func (m *Member) replaced() Template {
 }
 
 // RemovesAccount reports whether m has a pending release that gives up a process's account.
-func (m *Member) RemovesAccount() bool { return m.Template.givesUpAccount(m.replaced()) }
+func (m *Member) RemovesAccount() bool { return m.Template.GivesUpAccount(m.replaced()) }
 
 // currentRelease returns the number of the release that m runs, is deploying or has failed to deploy.
 func (m *Member) currentRelease() int32 {

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Application lists the workloads of one application that are not being deleted, sorted by name. It has no
@@ -161,7 +162,7 @@ func (a Application) order(members []*Member) {
 		declared := a.reachable(m, declaredDependencies)
 		wait(m, &m.Release.After, func(d *Member) bool {
 			// Someone who cannot deploy m must not be able to keep its account or plaintext by starting a release first.
-			obstructs := m.Template.weakens(m.replaced()) && len(d.Release.Scope) > 0 && !slices.Contains(d.Release.Scope, m.Name)
+			obstructs := m.Template.Weakens(m.replaced()) && len(d.Release.Scope) > 0 && !slices.Contains(d.Release.Scope, m.Name)
 			return declared[d.Name] && !obstructs || m.Passive && (d.Release.Number == m.Release.Number || d.sharesProgram(m))
 		})
 	}
@@ -202,7 +203,7 @@ func (a Application) Hold(m *Member) (h Hold) {
 		h = a.awaitDependencies(m)
 	}
 	failed, abandoned := a.abandonedFor(m)
-	if failed == nil || m.Release.Program == "" || a.holdsData(m) || m.Template.weakens(m.replaced()) {
+	if failed == nil || m.Release.Program == "" || a.holdsData(m) || m.Template.Weakens(m.replaced()) {
 		return h
 	}
 	if h.Back = m.stepsBack(abandoned); h.Back > 0 {
@@ -259,7 +260,7 @@ func (a Application) awaitDependencies(m *Member) Hold {
 func (m *Member) stepsBack(abandoned []Release) (n int) {
 	for ; n+1 < len(m.History) && !m.Stays; n++ {
 		from, to := m.History[n], m.History[n+1]
-		if from.Template.weakens(*to.Template) || !slices.ContainsFunc(abandoned, func(r Release) bool { return r.Number == from.Release.Number }) {
+		if from.Template.Weakens(*to.Template) || !slices.ContainsFunc(abandoned, func(r Release) bool { return r.Number == from.Release.Number }) {
 			break
 		}
 	}
@@ -318,7 +319,7 @@ type Undo struct {
 }
 
 // Restored returns the template that the workload is to run. It must not be left as it is.
-func (u Undo) Restored() Template {
+func (u Undo) Restored() workload.Template {
 	if len(u.Renewal.Secrets) > 0 {
 		return u.Renewal.Template
 	}

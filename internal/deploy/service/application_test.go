@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -15,12 +16,12 @@ func testApplication(words string) (a Application) {
 		word, dependsOn, _ := strings.Cut(word, ">")
 		word, options, _ := strings.Cut(word, "+")
 		name, program, _ := strings.Cut(word, ":")
-		t := &Template{Artifact: program}
+		t := &workload.Template{Artifact: program}
 		if strings.Contains(options, "release") {
 			t.ReleaseCommand = []string{"migrate"}
 		}
 		if strings.Contains(options, "volume") {
-			t.Volumes = []VolumeMount{{Name: name, Path: "/data"}}
+			t.Volumes = []workload.VolumeMount{{Name: name, Path: "/data"}}
 		}
 		if strings.Contains(options, "tcp") {
 			t.Protocol = view.TCP
@@ -98,13 +99,13 @@ func TestApplication_NeverDowngradesADatabase(t *testing.T) {
 
 func TestHold_SiblingCannotRestoreAnAccountOrPlaintext(t *testing.T) {
 	for _, tc := range []struct {
-		old, next Template
+		old, next workload.Template
 		fails     bool
 	}{
-		{Template{User: "root"}, Template{}, false},
-		{Template{}, Template{MTLS: true}, false},
-		{Template{User: "root"}, Template{User: "root"}, true},
-		{Template{MTLS: true}, Template{}, true},
+		{workload.Template{User: "root"}, workload.Template{}, false},
+		{workload.Template{}, workload.Template{MTLS: true}, false},
+		{workload.Template{User: "root"}, workload.Template{User: "root"}, true},
+		{workload.Template{MTLS: true}, workload.Template{}, true},
 	} {
 		for _, state := range []MemberState{MemberWaiting, MemberRunning, MemberSucceeded} {
 			a := testApplication("web:app worker:app")
@@ -123,14 +124,14 @@ func TestHold_SiblingCannotRestoreAnAccountOrPlaintext(t *testing.T) {
 
 func TestApplication_EarlierReleaseOfAScopedUserCannotHoldUpARestriction(t *testing.T) {
 	for _, tc := range []struct {
-		old, next Template
+		old, next workload.Template
 		scope     string // of the dependency's release
 		waits     bool
 	}{
-		{Template{User: "root"}, Template{}, "api", false},
-		{Template{}, Template{MTLS: true}, "api", false},
-		{Template{User: "root"}, Template{}, "", true},
-		{Template{}, Template{Artifact: "next"}, "api", true},
+		{workload.Template{User: "root"}, workload.Template{}, "api", false},
+		{workload.Template{}, workload.Template{MTLS: true}, "api", false},
+		{workload.Template{User: "root"}, workload.Template{}, "", true},
+		{workload.Template{}, workload.Template{Artifact: "next"}, "api", true},
 	} {
 		before, a := testApplication("api:one web:two"), testApplication("api:one web:two")
 		api, web := a[0], a[1]

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Defaults and limits of [Autoscaling].
@@ -53,7 +54,7 @@ func (a Autoscaling) EffectiveTargetBacklog() int {
 
 // EffectiveTargetConcurrency returns the target for instances of t. It never exceeds their
 // concurrency limit.
-func (a Autoscaling) EffectiveTargetConcurrency(t Template) int {
+func (a Autoscaling) EffectiveTargetConcurrency(t workload.Template) int {
 	limit := t.MaxConcurrency()
 	return min(cmp.Or(a.TargetConcurrency, max(limit*DefaultTargetPercent/100, 1)), limit)
 }
@@ -61,7 +62,7 @@ func (a Autoscaling) EffectiveTargetConcurrency(t Template) int {
 // String returns the range, as in "0-20".
 func (a Autoscaling) String() string { return fmt.Sprintf("%d-%d", a.Min, a.Max) }
 
-func (a Autoscaling) validate(t Template) error {
+func (a Autoscaling) validate(t workload.Template) error {
 	switch {
 	case !a.Enabled():
 		return nil
@@ -70,13 +71,13 @@ func (a Autoscaling) validate(t Template) error {
 	case a.Min < 0 || a.Min > a.Max:
 		return naming.Invalidf("set --min-instances and --max-instances together",
 			"invalid minimum instance count %d: must be between 0 and the maximum, %d", a.Min, a.Max)
-	case a.TargetConcurrency < 0 || a.TargetConcurrency > maxConcurrency:
-		return naming.Invalidf("", "invalid target concurrency %d: must be between 1 and %d", a.TargetConcurrency, maxConcurrency)
+	case a.TargetConcurrency < 0 || a.TargetConcurrency > workload.ConcurrencyLimit:
+		return naming.Invalidf("", "invalid target concurrency %d: must be between 1 and %d", a.TargetConcurrency, workload.ConcurrencyLimit)
 	case a.TargetBacklog < 0 || a.TargetBacklog > maxTargetBacklog:
 		return naming.Invalidf("", "invalid target backlog %d: must be between 1 and %d", a.TargetBacklog, maxTargetBacklog)
-	case a.IdleTimeout != 0 && (a.IdleTimeout < minIdleTimeout || a.IdleTimeout > maxDuration):
-		return naming.Invalidf("", "invalid idle timeout %s: must be between %s and %s", a.IdleTimeout, minIdleTimeout, maxDuration)
-	case a.Min == 0 && (t.onlyTunnel() || len(t.FurtherPorts) > 0):
+	case a.IdleTimeout != 0 && (a.IdleTimeout < minIdleTimeout || a.IdleTimeout > workload.MaxDuration):
+		return naming.Invalidf("", "invalid idle timeout %s: must be between %s and %s", a.IdleTimeout, minIdleTimeout, workload.MaxDuration)
+	case a.Min == 0 && (t.OnlyTunnel() || len(t.FurtherPorts) > 0):
 		return naming.Invalidf("set --min-instances to at least 1", "only calls to a main port wake a service, so this one cannot scale to zero")
 	case t.HasPort() && a.TargetBacklog != 0:
 		return naming.Invalidf("use --target-concurrency", "a service scales by its requests, so it cannot have a target backlog")

@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Demand is the latest measurement of a workload's concurrent requests or unfinished tasks.
@@ -42,7 +43,7 @@ func percentOfCount(n, percent int) int { return (n*percent + 99) / 100 }
 
 // spec returns the settings for a revision of t that has the given share of the traffic. The minimum
 // is divided by share. A service keeps one slot per revision, which sleeps if a.Min is zero.
-func (a Autoscaling) spec(t Template, percent int) autoscale.Spec {
+func (a Autoscaling) spec(t workload.Template, percent int) autoscale.Spec {
 	spec := autoscale.Spec{
 		Min: percentOfCount(a.Min, percent), Max: a.Max, Target: float64(a.EffectiveTargetBacklog()),
 		ScaleDownDelay: min(autoscale.ScaleDownDelay, a.EffectiveIdleTimeout()), IdleTimeout: a.EffectiveIdleTimeout(),

@@ -103,7 +103,7 @@ func (d Desired) Next(kind ChangeKind, author Author) Desired {
 	n := d
 	n.Generation++
 	n.By, n.At = author.By, author.At
-	n.Template, n.HostNames, n.Traffic = d.Template.clone(), slices.Clone(d.HostNames), slices.Clone(d.Traffic)
+	n.Template, n.HostNames, n.Traffic = d.Template.Clone(), slices.Clone(d.HostNames), slices.Clone(d.Traffic)
 
 	n.RequestedGeneration = d.RolloutGeneration()
 	if rule.replaces&release != 0 {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Preview lists the operations that would bring the service to the snapshot's desired state, if they began now. It ends with
@@ -30,7 +31,7 @@ func (s *Snapshot) previewDeploy(cs *ClusterState) (ops alert.List) {
 	d := s.Desired.Value
 	number := s.NextRevisionNumber(cs)
 	r := Revision{
-		Name: RevisionName(s.Service, number), Service: s.Service, Number: number, State: RevisionPending, Generation: d.Generation,
+		Name: workload.RevisionName(s.Service, number), Service: s.Service, Number: number, State: RevisionPending, Generation: d.Generation,
 		Digest: s.DesiredDigest, Force: d.Force, Template: d.Template, UserNumber: d.UserNumber, Strategy: d.Strategy.With(d.StrategyOverride),
 	}
 	ops.Add("CreateRevision", "create revision {revision}", r.Name)

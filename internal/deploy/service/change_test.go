@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // desiredAfter returns the desired state of a service that was deployed in generation 1, and has had these commands since.
@@ -142,7 +143,7 @@ func TestPreview_ListsOperations(t *testing.T) {
 			},
 		},
 		"an exclusive handover": {
-			newRelease(func(d *Desired) { d.Template.Handover = HandoverExclusive }),
+			newRelease(func(d *Desired) { d.Template.Handover = workload.HandoverExclusive }),
 			[]string{
 				"create revision s-00002", "stop 1 instance (on a) of s-00001, while gateways queue requests",
 				"start 1 instance (on a) of s-00002", "route s.localhost: 100% to s-00002",

@@ -1,34 +1,19 @@
 package service
 
 import (
-	"slices"
-
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // This file keeps workloads off the hosts that cannot confine them: those that would run a deployer's process as their
 // own user, and those that would ignore resource limits.
 
-const (
-	// IsolationHint lists the remedies for [NotIsolatedError].
-	IsolationHint = "run the host as root without --no-isolate, deploy an image, " +
-		"or start the host with --trust-deployers to give every deployer its files and keys"
-	limitsHint = "run the host as root or with `systemd-run --user --scope`, remove the limits, " +
-		"or start the host with --ignore-limits to run workloads without them"
-)
+const limitsHint = "run the host as root or with `systemd-run --user --scope`, remove the limits, " +
+	"or start the host with --ignore-limits to run workloads without them"
 
-// NotIsolatedError is the refusal to run code that no administrator chose as the user of the named host.
-func NotIsolatedError(host string) error {
-	return naming.Invalidf(IsolationHint,
-		"the process would run as the user of host %s, and could read its keys, so only an administrator may choose its code", host)
-}
-
-// HostChoosesUser reports whether t's instances are processes that run as the host's own user unless it isolates them.
-func (t Template) HostChoosesUser() bool { return !t.IsContainer() && t.User == "" }
-
-// ChosenBy returns n for a workload whose code author has replaced with t.
-func (n UserNumber) ChosenBy(author Author, t Template) UserNumber {
+// UserNumberChosenBy returns n for a workload whose code author has replaced with t.
+func UserNumberChosenBy(n workload.UserNumber, author Author, t workload.Template) workload.UserNumber {
 	if author.Unprivileged && t.HostChoosesUser() {
 		n.NeedsIsolation = true
 	}
@@ -36,22 +21,22 @@ func (n UserNumber) ChosenBy(author Author, t Template) UserNumber {
 }
 
 // CheckIsolation returns an error if all hosts that could run t accept it only from an administrator.
-func (cs *ClusterState) CheckIsolation(t Template) error {
+func (cs *ClusterState) CheckIsolation(t workload.Template) error {
 	if !t.HostChoosesUser() {
 		return nil
 	}
 	if host, all := cs.allCandidates(t, func(h fleet.HostState) bool { return h.AdminsOnly }); all {
-		return NotIsolatedError(host.Name)
+		return workload.NotIsolatedError(host.Name)
 	}
 	return nil
 }
 
 // CheckLimits returns an error if all hosts that could run t refuse its resource limits.
-func (cs *ClusterState) CheckLimits(t Template) error {
+func (cs *ClusterState) CheckLimits(t workload.Template) error {
 	if !t.Limited() {
 		return nil
 	}
-	if t.KubernetesRuntime() != "" && t.limitsProcesses() {
+	if t.KubernetesRuntime() != "" && t.LimitsProcesses() {
 		return naming.Invalidf("remove it with --max-processes 0, and set the kubelet's podPidsLimit",
 			"a Kubernetes runtime cannot enforce a limit on processes")
 	}
@@ -61,12 +46,8 @@ func (cs *ClusterState) CheckLimits(t Template) error {
 	return nil
 }
 
-func (t Template) limitsProcesses() bool {
-	return t.Resources.MaxProcesses > 0 || slices.ContainsFunc(t.Sidecars, func(s Sidecar) bool { return s.Resources.MaxProcesses > 0 })
-}
-
 // allCandidates reports whether some hosts have t's labels and volumes, and all of them match. It returns the first by name.
-func (cs *ClusterState) allCandidates(t Template, match func(fleet.HostState) bool) (first fleet.HostState, all bool) {
+func (cs *ClusterState) allCandidates(t workload.Template, match func(fleet.HostState) bool) (first fleet.HostState, all bool) {
 	if t.KubernetesRuntime() != "" {
 		return first, false
 	}
@@ -88,7 +69,7 @@ func (cs *ClusterState) allCandidates(t Template, match func(fleet.HostState) bo
 func (f hostFilter) missingConfinement(host string) string {
 	switch h := f.cluster.Hosts[host]; {
 	case h.AdminsOnly && f.needsIsolation && f.template.HostChoosesUser():
-		return "no isolation: " + IsolationHint
+		return "no isolation: " + workload.IsolationHint
 	case h.RefusesLimits && f.template.Limited() && !f.serving:
 		return "no resource limits: " + limitsHint
 	}

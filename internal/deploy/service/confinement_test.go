@@ -5,12 +5,13 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestPlacement_AvoidsHostsThatCannotConfine(t *testing.T) {
-	process, container := Template{Command: []string{"web"}}, Template{Container: Container{Image: "web"}}
-	limited := Template{Command: []string{"web"}, Resources: Resources{MaxProcesses: 9}}
-	deployer := UserNumber{NeedsIsolation: true}
+	process, container := workload.Template{Command: []string{"web"}}, workload.Template{Container: workload.Container{Image: "web"}}
+	limited := workload.Template{Command: []string{"web"}, Resources: workload.Resources{MaxProcesses: 9}}
+	deployer := workload.UserNumber{NeedsIsolation: true}
 	for name, tc := range map[string]struct {
 		revision Revision
 		accepted bool // by the weak host
@@ -44,7 +45,7 @@ func TestPlacement_AvoidsHostsThatCannotConfine(t *testing.T) {
 }
 
 func TestCheckLimits_RefusesAProcessLimitOnKubernetes(t *testing.T) {
-	pod := Template{Runtime: "cluster", Container: Container{Image: "web"}, Resources: Resources{MemoryBytes: 1 << 30}}
+	pod := workload.Template{Runtime: "cluster", Container: workload.Container{Image: "web"}, Resources: workload.Resources{MemoryBytes: 1 << 30}}
 	if err := new(ClusterState).CheckLimits(pod); err != nil {
 		t.Errorf("a memory limit: %v", err)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // LatestRevision is the alias that commands accept for a service's latest revision.
@@ -226,7 +227,7 @@ func (d Desired) checkRevisionConflicts(revs []Revision) error {
 			name = LatestRevision
 		}
 		if alone.Exclusive() {
-			group = "(" + HandoverExclusive + ")" // exclusive revisions conflict regardless of group
+			group = "(" + workload.HandoverExclusive + ")" // exclusive revisions conflict regardless of group
 		}
 		if group == "" || t.Percent == 0 && t.Tag == "" {
 			continue
@@ -234,7 +235,7 @@ func (d Desired) checkRevisionConflicts(revs []Revision) error {
 		if other, taken := revisionByGroup[group]; taken && other != name {
 			if alone.Exclusive() {
 				return naming.Invalidf("send all traffic to one revision", "revisions %s and %s cannot run at the same time because the handover mode is %s%s",
-					other, cmp.Or(t.Revision, LatestRevision), HandoverExclusive, alone.exclusiveCause())
+					other, cmp.Or(t.Revision, LatestRevision), workload.HandoverExclusive, alone.ExclusiveCause())
 			}
 			return naming.Invalidf("to split traffic, use a separate request group for each revision",
 				"cannot split traffic between revisions %s and %s: they share request group %q", other, cmp.Or(t.Revision, LatestRevision), group)
@@ -270,9 +271,9 @@ type RollbackChoice struct {
 }
 
 // Warnings returns the effects of the rollback that an operator may not expect. restored is the template that it requests.
-func (choice RollbackChoice) Warnings(c Catalog, revs []Revision, restored Template) alert.List {
+func (choice RollbackChoice) Warnings(c Catalog, revs []Revision, restored workload.Template) alert.List {
 	current := newestRevision(revs, func(r Revision) bool { return c.Serves(r.Name) })
-	return current.Template.SecretsRolledBack(restored, current.Service, false)
+	return SecretsRolledBack(current.Template, restored, current.Service, false)
 }
 
 // ChooseRollback selects the revision to roll back to. If target names one, it validates that choice.
@@ -401,7 +402,7 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 		}
 	}
 	if found {
-		next.Template, next.Force, next.CopyOf = target.Template.clone(), target.Force, target.CopyOf
+		next.Template, next.Force, next.CopyOf = target.Template.Clone(), target.Force, target.CopyOf
 	}
 	return next
 }

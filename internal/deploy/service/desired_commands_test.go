@@ -10,15 +10,16 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // fiveRevisions returns a service whose revisions are, in order: retired, warm, serving, failed and
 // pending.
 func fiveRevisions() (Desired, Catalog, []Revision) {
-	template := func(n int) Template { return Template{Command: []string{fmt.Sprint("r", n)}} }
+	template := func(n int) workload.Template { return workload.Template{Command: []string{fmt.Sprint("r", n)}} }
 	var revs []Revision
 	for n, state := range []RevisionState{RevisionRetired, RevisionServing, RevisionServing, RevisionFailed, RevisionPending} {
-		r := Revision{Name: RevisionName("s", int32(n+1)), Service: "s", Number: int32(n + 1), State: state, Template: template(n + 1)}
+		r := Revision{Name: workload.RevisionName("s", int32(n+1)), Service: "s", Number: int32(n + 1), State: state, Template: template(n + 1)}
 		if state == RevisionServing {
 			r.Slots = []Slot{{ID: r.Name + ".0", Host: "a"}}
 		}
@@ -274,7 +275,7 @@ func TestPauseAndResume_RejectNoOps(t *testing.T) {
 }
 
 func TestRequestedAt_IgnoresScaleRestartAndTraffic(t *testing.T) {
-	d := Desired{Service: "s", Generation: 4, Instances: 1, Template: Template{Command: []string{"x"}}}
+	d := Desired{Service: "s", Generation: 4, Instances: 1, Template: workload.Template{Command: []string{"x"}}}
 	scaled, err := d.Scale(2, Author{})
 	if err != nil {
 		t.Fatal(err)

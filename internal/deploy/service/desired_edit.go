@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Author records who changed a service's desired state, and when.
@@ -21,7 +22,7 @@ type Author struct {
 
 // DeployEdit is a complete deploy request, already merged with the current settings.
 type DeployEdit struct {
-	Template Template
+	Template workload.Template
 	// At most one of Instances and Autoscaling is set. With neither, the service keeps its settings,
 	// and a new service gets one instance.
 	Instances           int
@@ -82,7 +83,7 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 		next.CopyOf = 0
 	}
 	serving := next
-	next.Template = request.Template.clone()
+	next.Template = request.Template.Clone()
 	next.Labels, next.Annotations = request.Labels, request.Annotations
 	next.ClusterLocal = request.Visibility.Hides(next.ClusterLocal)
 	if err := next.applyScaling(request); err != nil {
@@ -136,7 +137,7 @@ func (d Desired) WithMTLS(c Catalog, revs []Revision) (Desired, error) {
 	case d.Template.Exclusive():
 		return d, naming.Invalidf("", "its exclusive handover would interrupt it")
 	}
-	t := d.Template.clone()
+	t := d.Template.Clone()
 	t.MTLS, t.Metadata.Name = true, "" // a name belongs to one revision
 	return Deploy(&d, d.Service, DeployEdit{
 		Template: t, HostNames: d.HostNames, Labels: d.Labels, Annotations: d.Annotations, Strategy: d.Strategy,
@@ -200,7 +201,7 @@ func CheckURLPath(path string) error {
 func (d *Desired) applyTrafficFlags(e DeployEdit, catalog Catalog) error {
 	if e.NoTraffic && e.Template.Exclusive() {
 		return naming.Invalidf("deploy without --no-traffic", "cannot deploy without traffic: an %s handover stops the serving revision%s",
-			HandoverExclusive, e.Template.exclusiveCause())
+			workload.HandoverExclusive, e.Template.ExclusiveCause())
 	}
 	if e.NoTraffic {
 		if d.Traffic = temporarily(pinnedTargets(catalog), d.Traffic); len(d.Traffic) == 0 {
@@ -235,7 +236,7 @@ func pinnedTargets(c Catalog) []Target {
 
 // withPinnedTag returns d with its DeployTag fixed to the revision that it was deployed with, before next replaces
 // that. The tag keeps following if that revision is not serving, or cannot run beside next.
-func (d Desired) withPinnedTag(next Template, revs []Revision) Desired {
+func (d Desired) withPinnedTag(next workload.Template, revs []Revision) Desired {
 	r := newestDeployed(revs)
 	if d.DeployTag == "" || !d.requests(r) || !r.CanShareTraffic(Revision{Service: d.Service, Template: next}) {
 		return d

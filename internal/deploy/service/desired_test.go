@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestServiceName_Validation(t *testing.T) {
@@ -72,37 +73,39 @@ func FuzzNormalizeHostName(f *testing.F) {
 	})
 }
 
-func validTemplate() Template { return Template{Command: []string{"python3", "-m", "http.server"}} }
+func validTemplate() workload.Template {
+	return workload.Template{Command: []string{"python3", "-m", "http.server"}}
+}
 
 func TestTemplate_Validation(t *testing.T) {
 	for name, c := range map[string]struct {
-		edit func(*Template)
+		edit func(*workload.Template)
 		want string // error substring; empty if valid
 	}{
-		"good":              {func(*Template) {}, ""},
-		"no command":        {func(t *Template) { t.Command = nil }, "no command"},
-		"empty command":     {func(t *Template) { t.Command = []string{""} }, "no command"},
-		"relative":          {func(t *Template) { t.Command = []string{"./bin/hello"} }, "relative path"},
-		"absolute":          {func(t *Template) { t.Command = []string{"/usr/bin/python3"} }, ""},
-		"artifact":          {func(t *Template) { t.Command[0], t.Artifact = "./x", "sha256:"+strings.Repeat("a", 64) }, ""},
-		"bad artifact":      {func(t *Template) { t.Artifact = "sha256:xyz" }, "invalid artifact digest"},
-		"zero byte":         {func(t *Template) { t.Command = []string{"a", "b\x00"} }, "NUL byte"},
-		"env name":          {func(t *Template) { t.Env = map[string]string{"1A": ""} }, "invalid environment variable name"},
-		"env PORT":          {func(t *Template) { t.Env = map[string]string{"PORT": "1"} }, "is reserved"},
-		"env FAIRLEAD_X":    {func(t *Template) { t.Env = map[string]string{"FAIRLEAD_SERVICE": "1"} }, "is reserved"},
-		"env value":         {func(t *Template) { t.Env = map[string]string{"A": "\x00"} }, "NUL byte"},
-		"env huge":          {func(t *Template) { t.Env = map[string]string{"A": strings.Repeat("x", 200<<10)} }, "bytes"},
-		"relative dir":      {func(t *Template) { t.Dir = "site" }, "absolute"},
-		"ready path":        {func(t *Template) { t.Probes.Readiness = fleet.HTTPProbe("healthz") }, "readiness probe"},
-		"ready path escape": {func(t *Template) { t.Probes.Readiness = fleet.HTTPProbe("/%zz") }, "readiness probe"},
-		"ready path spaces": {func(t *Template) { t.Probes.Readiness = fleet.HTTPProbe("/a b") }, "readiness probe"},
-		"user":              {func(t *Template) { t.User = "a:b" }, "invalid user"},
-		"concurrency":       {func(t *Template) { t.Concurrency = -1 }, "concurrency"},
-		"drain":             {func(t *Template) { t.Drain = -time.Second }, "drain time"},
-		"timeout":           {func(t *Template) { t.RequestTimeout = 48 * time.Hour }, "request timeout"},
-		"ready timeout":     {func(t *Template) { t.ReadyTimeout = time.Millisecond }, "too short"},
-		"group":             {func(t *Template) { t.Group = "x.y" }, "not a DNS label"},
-		"handover":          {func(t *Template) { t.Handover = "sudden" }, "unknown handover mode"},
+		"good":              {func(*workload.Template) {}, ""},
+		"no command":        {func(t *workload.Template) { t.Command = nil }, "no command"},
+		"empty command":     {func(t *workload.Template) { t.Command = []string{""} }, "no command"},
+		"relative":          {func(t *workload.Template) { t.Command = []string{"./bin/hello"} }, "relative path"},
+		"absolute":          {func(t *workload.Template) { t.Command = []string{"/usr/bin/python3"} }, ""},
+		"artifact":          {func(t *workload.Template) { t.Command[0], t.Artifact = "./x", "sha256:"+strings.Repeat("a", 64) }, ""},
+		"bad artifact":      {func(t *workload.Template) { t.Artifact = "sha256:xyz" }, "invalid artifact digest"},
+		"zero byte":         {func(t *workload.Template) { t.Command = []string{"a", "b\x00"} }, "NUL byte"},
+		"env name":          {func(t *workload.Template) { t.Env = map[string]string{"1A": ""} }, "invalid environment variable name"},
+		"env PORT":          {func(t *workload.Template) { t.Env = map[string]string{"PORT": "1"} }, "is reserved"},
+		"env FAIRLEAD_X":    {func(t *workload.Template) { t.Env = map[string]string{"FAIRLEAD_SERVICE": "1"} }, "is reserved"},
+		"env value":         {func(t *workload.Template) { t.Env = map[string]string{"A": "\x00"} }, "NUL byte"},
+		"env huge":          {func(t *workload.Template) { t.Env = map[string]string{"A": strings.Repeat("x", 200<<10)} }, "bytes"},
+		"relative dir":      {func(t *workload.Template) { t.Dir = "site" }, "absolute"},
+		"ready path":        {func(t *workload.Template) { t.Probes.Readiness = fleet.HTTPProbe("healthz") }, "readiness probe"},
+		"ready path escape": {func(t *workload.Template) { t.Probes.Readiness = fleet.HTTPProbe("/%zz") }, "readiness probe"},
+		"ready path spaces": {func(t *workload.Template) { t.Probes.Readiness = fleet.HTTPProbe("/a b") }, "readiness probe"},
+		"user":              {func(t *workload.Template) { t.User = "a:b" }, "invalid user"},
+		"concurrency":       {func(t *workload.Template) { t.Concurrency = -1 }, "concurrency"},
+		"drain":             {func(t *workload.Template) { t.Drain = -time.Second }, "drain time"},
+		"timeout":           {func(t *workload.Template) { t.RequestTimeout = 48 * time.Hour }, "request timeout"},
+		"ready timeout":     {func(t *workload.Template) { t.ReadyTimeout = time.Millisecond }, "too short"},
+		"group":             {func(t *workload.Template) { t.Group = "x.y" }, "not a DNS label"},
+		"handover":          {func(t *workload.Template) { t.Handover = "sudden" }, "unknown handover mode"},
 	} {
 		tmpl := validTemplate()
 		c.edit(&tmpl)
@@ -234,7 +237,7 @@ func TestDigest_DependsOnTemplateAndKey(t *testing.T) {
 	if validTemplate().Digest("k") == validTemplate().Digest("l") {
 		t.Error("the key is not in the digest")
 	}
-	if err := CheckDigest(validTemplate().Digest("k")); err != nil {
+	if err := workload.CheckDigest(validTemplate().Digest("k")); err != nil {
 		t.Error(err)
 	}
 	tmpl.Env = map[string]string{"A": "1"}
@@ -260,7 +263,7 @@ func TestDigest_IgnoresEnvOrder(t *testing.T) {
 
 func TestUpToDate_RequiresServingTemplate(t *testing.T) {
 	base := Desired{Service: "hello", Generation: 3, Instances: 1, Template: validTemplate()}
-	revisions := []Revision{{Name: "hello-00001", Template: Template{Command: []string{"other"}}}, {Name: "hello-00002", Template: validTemplate()}}
+	revisions := []Revision{{Name: "hello-00001", Template: workload.Template{Command: []string{"other"}}}, {Name: "hello-00002", Template: validTemplate()}}
 	served := Catalog{Service: "hello", ObservedGeneration: 3, Latest: "hello-00002", Traffic: []TrafficShare{{Revision: "hello-00002", Percent: 100}}}
 	for name, c := range map[string]struct {
 		edit    func(*DeployEdit)
@@ -341,7 +344,7 @@ func TestDerivedNames_FitDNSLabel(t *testing.T) {
 }
 
 func TestDeploy_TagStaysWithItsRevision(t *testing.T) {
-	release := func(name string) Template {
+	release := func(name string) workload.Template {
 		out := validTemplate()
 		out.Env = map[string]string{"RELEASE": name}
 		return out
@@ -357,12 +360,12 @@ func TestDeploy_TagStaysWithItsRevision(t *testing.T) {
 		return d
 	}
 	c := Catalog{Latest: "hello-00002"}
-	deploy := func(d Desired, template Template) Desired {
+	deploy := func(d Desired, template workload.Template) Desired {
 		return must(Deploy(&d, "hello", DeployEdit{Template: template}, c, revs))
 	}
 	tagged := must(Deploy(nil, "hello", DeployEdit{Template: release("two"), Tag: "blue"}, Catalog{}, nil))
 	exclusive := release("three")
-	exclusive.Handover = HandoverExclusive
+	exclusive.Handover = workload.HandoverExclusive
 	following := must(SetTraffic(tagged, nil, map[string]string{"blue": LatestRevision}, revs))
 	pinned, latest := Target{Revision: "hello-00002", Tag: "blue"}, []Target{{Percent: 100, Tag: "blue"}}
 	for name, tc := range map[string]struct {

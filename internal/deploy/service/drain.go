@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // ErrNoCapacity indicates that hosts are connected, but none accepts new instances.
@@ -33,11 +34,11 @@ func (cs *ClusterState) UnschedulableReason(host string) string {
 }
 
 // volumeHolding returns a volume that keeps t's instances on host despite a requested drain, or "".
-func (cs *ClusterState) volumeHolding(t Template, host string) string {
+func (cs *ClusterState) volumeHolding(t workload.Template, host string) string {
 	if h := cs.Hosts[host]; !cs.Draining[host] || h.Leaving || h.Kubernetes {
 		return ""
 	}
-	v, _ := find(t.AllVolumes(), func(v VolumeMount) bool { return cs.HostOfVolume(v.Name) == host })
+	v, _ := find(t.AllVolumes(), func(v workload.VolumeMount) bool { return cs.HostOfVolume(v.Name) == host })
 	return v.Name
 }
 

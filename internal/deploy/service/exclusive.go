@@ -12,7 +12,7 @@ import (
 )
 
 // mustStayStopped reports whether r is forbidden to run alongside the revision that has the most
-// traffic. That is the case if either one uses [HandoverExclusive].
+// traffic. That is the case if either one uses [workload.HandoverExclusive].
 func (s *Snapshot) mustStayStopped(r Revision) bool {
 	primary := Primary(s.Catalog.Value.Traffic)
 	return primary != "" && primary != r.Name && (r.Exclusive() || s.Revision(primary).Value.Exclusive())
@@ -25,7 +25,7 @@ func (s *Snapshot) HandoverIsExclusive(revision string) bool {
 }
 
 // Predecessors returns the service's running processes that are not in r's current slots. With
-// [HandoverExclusive], they must exit before r starts. It omits processes on retired hosts.
+// [workload.HandoverExclusive], they must exit before r starts. It omits processes on retired hosts.
 func (r RunningRevision) Predecessors() []fleet.Instance {
 	return filter(r.Outgoing(), func(i fleet.Instance) bool { return i.State != fleet.InstanceExited })
 }
@@ -138,7 +138,7 @@ func (r Revision) HandoverSlot(slots []Slot, cs *ClusterState) (slot Slot) {
 }
 
 // RestoredInstance returns the instance of the serving revision that a host has started again by itself, because
-// the current handover failed while the host had no leader. Its slot is still marked to stop. See [StopOnTrial].
+// the current handover failed while the host had no leader. Its slot is still marked to stop. See [workload.StopOnTrial].
 func (s *Snapshot) RestoredInstance(cluster func() *ClusterState) (_ fleet.Instance, ok bool) {
 	primary := s.Revision(Primary(s.Catalog.Value.Traffic)).Value
 	if len(primary.Slots) > 0 || len(primary.Leaving) == 0 {
@@ -160,7 +160,7 @@ func (s *Snapshot) RestoredInstance(cluster func() *ClusterState) (_ fleet.Insta
 }
 
 // CheckExclusive rejects a deploy that would stop a revision to which traffic or a tag is pinned.
-// This happens with [HandoverExclusive], which stops old revisions before it starts the new one.
+// This happens with [workload.HandoverExclusive], which stops old revisions before it starts the new one.
 func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
 	primary, _ := findRevision(revs, Primary(c.Traffic))
 	if !d.rolloutPending(c, revs) || !d.Template.Exclusive() && !primary.Exclusive() {
@@ -172,7 +172,7 @@ func (d Desired) CheckExclusive(c Catalog, revs []Revision) error {
 		if pinned && !rollback && (t.Percent > 0 || t.Tag != "") {
 			return naming.Invalidf("run `"+d.UnpinCommand()+"`, then deploy again without pinning traffic",
 				"traffic is pinned to %s, which must stop before the new revision starts%s; nothing was changed",
-				r.Name, cmp.Or(d.Template.exclusiveCause(), primary.Template.exclusiveCause(), " (handover: exclusive)"))
+				r.Name, cmp.Or(d.Template.ExclusiveCause(), primary.Template.ExclusiveCause(), " (handover: exclusive)"))
 		}
 	}
 	return nil
@@ -190,7 +190,7 @@ func (d Desired) UnpinCommand() string {
 }
 
 // planLostExclusive alerts the operator if an instance on an unreachable or revoked host cannot be
-// replaced. With [HandoverExclusive], a replacement must not start while the instance may still run.
+// replaced. With [workload.HandoverExclusive], a replacement must not start while the instance may still run.
 func (p planner) planLostExclusive() Work {
 	r := p.snapshot.Revision(Primary(p.snapshot.Catalog.Value.Traffic)).Value
 	if !r.Exclusive() {

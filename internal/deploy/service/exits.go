@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // ExitEventInterval is the minimum time between history events about one instance's crashes.
@@ -122,7 +123,7 @@ func (r RunningRevision) SlotExits(slot Slot) (exits int, liveFor time.Duration,
 
 func lastExitText(i fleet.Instance) string {
 	if i.State == fleet.InstanceExited {
-		return ExitText(cmp.Or(i.Detail, i.ExitStatus), i.LastLines)
+		return workload.ExitText(cmp.Or(i.Detail, i.ExitStatus), i.LastLines)
 	}
 	return i.PreviousExit
 }

@@ -46,9 +46,6 @@ const (
 	FailureVolumeMoved     saga.Code = "VolumeMoved"        // starting the revision would reverse a [VolumeMove]
 )
 
-// MaxRestartsInRollout is how often an instance may be restarted during a rollout. One more exit fails it.
-const MaxRestartsInRollout = 3
-
 // IsReleaseFailure reports whether code blames the program or its settings, not the platform.
 func IsReleaseFailure(code saga.Code) bool {
 	switch code {
@@ -209,6 +206,6 @@ func (d Desired) LastSuccessful(c Catalog, revs []Revision) Desired {
 // revertedTo returns d with the release of r, and the settings from before the requested deploy.
 func (d Desired) revertedTo(r Revision) Desired {
 	d = d.withSettings(d.PreviousSettings)
-	d.Template, d.Force, d.PreviousSettings = r.Template.clone(), r.Force, nil
+	d.Template, d.Force, d.PreviousSettings = r.Template.Clone(), r.Force, nil
 	return d
 }

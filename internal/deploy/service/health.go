@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // InstanceHealth classifies one desired instance. Higher values are better.
@@ -119,7 +120,7 @@ func DeployedHealth(c Catalog, revisions []Revision, cs *ClusterState, verdicts 
 		h.NoRevision = false
 		h.Stopped = len(r.Slots) == 0 && c.Instances == 0 &&
 			!slices.ContainsFunc(revisions, func(r Revision) bool { return r.State == RevisionPending && len(r.Slots) > 0 })
-		h.Idle = len(r.Slots) == 0 && r.Template.Kind == PoolWorkload && c.Autoscaling.ScalesToZero()
+		h.Idle = len(r.Slots) == 0 && r.Template.Kind == workload.PoolWorkload && c.Autoscaling.ScalesToZero()
 		slots := r.Slots
 		if len(r.In(cs).SlotsIn(SlotOutgoing)) > 0 {
 			slots = r.ActiveSlots()

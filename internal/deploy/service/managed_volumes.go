@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Errors of [ClusterState.CheckVolumeHost].
@@ -29,21 +30,6 @@ const (
 // VolumeUnusedCopy marks data that a host has, although the volume is on another.
 const VolumeUnusedCopy = "UnusedCopy"
 
-// Actions that a host performs on a managed volume.
-const (
-	VolumeExport  = "export"
-	VolumeImport  = "import"
-	VolumeDelete  = "delete"
-	VolumeLimit   = "limit"
-	VolumeMeasure = "measure" // its output is the size in bytes, in decimal
-	// VolumeBackUp sends a consistent archive of each of several volumes, while their writers run.
-	VolumeBackUp = "back-up"
-	// VolumeSwap imports an archive while instances mount the volume, and then sends an archive of the data that it has replaced.
-	VolumeSwap = "swap"
-	// VolumeRehearseImport unpacks an archive, and deletes the result.
-	VolumeRehearseImport = "rehearse-import"
-)
-
 // HostOfVolume returns the host that must run everything that mounts the named volume. It returns "" if the
 // volume is new, or if any host that declares it will do.
 func (cs *ClusterState) HostOfVolume(name string) string { return cs.Volume(name).Host }
@@ -51,12 +37,12 @@ func (cs *ClusterState) HostOfVolume(name string) string { return cs.Volume(name
 // IsNewVolume reports whether nothing is known of the named volume, so that its first use creates it.
 func (cs *ClusterState) IsNewVolume(name string) bool {
 	v := cs.Volume(name)
-	return v.Host == "" && !v.Declared && CanManageVolume(name) && cs.DoubtfulVolumes()[name] == ""
+	return v.Host == "" && !v.Declared && workload.CanManageVolume(name) && cs.DoubtfulVolumes()[name] == ""
 }
 
 // HasNewVolume reports whether t mounts a volume whose host has yet to be chosen.
-func (cs *ClusterState) HasNewVolume(t Template) bool {
-	return slices.ContainsFunc(t.AllVolumes(), func(v VolumeMount) bool { return cs.IsNewVolume(v.Name) })
+func (cs *ClusterState) HasNewVolume(t workload.Template) bool {
+	return slices.ContainsFunc(t.AllVolumes(), func(v workload.VolumeMount) bool { return cs.IsNewVolume(v.Name) })
 }
 
 // VolumeProblem returns the reason why the data of a volume that is tied to a host is not available, or "".
@@ -81,8 +67,7 @@ func (v Volume) LostDataHint(name string) string {
 	if !v.Managed {
 		return RetiredVolumeHint
 	}
-	return fmt.Sprintf("restore it with `fairlead volume restore %s` or `fairlead volume import %[1]s FILE --force`, "+
-		"or start afresh with `fairlead volume delete %[1]s --force`", name)
+	return workload.LostVolumeHint(name)
 }
 
 // CopiesOfVolume returns the sorted names of the connected hosts, other than home, that have data for the named volume.
@@ -119,14 +104,6 @@ func (cs *ClusterState) LostDataHint(name string) string {
 	return v.LostDataHint(name)
 }
 
-// StopHint tells the user how to end the use of a volume by the named workload, which has this template.
-func (t Template) StopHint(name string) string {
-	if t.Kind == JobWorkload {
-		return "wait for its task or command to finish"
-	}
-	return "first stop it with `fairlead scale " + name + " 0`"
-}
-
 func (cs *ClusterState) checkDataPresent(name string) error {
 	switch host := cs.HostOfVolume(name); cs.VolumeProblem(name) {
 	case VolumeDataMissing:
@@ -139,12 +116,12 @@ func (cs *ClusterState) checkDataPresent(name string) error {
 
 // CheckVolumeHost returns an error unless host has the data of each of t's volumes, or was chosen to create it.
 // It must precede every command that starts an instance, because a host creates a volume that it does not know.
-func (cs *ClusterState) CheckVolumeHost(t Template, host string) error {
+func (cs *ClusterState) CheckVolumeHost(t workload.Template, host string) error {
 	for _, m := range t.AllVolumes() {
 		switch v := cs.Volume(m.Name); {
 		case v.Host != "" && v.Host != host && (v.Managed || m.SingleWriter()):
 			return fmt.Errorf("cannot use volume %s on host %s: %w (%s)", m.Name, host, ErrVolumeElsewhere, v.Host)
-		case !CanManageVolume(m.Name):
+		case !workload.CanManageVolume(m.Name):
 		case !cs.Hosts[host].Connected: // it may return without its data
 			return fmt.Errorf("cannot use volume %s on host %s: %w", m.Name, host, ErrVolumeHostAway)
 		case cs.IsNewVolume(m.Name):
@@ -160,9 +137,9 @@ func (cs *ClusterState) CheckVolumeHost(t Template, host string) error {
 }
 
 // SlotsAwayFromVolumes returns the slots that were placed before a managed volume of t got another host.
-func (cs *ClusterState) SlotsAwayFromVolumes(t Template, slots []Slot) []Slot {
+func (cs *ClusterState) SlotsAwayFromVolumes(t workload.Template, slots []Slot) []Slot {
 	return filter(slots, func(s Slot) bool {
-		return slices.ContainsFunc(t.AllVolumes(), func(m VolumeMount) bool {
+		return slices.ContainsFunc(t.AllVolumes(), func(m workload.VolumeMount) bool {
 			v := cs.Volume(m.Name)
 			return v.Managed && v.Host != s.Host
 		})
@@ -243,19 +220,9 @@ func (p planner) planFollowVolumes() Work {
 	return Work{}
 }
 
-// VolumeNames returns the distinct names of the volumes that t mounts.
-func (t Template) VolumeNames() (names []string) {
-	for _, v := range t.AllVolumes() {
-		if !slices.Contains(names, v.Name) {
-			names = append(names, v.Name)
-		}
-	}
-	return names
-}
-
 // VolumeGroup returns the named volumes, and those that must be on one host with them, because the templates
 // mount them together, directly or through others. host is that of the first member whose host is not retired.
-func (cs *ClusterState) VolumeGroup(names []string, templates []Template) (group []string, host string) {
+func (cs *ClusterState) VolumeGroup(names []string, templates []workload.Template) (group []string, host string) {
 	group = slices.Clone(names)
 	for i := 0; i < len(group); i++ {
 		if v := cs.Volume(group[i]); host == "" && !cs.IsRetired(v.Host) {

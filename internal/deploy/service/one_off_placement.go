@@ -33,7 +33,7 @@ func (r Revision) PlaceOneOff(revisions []Revision, cs *ClusterState) (host stri
 		}
 	}
 	// An exclusive instance would be given the room of those that it replaces.
-	t := r.OneOffAssignment("", nil, r.Template.ReadOnlyMounts("", revisions)).Template
+	t := r.OneOffAssignment("", nil, ReadOnlyMounts(r.Template, "", revisions)).Template
 	h, err := newPlacer(Revision{Service: r.Service, State: RevisionServing, Template: t, UserNumber: r.UserNumber}, cs.Avoiding(others)).next()
-	return h.Name, r.Template.ReadOnlyMounts(h.Name, revisions), err
+	return h.Name, ReadOnlyMounts(r.Template, h.Name, revisions), err
 }

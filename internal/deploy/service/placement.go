@@ -44,7 +44,7 @@ func (r Revision) Grow(n int, cs *ClusterState) (Revision, error) {
 		return r, nil
 	}
 	if n > 1 && r.Template.SingleWriter() {
-		return r, fmt.Errorf("cannot place %d instances of %s%s: %w", n, r.Name, r.Template.exclusiveCause(), ErrNoCapacity)
+		return r, fmt.Errorf("cannot place %d instances of %s%s: %w", n, r.Name, r.Template.ExclusiveCause(), ErrNoCapacity)
 	}
 	hosts := newPlacer(r, cs)
 	for len(r.Slots) < n {

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Values of Work.Kind. Work that runs as a saga uses the saga's kind.
@@ -310,7 +311,7 @@ func (p planner) planDeploy() Work {
 			return Work{} // awaiting a retry, or aborted
 		}
 	}
-	name := RevisionName(p.snapshot.Service, p.snapshot.NextRevisionNumber(p.cluster))
+	name := workload.RevisionName(p.snapshot.Service, p.snapshot.NextRevisionNumber(p.cluster))
 	return Work{Kind: WorkDeploy, Revision: name, Reason: fmt.Sprintf("generation %d requires a new revision", d.Generation)}
 }
 
@@ -356,7 +357,7 @@ func (p planner) deployReplacesTrafficCommand() bool {
 }
 
 // ActiveRevisions returns the latest revision and those in the traffic split. If a revision is
-// configured to run alone ([HandoverExclusive]), the one with the most traffic wins any conflict.
+// configured to run alone ([workload.HandoverExclusive]), the one with the most traffic wins any conflict.
 func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
 	return filter(s.Revisions, func(r Doc[Revision]) bool {
 		return s.Catalog.Value.Referenced(r.Value.Name) && !s.mustStayStopped(r.Value)

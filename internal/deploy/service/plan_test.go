@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -37,7 +38,7 @@ func routeTo(revision string) routing.Route {
 
 // steadySnapshot returns a service whose first revision is serving on host a.
 func steadySnapshot() *Snapshot {
-	t := Template{Command: []string{"run"}}
+	t := workload.Template{Command: []string{"run"}}
 	d := Desired{Service: "s", Generation: 1, Template: t, Instances: 1}
 	s := &Snapshot{
 		Service: "s", DesiredDigest: t.Digest("k"),
@@ -87,7 +88,7 @@ func setRevisionUID(s *Snapshot, w *ClusterState, uid string) {
 // addSecondRevision adds a revision that is not in the catalog and, optionally, its deploy saga.
 func addSecondRevision(s *Snapshot, state RevisionState, deploy saga.State) {
 	s.Catalog.Value.LastRevision = 2
-	t := Template{Command: []string{"two"}}
+	t := workload.Template{Command: []string{"two"}}
 	s.Revisions = append(s.Revisions, Doc[Revision]{Value: Revision{
 		Name: "s-00002", Service: "s", Number: 2, Digest: t.Digest("k"), State: state, Template: t,
 		Slots: []Slot{{ID: "s-00002.0", Host: "b", Zone: "z2"}},
@@ -108,7 +109,7 @@ func addUnreferenced(s *Snapshot, n int) {
 
 // desireSecond sets the desired template to that of the second revision.
 func desireSecond(s *Snapshot) {
-	s.Desired.Value.Generation, s.Desired.Value.Template = 2, Template{Command: []string{"two"}}
+	s.Desired.Value.Generation, s.Desired.Value.Template = 2, workload.Template{Command: []string{"two"}}
 	s.DesiredDigest = s.Desired.Value.Template.Digest("k")
 }
 
@@ -251,7 +252,7 @@ func TestPlan_ChoosesNextWork(t *testing.T) {
 		"more instances":   {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.Instances = 3 }, kind: WorkScale},
 		"lost host":        {edit: func(s *Snapshot, w *ClusterState) { w.Expired["a"] = true }, kind: WorkScale},
 		"stopping an exclusive service on a lost host": {edit: func(s *Snapshot, w *ClusterState) {
-			s.Revisions[0].Value.Template.Handover, s.Desired.Value.Template.Handover = HandoverExclusive, HandoverExclusive
+			s.Revisions[0].Value.Template.Handover, s.Desired.Value.Template.Handover = workload.HandoverExclusive, workload.HandoverExclusive
 			s.Desired.Value.Instances, w.Expired["a"] = 0, true
 		}, kind: WorkScale, needs: "cannot be stopped"},
 		"a restart":                   {edit: func(s *Snapshot, _ *ClusterState) { s.Desired.Value.RestartGeneration = 1 }, kind: WorkRestart},
@@ -586,7 +587,7 @@ func TestDesiredShares_ResolvesLatest(t *testing.T) {
 func TestExcess_SelectsOldestRecords(t *testing.T) {
 	s := steadySnapshot()
 	for i := range 30 {
-		s.Revisions = append(s.Revisions, Doc[Revision]{Value: Revision{Name: RevisionName("s", int32(i+2)), Number: int32(i + 2), State: RevisionRetired}, Version: 1})
+		s.Revisions = append(s.Revisions, Doc[Revision]{Value: Revision{Name: workload.RevisionName("s", int32(i+2)), Number: int32(i + 2), State: RevisionRetired}, Version: 1})
 		s.Sagas = append(s.Sagas, Doc[saga.Record]{Value: saga.Record{ID: fmt.Sprintf("s.collect.x.%02d", i), Kind: WorkCollect, State: saga.Done, Ended: time.Unix(int64(100-i), 0)}})
 	}
 	s.Sagas = append(s.Sagas, Doc[saga.Record]{Value: saga.Record{ID: "s.deploy.s-00001.m", Kind: WorkDeploy, State: saga.Done, Ended: time.Unix(1, 0)}})
@@ -621,7 +622,7 @@ func TestPlacement_ErrorNamesAnUnreachableHostThatWouldDo(t *testing.T) {
 	w := healthyCluster(steadySnapshot())
 	w.Hosts["a"] = fleet.HostState{Host: fleet.Host{Name: "a"}, Labels: map[string]string{"disk": "ssd"}}
 	w.Hosts["c"] = fleet.HostState{Host: fleet.Host{Name: "c"}}
-	_, err := Revision{Template: Template{HostSelector: map[string]string{"disk": "ssd"}}}.Grow(1, w)
+	_, err := Revision{Template: workload.Template{HostSelector: map[string]string{"disk": "ssd"}}}.Grow(1, w)
 	if text := fmt.Sprint(err); !strings.Contains(text, "(a: unreachable; b: ") || strings.Contains(text, "c: ") {
 		t.Errorf("Grow = %v", err)
 	}

@@ -6,18 +6,14 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // This file has the rules for a host that stands for a Kubernetes cluster. Such a runtime is never lost and keeps its
 // slots, because no other host could take them. Work that needs it waits for it instead.
-
-// MaxPodDelay limits the time that pods get for [PodWait.Expected] delays. It is the default progress deadline of a
-// Kubernetes Deployment.
-const MaxPodDelay = 10 * time.Minute
 
 // FailureOOMKilled is a [FailureCrashLoop] of pods that run out of memory.
 const FailureOOMKilled = saga.Code(fleet.ExitOOMKilled)
@@ -58,7 +54,7 @@ func (f hostFilter) runtimeError() error {
 		return fmt.Errorf("%w (runtime %s: %s)", ErrNoCapacity, name, f.rejection(name, 0))
 	}
 	if !cs.OnlyRuntimes {
-		known = append(known, RuntimeHosts)
+		known = append(known, workload.RuntimeHosts)
 	}
 	return fmt.Errorf("%w (%s; deploy with --runtime %s)", ErrNoCapacity, cause, cmp.Or(strings.Join(known, " or "), "NAME"))
 }
@@ -83,8 +79,8 @@ type PodWait struct {
 // Blocked reports whether Kubernetes has named an obstacle.
 func (w PodWait) Blocked() bool { return podAdvice[saga.Code(w.Reason)] != "" }
 
-// WaitOf returns what keeps the pod of i, which has the template t, from starting.
-func (t Template) WaitOf(i fleet.Instance) PodWait {
+// PodWaitOf returns what keeps the pod of i, which has the template t, from starting.
+func PodWaitOf(t workload.Template, i fleet.Instance) PodWait {
 	w := PodWait{Reason: i.WaitReason}
 	detail := strings.TrimPrefix(i.Detail, string(i.WaitReason)+": ")
 	switch w.Text = fmt.Sprintf("pod %s has not started (%s): %s", i.Pod, i.WaitReason, detail); i.WaitReason {
@@ -110,7 +106,7 @@ func (r RunningRevision) PodWait(slots []Slot, restartGeneration int32) (worst P
 			if i.Displaced() {
 				leaving = true
 			} else if i.RestartGeneration >= restartGeneration {
-				w := r.Template.WaitOf(i)
+				w := PodWaitOf(r.Template, i)
 				if current, expected = true, expected || w.Expected; w.Reason != "" && !worst.Blocked() && (worst.Reason == "" || w.Blocked()) {
 					worst = w
 				}

@@ -9,13 +9,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // A worker pool has the records of a service, except for Routes. Its catalog gives all "traffic" to
 // one revision, which thereby has the right to lease tasks. See docs/adr/0050.
 
 // IsPool reports whether d describes a worker pool.
-func (d Desired) IsPool() bool { return d.Template.Kind == PoolWorkload }
+func (d Desired) IsPool() bool { return d.Template.Kind == workload.PoolWorkload }
 
 // IsPool reports whether the records belong to a worker pool.
 func (s *Snapshot) IsPool() bool { return s.Desired.Value.IsPool() }
@@ -24,7 +25,7 @@ func (s *Snapshot) IsPool() bool { return s.Desired.Value.IsPool() }
 func (d Desired) checkPool() error {
 	split := len(d.Traffic) > 1 || slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Tag != "" })
 	switch {
-	case d.Template.Kind == JobWorkload:
+	case d.Template.Kind == workload.JobWorkload:
 		return naming.Invalidf("run: fairlead job deploy "+d.Service, "a job cannot be deployed as a service or pool")
 	case !d.IsPool():
 	case len(d.HostNames) > 0 || d.ClusterLocal:
@@ -38,7 +39,7 @@ func (d Desired) checkPool() error {
 
 // CheckKind returns an error unless d is of the wanted kind. verb is the command that was run, such
 // as "deploy", and must exist for both services and pools.
-func (d Desired) CheckKind(want WorkloadKind, verb string) error {
+func (d Desired) CheckKind(want workload.WorkloadKind, verb string) error {
 	kind := d.Template.Kind
 	if kind == want {
 		return nil
@@ -69,7 +70,7 @@ var ErrNotPoolWorker = errors.New("the instance does not belong to a worker pool
 // lease new tasks. It may only while its revision is the serving one and its slot is not leaving.
 func (s *Snapshot) PoolWorker(p fleet.Placement) (queue string, mayLease bool, err error) {
 	r := s.Revision(p.Revision).Value
-	if r.Template.Kind != PoolWorkload || r.UID != p.RevisionUID {
+	if r.Template.Kind != workload.PoolWorkload || r.UID != p.RevisionUID {
 		return "", false, ErrNotPoolWorker
 	}
 	placed := slices.ContainsFunc(slices.Concat(r.Slots, r.replacedSlots()), func(slot Slot) bool { return slot.ID == p.Slot && slot.Host == p.Host })
@@ -88,7 +89,7 @@ func (s *Snapshot) UsesQueue(queue string) bool {
 // once, because its workers may do work for as long as they run. So is that of a stopped service, and
 // that of one without a main port, which may be a worker.
 func (s *Snapshot) CollectDelay() time.Duration {
-	if s.IsPool() || s.Stopped() || s.Desired.Value.Template.onlyTunnel() {
+	if s.IsPool() || s.Stopped() || s.Desired.Value.Template.OnlyTunnel() {
 		return 0
 	}
 	return CollectAfter
@@ -110,9 +111,9 @@ func (s *Snapshot) PoolAlerts(cs *ClusterState) (out condition.Alerts) {
 }
 
 // Summary describes which revisions are in use, as in "web-00002 serves all traffic".
-func (c Catalog) Summary(kind WorkloadKind) string {
+func (c Catalog) Summary(kind workload.WorkloadKind) string {
 	switch active := Primary(c.Traffic); {
-	case kind != PoolWorkload:
+	case kind != workload.PoolWorkload:
 		return c.TrafficSummary()
 	case active == "":
 		return c.Service + " has no active revision"

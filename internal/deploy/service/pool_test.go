@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -19,18 +20,18 @@ func TestValidate_SettingsByKind(t *testing.T) {
 		"protocol":       {func(d *Desired) { d.Template.Protocol = view.GRPC }, true, false, false},
 		"concurrency":    {func(d *Desired) { d.Template.Concurrency = 2 }, true, false, false},
 		"request group":  {func(d *Desired) { d.Template.Group = "g" }, true, false, false},
-		"container port": {func(d *Desired) { d.Template.Container = Container{Image: "i", Port: 80} }, true, false, false},
+		"container port": {func(d *Desired) { d.Template.Container = workload.Container{Image: "i", Port: 80} }, true, false, false},
 		"HTTP probe":     {func(d *Desired) { d.Template.Probes.Liveness = fleet.HTTPProbe("/") }, true, false, false},
 		"exec probe":     {func(d *Desired) { d.Template.Probes.Liveness = exec }, true, true, false},
 		"no instances":   {func(d *Desired) { d.Instances = 0 }, true, true, true},
 		"host name":      {func(d *Desired) { d.HostNames = []string{"a.example"} }, true, false, true},
 		"tag":            {func(d *Desired) { d.Traffic = []Target{{Percent: 100, Tag: "t"}} }, true, false, true},
 	} {
-		for kind, want := range map[WorkloadKind]bool{ServiceWorkload: tc.service, PoolWorkload: tc.pool, JobWorkload: tc.job} {
-			d := Desired{Service: "a", Instances: 1, Template: Template{Kind: kind, Command: []string{"run"}}}
+		for kind, want := range map[workload.WorkloadKind]bool{workload.ServiceWorkload: tc.service, workload.PoolWorkload: tc.pool, workload.JobWorkload: tc.job} {
+			d := Desired{Service: "a", Instances: 1, Template: workload.Template{Kind: kind, Command: []string{"run"}}}
 			tc.edit(&d)
 			err := d.Validate()
-			if kind == JobWorkload {
+			if kind == workload.JobWorkload {
 				if err == nil {
 					t.Errorf("%s: a job was accepted as a service", name)
 				}
@@ -45,8 +46,8 @@ func TestValidate_SettingsByKind(t *testing.T) {
 
 func TestDeploy_KindCannotChange(t *testing.T) {
 	for _, deleted := range []bool{false, true} {
-		current := Desired{Service: "a", Instances: 1, Deleted: deleted, Template: Template{Command: []string{"run"}}}
-		edit := DeployEdit{Template: Template{Kind: PoolWorkload, Command: []string{"run"}}}
+		current := Desired{Service: "a", Instances: 1, Deleted: deleted, Template: workload.Template{Command: []string{"run"}}}
+		edit := DeployEdit{Template: workload.Template{Kind: workload.PoolWorkload, Command: []string{"run"}}}
 		if _, err := Deploy(&current, "a", edit, Catalog{}, nil); err == nil {
 			t.Errorf("deleted = %v: a pool replaced a service", deleted)
 		}

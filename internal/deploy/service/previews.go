@@ -12,7 +12,7 @@ import (
 // checkPreview refuses a deploy without traffic, which turns before into after, if it would have an effect all the same.
 func checkPreview(before, after Desired) error {
 	switch {
-	case after.Template.onlyTunnel():
+	case after.Template.OnlyTunnel():
 		return naming.Invalidf("deploy it under another name, with a queue of its own",
 			"cannot deploy %s without traffic: it has no main port, so it may be a worker, whose new code would take work at once", after.Service)
 	case !slices.Equal(before.HostNames, after.HostNames):

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestReachability_RejectedRouteKeepsOldRevision(t *testing.T) {
@@ -47,8 +48,8 @@ func TestAlerts_NoShortageForTheOldSideOfAHandover(t *testing.T) {
 }
 
 func TestRequestGroup_IsScopedToService(t *testing.T) {
-	a := Revision{Name: "a-00001", Service: "a", Template: Template{Group: "workers"}}
-	b := Revision{Name: "b-00001", Service: "b", Template: Template{Group: "workers"}}
+	a := Revision{Name: "a-00001", Service: "a", Template: workload.Template{Group: "workers"}}
+	b := Revision{Name: "b-00001", Service: "b", Template: workload.Template{Group: "workers"}}
 	if a.RequestGroup() != "a.workers" || b.RequestGroup() != "b.workers" {
 		t.Errorf("%s, %s", a.RequestGroup(), b.RequestGroup())
 	}

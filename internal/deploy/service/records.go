@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -39,13 +40,13 @@ type Desired struct {
 	Generation int32  `json:"generation"`
 	// Deleted requests the service's deletion. The controller tears the service down, then removes this
 	// record unless it has changed meanwhile.
-	Deleted  bool     `json:"deleted,omitempty"`
-	Template Template `json:"template"`
+	Deleted  bool              `json:"deleted,omitempty"`
+	Template workload.Template `json:"template"`
 	// UserNumber selects the same IDs until the service is deleted.
-	UserNumber UserNumber `json:"userNumber,omitzero"`
+	UserNumber workload.UserNumber `json:"userNumber,omitzero"`
 	// Attachments are the secrets, volumes and queue that anyone who may deploy the service may keep using. A deploy sets
 	// them. A rollback or abort never adds any, even if the template that it restores has more.
-	Attachments []Attachment `json:"attachments,omitempty"`
+	Attachments []workload.Attachment `json:"attachments,omitempty"`
 	// Tenant names the last scoped user who changed the service. A scoped user may deploy only some services.
 	Tenant string `json:"tenant,omitempty"`
 	// Instances is the fixed instance count; zero stops the workload. With Autoscaling, it is the minimum, but at least 1.
@@ -123,12 +124,6 @@ type Target struct {
 	UntilNextRelease bool `json:"untilNextRelease,omitempty"`
 }
 
-// DefaultConcurrency is the default limit on concurrent requests per instance.
-const DefaultConcurrency = 100
-
-// HandoverExclusive is the handover mode in which the old revision stops before the new one starts.
-const HandoverExclusive = "exclusive"
-
 // RevisionState is a revision's lifecycle state.
 type RevisionState string
 
@@ -152,10 +147,10 @@ type Revision struct {
 	UID       string    `json:"uid"`
 	CreatedAt time.Time `json:"createdAt"`
 	// Generation is the generation of the desired state that created the revision.
-	Generation int32    `json:"generation"`
-	Template   Template `json:"template"`
+	Generation int32             `json:"generation"`
+	Template   workload.Template `json:"template"`
 	// UserNumber is that of the workload.
-	UserNumber UserNumber `json:"userNumber,omitzero"`
+	UserNumber workload.UserNumber `json:"userNumber,omitzero"`
 	// Strategy is how the revision takes over the traffic. It is fixed when the revision is created.
 	Strategy Strategy `json:"strategy,omitzero"`
 	// PartOf identifies the release of the application that deployed it. It is set when the deploy finishes.

@@ -9,13 +9,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
 	// StepRelease names the step of a deploy that runs the release command, or waits for an earlier one.
 	StepRelease = "release"
-	// ReleaseQueueID is the [TaskSource.QueueID] of the slot that runs a release command. It names no queue.
-	ReleaseQueueID = "release"
 
 	releaseSlotInfix = ".release."
 	// releaseLaunchTimeout is how long a host may take to report a command that it was allowed to start.
@@ -46,7 +45,7 @@ type ReleaseRun struct {
 	// Saga and Generation identify the operation that ran a deferred command.
 	Saga       string `json:"saga,omitempty"`
 	Generation int32  `json:"generation,omitempty"`
-	// ReadOnly is the result of [Template.ReadOnlyMounts].
+	// ReadOnly is the result of [ReadOnlyMounts].
 	ReadOnly  []string  `json:"readOnly,omitempty"`
 	StartedAt time.Time `json:"startedAt,omitzero"`
 	// Failure says why it failed, or why it is being stopped.
@@ -101,25 +100,22 @@ func (s *Snapshot) NewReleaseRun(r Revision, on Slot) ReleaseRun {
 			others = append(others, doc.Value)
 		}
 	}
-	return ReleaseRun{State: ReleaseAssigned, Slot: on, ReadOnly: r.Template.ReadOnlyMounts(on.Host, others)}
+	return ReleaseRun{State: ReleaseAssigned, Slot: on, ReadOnly: ReadOnlyMounts(r.Template, on.Host, others)}
 }
 
 // IsReleaseSlot reports whether the slot with this ID runs a release command.
 func IsReleaseSlot(id string) bool { return strings.Contains(id, releaseSlotInfix) }
 
 // ReleaseAssignment returns the command that makes a host run r's release command.
-func (r Revision) ReleaseAssignment() Assignment {
+func (r Revision) ReleaseAssignment() workload.Assignment {
 	a := r.OneOffAssignment(r.Release.Slot.ID, r.Template.ReleaseCommand, r.Release.ReadOnly)
-	a.Tasks = TaskSource{QueueID: ReleaseQueueID, Count: 1, Timeout: r.Template.EffectiveReleaseTimeout()}
+	a.Tasks = workload.TaskSource{QueueID: workload.ReleaseQueueID, Count: 1, Timeout: r.Template.EffectiveReleaseTimeout()}
 	return a
 }
 
-// RunsRelease reports whether the slot's only task is a release command, which must never start twice.
-func (a Assignment) RunsRelease() bool { return a.Tasks.QueueID == ReleaseQueueID }
-
 // ReleaseText describes r's release command, and where it runs.
 func (r Revision) ReleaseText() string {
-	text := fmt.Sprintf("`%s` on host %s", DescribeCommand(r.Template.ReleaseCommand), r.Release.Slot.Host)
+	text := fmt.Sprintf("`%s` on host %s", workload.DescribeCommand(r.Template.ReleaseCommand), r.Release.Slot.Host)
 	if names := r.Release.ReadOnly; len(names) > 0 {
 		text += ", with " + ReadOnlyText(names)
 	}
@@ -159,10 +155,10 @@ func (s *Snapshot) NeedsReleaseStep() bool {
 // ReleasedAs returns the previous revision if r only retries its deploy, which failed after the release command,
 // and the original if r is a rollback's copy. Otherwise it returns "".
 func (s *Snapshot) ReleasedAs(r Revision) string {
-	if original := RevisionName(s.Service, r.CopyOf); r.CopyOf != 0 && !s.Revision(original).Value.lacksRelease() {
+	if original := workload.RevisionName(s.Service, r.CopyOf); r.CopyOf != 0 && !s.Revision(original).Value.lacksRelease() {
 		return original
 	}
-	before := s.Revision(RevisionName(s.Service, r.Number-1)).Value
+	before := s.Revision(workload.RevisionName(s.Service, r.Number-1)).Value
 	if before.Release.State == ReleaseSucceeded && IsReleaseFailure(saga.Code(before.Code)) && before.Digest == r.Digest && before.Force == r.Force {
 		return before.Name
 	}
@@ -198,7 +194,7 @@ func (s *Snapshot) ReleaseWait(r Revision, cs *ClusterState) string {
 // ReleasePodWait returns the obstacle, if any, that keeps the pod of r's release command from starting.
 func (r Revision) ReleasePodWait(cs *ClusterState) PodWait {
 	for _, i := range cs.LatestReport(r.Release.Slot.Host).Tasks {
-		if w := r.Template.WaitOf(*i); i.Slot == r.Release.Slot.ID && w.Blocked() {
+		if w := PodWaitOf(r.Template, *i); i.Slot == r.Release.Slot.ID && w.Blocked() {
 			return w
 		}
 	}
@@ -241,7 +237,7 @@ func (p planner) planStopRelease() Work {
 		due = p.snapshot.ReleaseCancelled(r) || launched && run.Absent(cs)
 		if w := r.ReleasePodWait(cs); w.Blocked() && cs.PauseReason(run.Slot.Host) == "" {
 			blocked := cs.StrayDuration(SlotKey(run.Slot.ID+string(w.Reason), r.UID))
-			due = due || blocked >= r.Template.EffectiveReadyTimeout() && (!w.Expected || blocked >= MaxPodDelay)
+			due = due || blocked >= r.Template.EffectiveReadyTimeout() && (!w.Expected || blocked >= workload.MaxPodDelay)
 		}
 	}
 	switch {

@@ -10,101 +10,23 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
-	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
-
-// Bounds of resource limits.
-const (
-	minMemoryBytes = 4 << 20
-	maxMemoryBytes = 64 << 40
-	maxMilliCPU    = 4096 * 1000
-	maxProcesses   = 4 << 20 // the kernel's limit
-)
-
-// Limited reports whether any limit is set.
-func (r Resources) Limited() bool { return r.MemoryBytes > 0 || r.MilliCPU > 0 || r.MaxProcesses > 0 }
-
-// Capacity is an amount of the resources that placement accounts for.
-type Capacity struct {
-	MemoryBytes int64
-	MilliCPU    int64 // thousandths of a core
-}
-
-// plus returns c with n times o added.
-func (c Capacity) plus(n int, o Capacity) Capacity {
-	return Capacity{c.MemoryBytes + int64(n)*o.MemoryBytes, c.MilliCPU + int64(n)*o.MilliCPU}
-}
-
-// IsZero reports whether c is nothing.
-func (c Capacity) IsZero() bool { return c == Capacity{} }
-
-// reserved returns what one container or process reserves. A CPU limit reserves nothing, because an instance
-// that lacks CPU is only slower.
-func (r Resources) reserved() Capacity {
-	return Capacity{cmp.Or(r.MemoryRequestBytes, r.MemoryBytes), r.MilliCPURequest}
-}
-
-// Reserved returns what each instance reserves on its host: the sum for the containers that run together, or
-// more if an init container needs more.
-func (t Template) Reserved() Capacity {
-	var sidecars, initPeak Capacity
-	for _, s := range t.Sidecars {
-		if sum := sidecars.plus(1, s.Resources.reserved()); s.Init {
-			initPeak = larger(initPeak, sum)
-		} else {
-			sidecars = sum
-		}
-	}
-	return larger(initPeak, sidecars.plus(1, t.Resources.reserved()))
-}
-
-func larger(a, b Capacity) Capacity {
-	return Capacity{max(a.MemoryBytes, b.MemoryBytes), max(a.MilliCPU, b.MilliCPU)}
-}
-
-func (r Resources) validate() error {
-	switch {
-	case r.MemoryBytes != 0 && (r.MemoryBytes < minMemoryBytes || r.MemoryBytes > maxMemoryBytes):
-		return naming.Invalidf("use a size with a unit, such as 512Mi or 2Gi",
-			"invalid memory limit of %d bytes: must be between 4Mi and 64Ti", r.MemoryBytes)
-	case r.MemoryRequestBytes < 0 || r.MemoryRequestBytes > cmp.Or(r.MemoryBytes, maxMemoryBytes):
-		return naming.Invalidf("lower the request or raise the limit",
-			"invalid memory request %s: must be positive and at most the limit", FormatMemory(r.MemoryRequestBytes))
-	case r.MilliCPU < 0 || r.MilliCPU > maxMilliCPU:
-		return naming.Invalidf("use a number of cores, such as 2 or 500m", "invalid CPU limit %dm", r.MilliCPU)
-	case r.MilliCPURequest < 0 || r.MilliCPURequest > cmp.Or(r.MilliCPU, maxMilliCPU):
-		return naming.Invalidf("lower the request or raise the limit",
-			"invalid CPU request %dm: must be positive and at most the limit", r.MilliCPURequest)
-	case r.MaxProcesses < 0 || r.MaxProcesses > maxProcesses:
-		return naming.Invalidf("", "invalid process limit %d: must be between 1 and %d", r.MaxProcesses, maxProcesses)
-	}
-	return nil
-}
-
-func (t Template) checkHostSelector() error {
-	if err := naming.CheckLabels(t.HostSelector); err != nil {
-		return fmt.Errorf("invalid host selector: %w", err)
-	}
-	return nil
-}
-
-// FormatMemory formats a number of bytes as whole mebibytes, such as "512Mi".
-func FormatMemory(bytes int64) string { return fmt.Sprintf("%dMi", bytes>>20) }
 
 // reservation is the capacity that one revision's instances hold on their hosts.
 type reservation struct {
 	service string
 	slots   []Slot
-	perSlot Capacity
+	perSlot workload.Capacity
 	// preemptible is set for a standby revision, which runs only to make a rollback fast. It does not
 	// block placement, and is stopped if its capacity is needed.
 	preemptible bool
 }
 
 // addTo adds the reservation to byHost. A sign of -1 subtracts it.
-func (res reservation) addTo(byHost map[string]Capacity, sign int) {
+func (res reservation) addTo(byHost map[string]workload.Capacity, sign int) {
 	for _, s := range res.slots {
-		if byHost[s.Host] = byHost[s.Host].plus(sign, res.perSlot); byHost[s.Host].IsZero() {
+		if byHost[s.Host] = byHost[s.Host].Plus(sign, res.perSlot); byHost[s.Host].IsZero() {
 			delete(byHost, s.Host)
 		}
 	}
@@ -113,12 +35,12 @@ func (res reservation) addTo(byHost map[string]Capacity, sign int) {
 // Reservations holds the cluster's reservations of memory and CPU.
 type Reservations struct {
 	byRevision        map[string]reservation
-	firm, preemptible map[string]Capacity // by host
+	firm, preemptible map[string]workload.Capacity // by host
 }
 
 // NewReservations returns an empty set of reservations.
 func NewReservations() *Reservations {
-	return &Reservations{map[string]reservation{}, map[string]Capacity{}, map[string]Capacity{}}
+	return &Reservations{map[string]reservation{}, map[string]workload.Capacity{}, map[string]workload.Capacity{}}
 }
 
 // Clone returns an independent copy.
@@ -143,7 +65,7 @@ func (rs *Reservations) Remove(revision string) {
 	delete(rs.byRevision, revision)
 }
 
-func (rs *Reservations) totals(res reservation) map[string]Capacity {
+func (rs *Reservations) totals(res reservation) map[string]workload.Capacity {
 	if res.preemptible {
 		return rs.preemptible
 	}
@@ -163,23 +85,23 @@ func (rs *Reservations) AddService(s *Snapshot) {
 }
 
 // OnHost returns the reserved capacity on a host, including preemptible reservations.
-func (rs *Reservations) OnHost(host string) Capacity {
-	return rs.firm[host].plus(1, rs.preemptible[host])
+func (rs *Reservations) OnHost(host string) workload.Capacity {
+	return rs.firm[host].Plus(1, rs.preemptible[host])
 }
 
 // hostFilter decides which hosts can run instances of one revision.
 type hostFilter struct {
 	cluster  *ClusterState
-	template Template
-	serving  bool                // the revision has been deployed successfully
-	reserved map[string]Capacity // what other revisions need, by host
-	failing  map[string]bool     // see [FailureLog.Avoided]
-	tooSmall map[string]bool     // see [FailureLog.DoesNotFit]
-	ejecting map[string]bool     // see [RunningRevision.failingHosts]
-	refuges  []string            // see [hostFilter.findRefuges]
+	template workload.Template
+	serving  bool                         // the revision has been deployed successfully
+	reserved map[string]workload.Capacity // what other revisions need, by host
+	failing  map[string]bool              // see [FailureLog.Avoided]
+	tooSmall map[string]bool              // see [FailureLog.DoesNotFit]
+	ejecting map[string]bool              // see [RunningRevision.failingHosts]
+	refuges  []string                     // see [hostFilter.findRefuges]
 
 	commandHost    string // see [Revision.commandHost]
-	needsIsolation bool   // see [UserNumber]
+	needsIsolation bool   // see [workload.UserNumber]
 }
 
 func (f hostFilter) avoids(host string) bool {
@@ -196,7 +118,7 @@ func newHostFilter(r Revision, cs *ClusterState) hostFilter {
 }
 
 // reservedByOthers returns what other revisions need on each host, or nil if r needs nothing.
-func (r Revision) reservedByOthers(cs *ClusterState) map[string]Capacity {
+func (r Revision) reservedByOthers(cs *ClusterState) map[string]workload.Capacity {
 	if r.Template.Reserved().IsZero() {
 		return nil
 	}
@@ -255,10 +177,10 @@ func (f hostFilter) shortage(host string, n int) string {
 		return ""
 	}
 	total := f.cluster.capacityOf(host)
-	switch free := total.plus(-1, f.reserved[host]).plus(-n, need); {
+	switch free := total.Plus(-1, f.reserved[host]).Plus(-n, need); {
 	case need.MemoryBytes > 0 && total.MemoryBytes > 0 && free.MemoryBytes < need.MemoryBytes:
 		return fmt.Sprintf("insufficient memory: the next instance needs %s, and %s of %s is unreserved",
-			FormatMemory(need.MemoryBytes), FormatMemory(max(free.MemoryBytes, 0)), FormatMemory(total.MemoryBytes))
+			workload.FormatMemory(need.MemoryBytes), workload.FormatMemory(max(free.MemoryBytes, 0)), workload.FormatMemory(total.MemoryBytes))
 	case need.MilliCPU > 0 && total.MilliCPU > 0 && free.MilliCPU < need.MilliCPU:
 		return fmt.Sprintf("insufficient CPU: the next instance needs %dm, and %dm of %dm is unreserved",
 			need.MilliCPU, max(free.MilliCPU, 0), total.MilliCPU)
@@ -266,8 +188,8 @@ func (f hostFilter) shortage(host string, n int) string {
 	return ""
 }
 
-func (cs *ClusterState) capacityOf(host string) Capacity {
-	return Capacity{cs.Hosts[host].MemoryBytes, cs.Hosts[host].MilliCPU}
+func (cs *ClusterState) capacityOf(host string) workload.Capacity {
+	return workload.Capacity{cs.Hosts[host].MemoryBytes, cs.Hosts[host].MilliCPU}
 }
 
 // maxMinorPenalty is the highest penalty of a host that can run the revision, in a zone that is not evacuated.

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // KindRestore and RestoreName are the key of the [LostPeriod] of the latest restore.
@@ -226,9 +227,9 @@ type VolumeMove struct {
 }
 
 // reversedBy reports whether t writes to the old volume without using the newer one.
-func (m VolumeMove) reversedBy(t Template) bool {
-	return slices.ContainsFunc(t.AllVolumes(), func(v VolumeMount) bool { return v.Name == m.From && !v.ReadOnly }) &&
-		!slices.ContainsFunc(t.AllVolumes(), func(v VolumeMount) bool { return v.Name == m.To })
+func (m VolumeMove) reversedBy(t workload.Template) bool {
+	return slices.ContainsFunc(t.AllVolumes(), func(v workload.VolumeMount) bool { return v.Name == m.From && !v.ReadOnly }) &&
+		!slices.ContainsFunc(t.AllVolumes(), func(v workload.VolumeMount) bool { return v.Name == m.To })
 }
 
 // Forbids reports whether d would return the service to the old volume without having been forced to.
@@ -261,7 +262,7 @@ func (s Restoration) VolumeMove(cs *ClusterState) VolumeMove {
 			}
 		}
 	}
-	dropped := filter(r.Template.AllVolumes(), func(v VolumeMount) bool { return !v.ReadOnly && !added[v.Name] })
+	dropped := filter(r.Template.AllVolumes(), func(v workload.VolumeMount) bool { return !v.ReadOnly && !added[v.Name] })
 	for _, v := range r.Template.AllVolumes() {
 		delete(added, v.Name)
 	}

@@ -1,37 +1,6 @@
 package service
 
-import (
-	"slices"
-
-	"github.com/fairlead-platform/fairlead/internal/schema/naming"
-)
-
 // NewestServing returns the newest revision that has traffic, or the zero value.
 func (c Catalog) NewestServing(revs []Revision) Revision {
 	return newestRevision(revs, func(r Revision) bool { return c.Serves(r.Name) })
-}
-
-// CheckKeepsVolumes refuses a rollback from t to a revision that has no volume where t writes to one. Its program would
-// find no data there, and lose what it writes.
-func (t Template) CheckKeepsVolumes(earlier Template, revision string) error {
-	for _, v := range t.AllVolumes() {
-		replaces := func(other VolumeMount) bool { return other.Name == v.Name || other.Path == v.Path }
-		if !v.ReadOnly && !slices.ContainsFunc(earlier.AllVolumes(), replaces) {
-			return naming.Invalidf("deploy the earlier program instead or, to run without the data, add --to "+revision,
-				"cannot roll back: %s does not mount volume %s; nothing was changed", revision, v.Name)
-		}
-	}
-	return nil
-}
-
-// LacksMTLSOf reports whether t's instances accept plaintext connections, which those of other refuse.
-func (t Template) LacksMTLSOf(other Template) bool { return other.MTLS && !t.ServesMTLS() }
-
-// CheckKeepsMTLS refuses a rollback from t to a revision whose port would be open to any client.
-func (t Template) CheckKeepsMTLS(earlier Template, revision string) error {
-	if !earlier.LacksMTLSOf(t) {
-		return nil
-	}
-	return naming.Invalidf("deploy the earlier program instead or, to accept plaintext connections again, add --to "+revision,
-		"cannot roll back: %s has no mutual TLS; nothing was changed", revision)
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // A revision's secrets never change. If they have been rotated since, a rollback therefore deploys a copy of the
@@ -12,12 +13,12 @@ import (
 
 // Renewal is an earlier template with the current versions of its secrets.
 type Renewal struct {
-	Template Template
+	Template workload.Template
 	Secrets  []string // those that have changed; if there are none, the rollback needs no copy
 }
 
 // Repeats reports whether the renewed template is t, so that a rollback from t would change nothing.
-func (r Renewal) Repeats(t Template) bool {
+func (r Renewal) Repeats(t workload.Template) bool {
 	t.Metadata.Name = r.Template.Metadata.Name
 	return len(r.Secrets) > 0 && r.Template.Equal(t)
 }
@@ -41,7 +42,7 @@ func (d Desired) WithRenewal(r Renewal, before Desired, revision string, revs []
 		return d
 	}
 	original, _ := findRevision(revs, revision)
-	d.Template, d.CopyOf = r.Template.clone(), original.position()
+	d.Template, d.CopyOf = r.Template.Clone(), original.position()
 	d.Template.Metadata.Name = "" // a name belongs to one revision
 	d.Traffic, d.TrafficGeneration = unpinned(d.Traffic, revision), before.TrafficGeneration
 	d.StrategyOverride = Strategy{Immediate: true, AutoRollback: new(false)}

@@ -7,15 +7,16 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const cannotShift = "cannot use a canary, slow start or surge limit"
 
 // ValidateFor is like [Strategy.Validate], and also checks that a revision with template t can use s.
-func (s Strategy) ValidateFor(t Template) error {
+func (s Strategy) ValidateFor(t workload.Template) error {
 	if s.gradual() && t.Exclusive() {
 		return naming.Invalidf("remove these flags, or the rollout settings in the service's manifest",
-			"%s: an exclusive handover stops the old revision before the new one starts%s", cannotShift, t.exclusiveCause())
+			"%s: an exclusive handover stops the old revision before the new one starts%s", cannotShift, t.ExclusiveCause())
 	}
 	return s.Validate()
 }
@@ -148,7 +149,7 @@ func (d *Desired) withdrawAbort(revs []Revision) {
 	if ok && kept && aborted.Name == newestDeployed(revs).Name && slices.ContainsFunc(revs, func(r Revision) bool {
 		return r.Number < aborted.Number && r.Force == d.Force && r.Template.Equal(d.Template)
 	}) {
-		d.Template, d.Force, d.AbortedRollout = aborted.Template.clone(), aborted.Force, ""
+		d.Template, d.Force, d.AbortedRollout = aborted.Template.Clone(), aborted.Force, ""
 		d.Release.Aborted = false
 	}
 }

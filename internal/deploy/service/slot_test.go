@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // slotWorld is a service with one revision, which has all traffic.
@@ -130,7 +131,7 @@ func TestPlace_MeetsEachGoal(t *testing.T) {
 	with := func(edit func(slotWorld)) func(goal) goal {
 		return func(g goal) goal { return func(w slotWorld) SlotGoal { edit(w); return g(w) } }
 	}
-	exclusive := with(func(w slotWorld) { w.rev.Template.Handover = HandoverExclusive })
+	exclusive := with(func(w slotWorld) { w.rev.Template.Handover = workload.HandoverExclusive })
 	warm := with(func(w slotWorld) {
 		w.Catalog.Value = Catalog{Warm: w.rev.Name}
 		w.Routes.Value.Current = routeTo("s-00002")
@@ -228,7 +229,7 @@ func TestSlotState_DecidesTheNextOperation(t *testing.T) {
 	} {
 		w := newSlotWorld(tc.hosts, tc.slots)
 		if tc.exclusive {
-			w.rev.Template.Handover = HandoverExclusive
+			w.rev.Template.Handover = workload.HandoverExclusive
 		}
 		var states []SlotState
 		for state := range SlotStranded + 1 {

@@ -1,7 +1,6 @@
 package service
 
 import (
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Doc is a record and its version in the store. Version is zero if the record does not exist.
@@ -93,7 +93,7 @@ func (s *Snapshot) NextRevisionNumber(cs *ClusterState) int32 {
 func revisionNumber(service, revision string) int32 {
 	digits, ok := strings.CutPrefix(revision, service+"-")
 	n, err := strconv.ParseInt(digits, 10, 31) // 31 bits, so that n+1 cannot overflow
-	if !ok || err != nil || n < 0 || RevisionName(service, int32(n)) != revision {
+	if !ok || err != nil || n < 0 || workload.RevisionName(service, int32(n)) != revision {
 		return 0
 	}
 	return int32(n)
@@ -116,11 +116,6 @@ func (c Catalog) KeepsRunning(revision string) bool {
 	return c.Referenced(revision) || revision != "" && c.Warm == revision
 }
 
-// RevisionName returns a name such as web-00001.
-func RevisionName(service string, number int32) string {
-	return fmt.Sprintf("%s-%05d", service, number)
-}
-
 // RequestGroup returns the name of the revision's request group: "SERVICE.GROUP" if the template sets
 // a group, or else the revision name. Two services therefore never share a request group.
 func (r Revision) RequestGroup() string {
@@ -132,8 +127,8 @@ func (r Revision) RequestGroup() string {
 
 // Assignment returns the command that makes a host run an instance of r in the given slot. minReady
 // is how long a new process must be live before it replaces an old one.
-func (r Revision) Assignment(slot string, minReady time.Duration) Assignment {
-	return Assignment{
+func (r Revision) Assignment(slot string, minReady time.Duration) workload.Assignment {
+	return workload.Assignment{
 		Slot: slot, Service: r.Service, Revision: r.Name, RevisionUID: r.UID, Group: r.RequestGroup(),
 		Template: r.Template, UserNumber: r.UserNumber, RestartGeneration: r.RestartGeneration, MinReady: minReady,
 	}

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // scanForHost chooses the host for one more slot of r by comparing all hosts.
@@ -47,7 +48,7 @@ func TestSpread_MatchesFullScan(t *testing.T) {
 			Observer: ReportsOnly{}, Hosts: map[string]fleet.HostState{}, ZoneLimits: ZoneLimits{"z0": 50 * upTo(2, "admitted")},
 		}
 		fake(cs).assignedSlots = func() map[string]int { return load }
-		r := Revision{Name: "s-00001", Template: Template{Resources: Resources{MemoryBytes: 1}}}
+		r := Revision{Name: "s-00001", Template: workload.Template{Resources: workload.Resources{MemoryBytes: 1}}}
 		for i := range 1 + upTo(8, "hosts") {
 			h := fleet.Host{Name: fmt.Sprint("h", i), Zone: fmt.Sprint("z", upTo(2, "zone"))}
 			cs.Hosts[h.Name] = fleet.HostState{Host: h, Connected: upTo(4, "disconnected") < 4, MemoryBytes: int64(upTo(6, "memory"))}

@@ -48,7 +48,7 @@ func (s Routing) rollbackTarget(revision string) string {
 func (r Revision) mayAnswerFor(successor Revision) bool {
 	protocol := r.Template.EffectiveProtocol()
 	return protocol != view.TCP && protocol == successor.Template.EffectiveProtocol() &&
-		r.CanShareTraffic(successor) && !successor.Template.weakens(r.Template)
+		r.CanShareTraffic(successor) && !successor.Template.Weakens(r.Template)
 }
 
 // Mark returns route with the trial's baseline in the splits of its revision.

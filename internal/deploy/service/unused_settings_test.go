@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -12,9 +13,9 @@ func TestUnusedSettings(t *testing.T) {
 		d    Desired
 		want int
 	}{
-		{Desired{Template: Template{RequestTimeout: time.Second, Concurrency: 5}, HostNames: []string{"a.test"}}, 0},
-		{Desired{Template: Template{Protocol: view.TCP}}, 0},
-		{Desired{Template: Template{Protocol: view.TCP, RequestTimeout: time.Second, Concurrency: 5, Idempotent: true}, HostNames: []string{"a.test"}}, 3},
+		{Desired{Template: workload.Template{RequestTimeout: time.Second, Concurrency: 5}, HostNames: []string{"a.test"}}, 0},
+		{Desired{Template: workload.Template{Protocol: view.TCP}}, 0},
+		{Desired{Template: workload.Template{Protocol: view.TCP, RequestTimeout: time.Second, Concurrency: 5, Idempotent: true}, HostNames: []string{"a.test"}}, 3},
 		{Desired{Autoscaling: Autoscaling{Max: 2, IdleTimeout: time.Hour, TargetConcurrency: 100}}, 0},
 		{Desired{Autoscaling: Autoscaling{Min: 1, Max: 2, IdleTimeout: time.Hour, TargetConcurrency: 101}}, 2},
 	} {

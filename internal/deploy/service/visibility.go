@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Visibility is what a flag, a manifest or an imported file says about the listeners that may serve a service.
@@ -76,7 +77,7 @@ func WithClusterLocal(r routing.Route, clusterLocal bool) routing.Route {
 func CheckRouteSettings(name string, hostNames []string, concurrency int, requestTimeout time.Duration) error {
 	return cmp.Or(
 		Desired{Service: name, HostNames: hostNames}.checkHostNames(),
-		Template{Concurrency: concurrency, RequestTimeout: requestTimeout}.checkConcurrencyAndTimeouts(),
+		workload.Template{Concurrency: concurrency, RequestTimeout: requestTimeout}.CheckConcurrencyAndTimeouts(),
 	)
 }
 

@@ -3,11 +3,13 @@ package service
 import (
 	"errors"
 	"testing"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestGrow_UsesOnlyHostsWithTheVolumes(t *testing.T) {
 	cs := twoHosts()
-	r := Revision{Template: Template{Container: Container{Image: "web"}, Volumes: []VolumeMount{{Name: "nas:/data", Shared: true}}}}
+	r := Revision{Template: workload.Template{Container: workload.Container{Image: "web"}, Volumes: []workload.VolumeMount{{Name: "nas:/data", Shared: true}}}}
 	if _, err := r.Grow(1, cs); !errors.Is(err, ErrNoCapacity) {
 		t.Errorf("Grow = %v, want ErrNoCapacity", err)
 	}

@@ -21,7 +21,7 @@ func (s *Snapshot) supersedes(c Catalog, primary string) bool {
 // main port may be a worker, which would go on working. One without the primary's mutual TLS would still admit anyone.
 func (s *Snapshot) mayStandBy(revision, primary string) bool {
 	r, successor := s.Revision(revision).Value, s.Revision(primary).Value
-	mayWork := s.IsPool() || r.Template.onlyTunnel()
+	mayWork := s.IsPool() || r.Template.OnlyTunnel()
 	return !mayWork && !r.Exclusive() && !successor.Exclusive() && !r.Template.LacksMTLSOf(successor.Template)
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -155,7 +156,7 @@ func (rd *Reader) NotFound(ctx context.Context, name string) error {
 
 // PrepareLogQuery adds to q whose logs it may read, and the hosts that have slots. It reports whether the store has
 // the revision that q names, if any.
-func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *service.LogQuery) (hasRevision bool, _ error) {
+func (rd *Reader) PrepareLogQuery(ctx context.Context, d service.Desired, q *workload.LogQuery) (hasRevision bool, _ error) {
 	revisions, err := rd.Revisions(ctx, q.Service)
 	if err != nil {
 		return false, err

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -16,12 +17,12 @@ import (
 // Definition is the template that a workload's next revision or run will use.
 type Definition struct {
 	Name     string
-	Template service.Template
+	Template workload.Template
 	Deleted  bool // the workload is being deleted, or only a rollback would use the template
 }
 
 // Templates returns the templates of the workloads that are not being deleted.
-func Templates(definitions []Definition) (templates []service.Template) {
+func Templates(definitions []Definition) (templates []workload.Template) {
 	for _, d := range definitions {
 		if !d.Deleted {
 			templates = append(templates, d.Template)

@@ -3,6 +3,7 @@ package workloadpb
 import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
@@ -12,7 +13,7 @@ import (
 func JobSpecFromProto(m *fairleadv1.JobSpec) job.Spec {
 	schedule := m.GetSchedule()
 	s := job.Spec{
-		Template: TemplateFromProto(m.GetTemplate()), Tasks: int(m.GetTasks()), Parallelism: int(m.GetParallelism()),
+		Template: templatepb.TemplateFromProto(m.GetTemplate()), Tasks: int(m.GetTasks()), Parallelism: int(m.GetParallelism()),
 		MaxRetries: job.DefaultMaxRetries, TaskTimeout: m.GetTaskTimeout().AsDuration(), QueueMode: job.QueueMode(m.GetQueueMode()),
 		HistoryLimit: int(m.GetHistoryLimit()), Labels: m.GetLabels(), Annotations: m.GetAnnotations(),
 		RunOnDeploy: m.GetRunOnDeploy(), DependsOn: m.GetDependsOn(),
@@ -30,7 +31,7 @@ func JobSpecFromProto(m *fairleadv1.JobSpec) job.Spec {
 // JobSpecProto is the inverse of [JobSpecFromProto].
 func JobSpecProto(s job.Spec) *fairleadv1.JobSpec {
 	out := &fairleadv1.JobSpec{
-		Template: TemplateProto(s.Template), Tasks: int32(s.Tasks), Parallelism: int32(s.Parallelism),
+		Template: templatepb.TemplateProto(s.Template), Tasks: int32(s.Tasks), Parallelism: int32(s.Parallelism),
 		MaxRetries: new(int32(s.MaxRetries)), QueueMode: string(s.QueueMode), HistoryLimit: int32(s.HistoryLimit),
 		Labels: s.Labels, Annotations: s.Annotations, TaskTimeout: wire.DurationProto(s.TaskTimeout),
 		RunOnDeploy: s.RunOnDeploy, DependsOn: s.DependsOn,

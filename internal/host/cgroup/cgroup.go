@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -114,7 +114,7 @@ func (g Group) OfContainer(name string) (own Group) {
 
 // Create creates an empty group with the given limits. Swap counts toward the memory limit. The caller
 // must remove the group, even after an error.
-func (h *Hierarchy) Create(g Group, limits service.Resources) error {
+func (h *Hierarchy) Create(g Group, limits workload.Resources) error {
 	if err := createDirs(slices.Concat(h.parents, g)...); err != nil {
 		return err
 	}
@@ -147,7 +147,7 @@ type setting struct {
 	optional         bool // the file exists only if the kernel accounts for swap
 }
 
-func settingsV1(g Group, limits service.Resources) (out []setting) {
+func settingsV1(g Group, limits workload.Resources) (out []setting) {
 	memory, cpu, pids := g[0], g[1], g[2]
 	if n := limits.MemoryBytes; n > 0 {
 		out = append(out,
@@ -165,7 +165,7 @@ func settingsV1(g Group, limits service.Resources) (out []setting) {
 	return out
 }
 
-func settingsV2(g Group, limits service.Resources) []setting {
+func settingsV2(g Group, limits workload.Resources) []setting {
 	dir, parent := g[0], filepath.Dir(g[0])
 	enable := "+" + strings.Join(controllers, " +")
 	out := []setting{

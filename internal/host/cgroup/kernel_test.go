@@ -8,7 +8,7 @@ import (
 	"os/exec"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // The test covers whichever cgroup version the machine uses.
@@ -24,15 +24,15 @@ func TestGroup_KernelEnforcesLimits(t *testing.T) {
 		throttled = `for i in $(seq 5000); do for dir; do grep -qs '^nr_throttled [1-9]' $dir/cpu.stat && exit; done; done`
 	)
 	for name, c := range map[string]struct {
-		limits      service.Resources
+		limits      workload.Resources
 		script      string
 		fails, ooms bool
 	}{
-		"within limits": {limits: service.Resources{MemoryBytes: 256 << 20, MaxProcesses: 9}, script: allocate + "&&" + fork},
-		"memory":        {limits: service.Resources{MemoryBytes: 16 << 20}, script: allocate, fails: true, ooms: true},
-		"processes":     {limits: service.Resources{MaxProcesses: 1}, script: fork, fails: true},
+		"within limits": {limits: workload.Resources{MemoryBytes: 256 << 20, MaxProcesses: 9}, script: allocate + "&&" + fork},
+		"memory":        {limits: workload.Resources{MemoryBytes: 16 << 20}, script: allocate, fails: true, ooms: true},
+		"processes":     {limits: workload.Resources{MaxProcesses: 1}, script: fork, fails: true},
 		"survivor":      {script: "setsid env -i sleep 60 >/dev/null 2>&1 &"},
-		"cpu":           {limits: service.Resources{MilliCPU: 20}, script: throttled},
+		"cpu":           {limits: workload.Resources{MilliCPU: 20}, script: throttled},
 	} {
 		g := h.Group(rand.Text())
 		if err := h.Create(g, c.limits); err != nil {
@@ -58,7 +58,7 @@ func TestWorkingSet_CountsSharedMemoryFiles(t *testing.T) {
 	}
 	g, file := h.Group(rand.Text()), "/dev/shm/"+rand.Text()
 	defer os.Remove(file)
-	if err := h.Create(g, service.Resources{MemoryBytes: 64 << 20}); err != nil {
+	if err := h.Create(g, workload.Resources{MemoryBytes: 64 << 20}); err != nil {
 		t.Error(err)
 	}
 	const script = `echo $$ >$1/cgroup.procs && dd if=/dev/zero of=$2 bs=1M count=16 && { sleep 60 >/dev/null 2>&1 & }`

@@ -19,10 +19,10 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // The shim runs this program under creatorName, in the bundle directory, with a [bundle] at
@@ -47,7 +47,7 @@ type bundle struct {
 	EmptyDirs    int
 	Tmpfs        map[int]string // mount options, by index of the empty directory
 	Mounts       []driver.Mount
-	Volumes      []service.VolumeMount
+	Volumes      []workload.VolumeMount
 	VolumeDirs   map[string]string // by volume name
 	ManagedDir   ManagedVolumes
 	Network      network
@@ -84,7 +84,7 @@ func runCreator() int {
 	if err == nil {
 		return 0
 	}
-	report := errcode.Error{Code: errcode.CodeOf(err), Message: service.InContainer(b.Name, err).Error()}
+	report := errcode.Error{Code: errcode.CodeOf(err), Message: workload.InContainer(b.Name, err).Error()}
 	if json.NewEncoder(os.NewFile(reportFD, "report")).Encode(report) != nil {
 		fmt.Fprintln(os.Stderr, err)
 	}

@@ -22,7 +22,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/imagecache"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
@@ -30,6 +29,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/host/users"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Entries of a container's bundle directory.
@@ -80,12 +80,12 @@ func runtimeID(ref driver.Ref) string {
 }
 
 // Prepare implements [driver.Driver].
-func (d *Driver) Prepare(ctx context.Context, t service.Template) error {
+func (d *Driver) Prepare(ctx context.Context, t workload.Template) error {
 	_, err := d.prepareAll(ctx, t)
 	return err
 }
 
-func (d *Driver) prepare(ctx context.Context, t service.Template) (imagecache.Image, error) {
+func (d *Driver) prepare(ctx context.Context, t workload.Template) (imagecache.Image, error) {
 	if err := cmp.Or(CheckRuntime(), CheckNetwork()); err != nil {
 		return imagecache.Image{}, err
 	}
@@ -156,7 +156,7 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 }
 
 // blockOf returns the IDs that a workload's containers have on the host.
-func (d *Driver) blockOf(n service.UserNumber) (userns.Block, error) {
+func (d *Driver) blockOf(n workload.UserNumber) (userns.Block, error) {
 	if d.IDs.Rootless {
 		return 0, nil
 	}

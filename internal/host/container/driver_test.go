@@ -23,12 +23,12 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/imagecache"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/driver/drivertest"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
@@ -41,14 +41,14 @@ func must(t *testing.T, err error) {
 }
 
 // newDriver returns a driver that has cached img, and a template for it. The registry is then gone.
-func newDriver(t *testing.T, img imagetest.Manifest) (*Driver, service.Template) {
+func newDriver(t *testing.T, img imagetest.Manifest) (*Driver, workload.Template) {
 	dir, registry := t.TempDir(), imagetest.StartRegistry(t)
 	defer registry.Stop()
 	t.Cleanup(func() { must(t, userns.RemoveAll(dir)) })
 	d := &Driver{IDs: userns.Detect(), BlockDir: dir + "/users", MachineDir: t.TempDir(), Images: imagecache.Open(t.Context(), imagecache.Config{
 		Dir: dir, IDs: userns.Detect(), InUse: func() map[string]bool { return nil }, Log: slog.New(slog.DiscardHandler),
 	})}
-	tmpl := service.Template{Container: registry.Push(t, "app:1", img), GracePeriod: time.Minute}
+	tmpl := workload.Template{Container: registry.Push(t, "app:1", img), GracePeriod: time.Minute}
 	must(t, d.Prepare(t.Context(), tmpl))
 	return d, tmpl
 }
@@ -61,11 +61,11 @@ type testContainer struct {
 	spec driver.Spec
 }
 
-func newContainer(t *testing.T, d *Driver, tmpl service.Template, command ...string) *testContainer {
+func newContainer(t *testing.T, d *Driver, tmpl workload.Template, command ...string) *testContainer {
 	return newContainerIn(t, t.TempDir(), d, tmpl, command...)
 }
 
-func newContainerIn(t *testing.T, stateDir string, d *Driver, tmpl service.Template, command ...string) *testContainer {
+func newContainerIn(t *testing.T, stateDir string, d *Driver, tmpl workload.Template, command ...string) *testContainer {
 	tmpl.Command = command
 	ref := driver.Ref{ID: rand.Text(), Template: tmpl, Addr: netip.MustParseAddrPort(porttest.Free(t)), StateDir: stateDir}
 	ref.LogPath, ref.LogLimits.FileBytes = filepath.Join(stateDir, "log"), 1<<20
@@ -77,7 +77,7 @@ func newContainerIn(t *testing.T, stateDir string, d *Driver, tmpl service.Templ
 		must(t, cmp.Or(err, d.Cleanup(ref)))
 	})
 	return &testContainer{t: t, d: d, spec: driver.Spec{
-		Ref: ref, UserNumber: service.UserNumber{Holder: "test"},
+		Ref: ref, UserNumber: workload.UserNumber{Holder: "test"},
 		Env: map[string]string{driver.EnvInstance: ref.ID, "PORT": strconv.Itoa(int(ref.Addr.Port()))},
 	}}
 }

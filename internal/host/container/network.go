@@ -12,10 +12,10 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // hostAlias is the name under which a container reaches the host's loopback address.
@@ -55,7 +55,7 @@ func (n network) config(spec driver.Spec) instancenet.Config {
 // chooseNetwork returns the network of a container that clients reach at addr. Its port is the declared
 // one, or else the only TCP port that the image exposes. Failing both, the program can listen on addr
 // itself, as a process does.
-func chooseNetwork(c service.Container, config v1.Config, addr netip.AddrPort) network {
+func chooseNetwork(c workload.Container, config v1.Config, addr netip.AddrPort) network {
 	switch exposed := image.OnlyPort(config); {
 	case addr.Port() == 0:
 		return network{}

@@ -19,11 +19,11 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
@@ -115,7 +115,7 @@ func TestVolume_StaysWritableAcrossDeploys(t *testing.T) {
 			}
 			must(t, errors.Join(os.Chown(dir, uid, uid), os.Chmod(dir, 0o700)))
 			d.Volumes, tmpl.User = map[string]string{"data": dir}, fmt.Sprint(uid)
-			tmpl.Volumes = []service.VolumeMount{{Name: "data", Path: "/data"}}
+			tmpl.Volumes = []workload.VolumeMount{{Name: "data", Path: "/data"}}
 			for _, workload := range workloads {
 				c := newContainer(t, d, tmpl, "sh", "-ec", "echo >>/data/file; test -O /data/file")
 				c.spec.UserNumber.Index = workload
@@ -168,7 +168,7 @@ func TestMemoryLimit(t *testing.T) {
 	c := newContainer(t, d, tmpl, "sh", "-c",
 		"cd /sys/fs/cgroup; cat memory.max memory/memory.limit_in_bytes; exec tail /dev/zero")
 	group = hierarchy.Group(c.spec.ID)
-	must(t, hierarchy.Create(group, service.Resources{MemoryBytes: 32 << 20}))
+	must(t, hierarchy.Create(group, workload.Resources{MemoryBytes: 32 << 20}))
 	c.spec.Cgroups = group
 	c.start().wantExit(0, syscall.SIGKILL)
 	if !group.OOMKilled() || !strings.Contains(c.log(), fmt.Sprint(32<<20)) {

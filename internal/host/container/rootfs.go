@@ -22,8 +22,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const maxAccountFileBytes = 4 << 20
@@ -121,15 +121,15 @@ func checkAccountFiles() error {
 	return nil
 }
 
-// checkMountTargets rejects an image whose links would redirect a mount onto [service.ReservedDirs].
+// checkMountTargets rejects an image whose links would redirect a mount onto [workload.ReservedDirs].
 func (b *bundle) checkMountTargets() error {
-	for _, dir := range service.ReservedDirs {
+	for _, dir := range workload.ReservedDirs {
 		if info, err := os.Lstat(dirRoot + dir); err == nil && !info.IsDir() {
 			return errcode.New(errcode.Invalid, "", "%s in the image is not a directory", dir)
 		}
 	}
 	for _, m := range b.Spec.Mounts {
-		if m.Type != "bind" && service.IsReservedPath(m.Destination) {
+		if m.Type != "bind" && workload.IsReservedPath(m.Destination) {
 			continue // one of the runtime's own
 		}
 		resolved, err := securejoin.SecureJoin(dirRoot, m.Destination)
@@ -138,7 +138,7 @@ func (b *bundle) checkMountTargets() error {
 		}
 		// runc would remove the path of the root from the start of a destination.
 		target := path.Join("/", strings.TrimPrefix(resolved, dirRoot))
-		if target == "/" || service.IsReservedPath(target) || strings.HasPrefix(m.Destination, exposedRoot) {
+		if target == "/" || workload.IsReservedPath(target) || strings.HasPrefix(m.Destination, exposedRoot) {
 			return errcode.New(errcode.Invalid, "", "cannot mount anything at %s: in the image it is %s, "+
 				"which the container runtime provides", m.Destination, target)
 		}
@@ -147,7 +147,7 @@ func (b *bundle) checkMountTargets() error {
 }
 
 // checkMounted rejects a created container, which has not run its program yet, if a mount ended up on the root or in
-// [service.ReservedDirs]. checkMountTargets cannot foresee that, since one mount may add or hide the links that
+// [workload.ReservedDirs]. checkMountTargets cannot foresee that, since one mount may add or hide the links that
 // another follows, and a volume's links may change at any time.
 func (b *bundle) checkMounted() error {
 	var pid int
@@ -160,9 +160,9 @@ func (b *bundle) checkMounted() error {
 	}
 	defer table.Close()
 	allowed, err := mountinfo.GetMountsFromReader(table, func(m *mountinfo.Info) (skip, stop bool) {
-		return m.Mountpoint == "/" || service.IsReservedPath(m.Mountpoint), false
+		return m.Mountpoint == "/" || workload.IsReservedPath(m.Mountpoint), false
 	})
-	wanted := slices.DeleteFunc(slices.Clone(b.Spec.Mounts), func(m specs.Mount) bool { return service.IsReservedPath(m.Destination) })
+	wanted := slices.DeleteFunc(slices.Clone(b.Spec.Mounts), func(m specs.Mount) bool { return workload.IsReservedPath(m.Destination) })
 	if err == nil && len(allowed) < len(wanted) {
 		return errcode.New(errcode.Invalid, "", "a symbolic link redirects a mount to /, /dev, /proc or /sys, which the container runtime provides")
 	}
@@ -191,7 +191,7 @@ func lookupUser(name string) (specs.User, error) {
 
 // findProgram returns an error unless the mounted image contains the process's program, or a
 // volume or a mounted file may.
-func findProgram(p *specs.Process, volumes []service.VolumeMount, files []driver.Mount) error {
+func findProgram(p *specs.Process, volumes []workload.VolumeMount, files []driver.Mount) error {
 	program, dirs := p.Args[0], []string{""}
 	for _, entry := range p.Env {
 		if list, ok := strings.CutPrefix(entry, "PATH="); ok && !strings.Contains(program, "/") {

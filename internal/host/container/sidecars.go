@@ -21,10 +21,10 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/unixsock"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/imagecache"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // This file adds sidecars and init containers to an instance. The main container is created first, and the others
@@ -61,7 +61,7 @@ func (d *Driver) addSidecars(steps []shim.Step, main driver.Spec, images map[str
 	for _, s := range sidecars {
 		b, step, err := d.sidecarStep(main, s, images[s.Name])
 		if err != nil {
-			return nil, nil, service.InContainer(s.Name, err)
+			return nil, nil, workload.InContainer(s.Name, err)
 		}
 		bundles[s.Name], steps = b, append(steps, step)
 	}
@@ -69,7 +69,7 @@ func (d *Driver) addSidecars(steps []shim.Step, main driver.Spec, images map[str
 }
 
 // sidecarStep creates a sidecar's directories, and returns its bundle and the step that creates it.
-func (d *Driver) sidecarStep(main driver.Spec, s service.Sidecar, img imagecache.Image) (bundle, shim.Step, error) {
+func (d *Driver) sidecarStep(main driver.Spec, s workload.Sidecar, img imagecache.Image) (bundle, shim.Step, error) {
 	own := main.Sidecars[s.Name]
 	spec := driver.Spec{
 		Ref: sidecarRef(main.Ref, s.Name), UserNumber: main.UserNumber, Network: main.Network,
@@ -90,7 +90,7 @@ func (d *Driver) sidecarStep(main driver.Spec, s service.Sidecar, img imagecache
 	}
 	if s.Init {
 		step.Role = shim.InitContainer
-	} else if main.Template.Kind == service.JobWorkload {
+	} else if main.Template.Kind == workload.JobWorkload {
 		step.Role = shim.TaskSidecar
 	}
 	step.Path, step.Cgroups = shim.ThisProgram, own.Cgroups
@@ -159,11 +159,11 @@ func deleteContainers(ref driver.Ref) error {
 }
 
 // prepareAll returns the image of each of t's containers, by name.
-func (d *Driver) prepareAll(ctx context.Context, t service.Template) (_ map[string]imagecache.Image, err error) {
+func (d *Driver) prepareAll(ctx context.Context, t workload.Template) (_ map[string]imagecache.Image, err error) {
 	images := map[string]imagecache.Image{}
 	for name, c := range t.Containers() {
 		if images[name], err = d.prepare(ctx, c); err != nil {
-			return nil, service.InContainer(name, err)
+			return nil, workload.InContainer(name, err)
 		}
 	}
 	return images, nil

@@ -15,29 +15,29 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 )
 
 // untilStopped is a script that logs when it is ready and when it stops.
 const untilStopped = `trap 'sleep 0.1; echo stopped; exit 0' TERM; echo ready; sleep 700 & wait`
 
-func sidecar(name, script string) service.Sidecar {
-	return service.Sidecar{Name: name, Command: []string{"sh", "-c", script}}
+func sidecar(name, script string) workload.Sidecar {
+	return workload.Sidecar{Name: name, Command: []string{"sh", "-c", script}}
 }
 
-func initContainer(name, script string) service.Sidecar {
+func initContainer(name, script string) workload.Sidecar {
 	s := sidecar(name, script)
 	s.Init = true
 	return s
 }
 
 // with adds sidecars that have the main container's image and directories.
-func (c *testContainer) with(sidecars ...service.Sidecar) *testContainer {
+func (c *testContainer) with(sidecars ...workload.Sidecar) *testContainer {
 	c.spec.Sidecars = map[string]driver.Sidecar{}
 	for _, s := range sidecars {
 		s.Container = c.spec.Template.Container
@@ -122,16 +122,16 @@ func TestDriver_Sidecars(t *testing.T) {
 
 	const afterSidecar = "until test -e /shared/ready; do sleep 0.01; done; sleep 0.2; "
 	for name, tc := range map[string]struct {
-		kind    service.WorkloadKind
+		kind    workload.WorkloadKind
 		main    string
-		sidecar service.Sidecar
+		sidecar workload.Sidecar
 		want    driver.Exit // without Detail
 	}{
 		"InitContainerFails":     {"", "echo must-not-run", initContainer("s", "exit 3"), driver.Exit{Code: 3, Container: "s"}},
 		"SidecarExits":           {"", untilStopped, sidecar("s", "true"), driver.Exit{Code: 1, Container: "s"}},
-		"TaskSidecarFails":       {service.JobWorkload, untilStopped, sidecar("s", "exit 4"), driver.Exit{Code: 4, Container: "s"}},
-		"TaskSidecarFinishes":    {service.JobWorkload, afterSidecar, sidecar("s", "touch /shared/ready"), driver.Exit{}},
-		"SidecarOutlastsTheTask": {service.JobWorkload, afterSidecar + "exit 5", sidecar("s", "trap '' TERM; touch /shared/ready; sleep 700"), driver.Exit{Code: 5}},
+		"TaskSidecarFails":       {workload.JobWorkload, untilStopped, sidecar("s", "exit 4"), driver.Exit{Code: 4, Container: "s"}},
+		"TaskSidecarFinishes":    {workload.JobWorkload, afterSidecar, sidecar("s", "touch /shared/ready"), driver.Exit{}},
+		"SidecarOutlastsTheTask": {workload.JobWorkload, afterSidecar + "exit 5", sidecar("s", "trap '' TERM; touch /shared/ready; sleep 700"), driver.Exit{Code: 5}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newContainer(t, d, tmpl, "sh", "-c", tc.main).with(tc.sidecar)
@@ -160,7 +160,7 @@ func TestDriver_Sidecars(t *testing.T) {
 	})
 
 	t.Run("MissingCommand", func(t *testing.T) {
-		c := newContainer(t, d, tmpl, "sh").with(service.Sidecar{Name: "s", Command: []string{"missing"}})
+		c := newContainer(t, d, tmpl, "sh").with(workload.Sidecar{Name: "s", Command: []string{"missing"}})
 		if _, err := d.Start(t.Context(), c.spec); !errors.Is(err, errcode.Invalid) || !strings.Contains(err.Error(), "container s:") {
 			t.Errorf("Start = %v, want Invalid and the container's name", err)
 		}

@@ -16,9 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -56,7 +56,7 @@ func newProcess(spec driver.Spec, config v1.Config, net network) (*specs.Process
 }
 
 // Command returns the arguments of the main process. It follows the rules of Kubernetes, which expands $(VAR) in the template but not in the image.
-func Command(t service.Template, config v1.Config, env map[string]string) []string {
+func Command(t workload.Template, config v1.Config, env map[string]string) []string {
 	entrypoint := config.Entrypoint
 	if len(t.Command) > 0 || slices.Equal(entrypoint, []string{""}) {
 		entrypoint = nil
@@ -74,7 +74,7 @@ func Command(t service.Template, config v1.Config, env map[string]string) []stri
 }
 
 func capabilities(drop []string) (kept []string) {
-	for _, name := range service.DefaultCapabilities {
+	for _, name := range workload.DefaultCapabilities {
 		if !slices.ContainsFunc(drop, func(d string) bool {
 			d = strings.TrimPrefix(strings.ToUpper(d), "CAP_")
 			return d == name || d == "ALL"
@@ -181,7 +181,7 @@ func mounts(spec driver.Spec) []specs.Mount {
 }
 
 // readOnlyDirs returns the directories that the container cannot write. Unless shared, they hold only secret files.
-func readOnlyDirs(t service.Template) []string {
+func readOnlyDirs(t workload.Template) []string {
 	dirs := slices.Clone(t.Container.ReadOnlyDirs)
 	for _, s := range t.Secrets {
 		if s.AllKeys && s.Path != "" {

@@ -7,7 +7,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestCommand_FollowsKubernetesRules(t *testing.T) {
@@ -18,7 +18,7 @@ func TestCommand_FollowsKubernetesRules(t *testing.T) {
 		{"run $(A)", "", "run 1"},
 		{"run", "$$(A)", "run $(A)"},
 	} {
-		tmpl := service.Template{Command: strings.Fields(tc.command), Container: service.Container{Args: strings.Fields(tc.args)}}
+		tmpl := workload.Template{Command: strings.Fields(tc.command), Container: workload.Container{Args: strings.Fields(tc.args)}}
 		if got := strings.Join(Command(tmpl, config, map[string]string{"A": "1"}), " "); got != tc.want {
 			t.Errorf("%+v: got %q", tc, got)
 		}
@@ -37,7 +37,7 @@ func TestChooseNetwork(t *testing.T) {
 		for port := range strings.FieldsSeq(tc.exposed) {
 			config.ExposedPorts[port] = struct{}{}
 		}
-		if got := chooseNetwork(service.Container{Port: tc.declared}, config, netip.MustParseAddrPort("127.0.0.1:20000")); got.Port != tc.want {
+		if got := chooseNetwork(workload.Container{Port: tc.declared}, config, netip.MustParseAddrPort("127.0.0.1:20000")); got.Port != tc.want {
 			t.Errorf("%+v: got port %d", tc, got.Port)
 		}
 	}

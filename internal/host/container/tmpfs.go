@@ -8,10 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
-func tmpfsByIndex(c service.Container) map[int]string {
+func tmpfsByIndex(c workload.Container) map[int]string {
 	options := map[int]string{}
 	for dir, text := range c.Tmpfs {
 		options[slices.Index(c.EmptyDirs, dir)] = text

@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 )
 
@@ -17,14 +17,14 @@ func TestDriver_MountOptions(t *testing.T) {
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, files))
 	d.ManagedDir = ManagedVolumes(filepath.Join(filepath.Dir(d.BlockDir), "volumes"))
 	must(t, d.ManagedDir.Create("data"))
-	tmpl.Volumes = []service.VolumeMount{{Name: "data", Path: "/data", NoCopy: true}}
+	tmpl.Volumes = []workload.VolumeMount{{Name: "data", Path: "/data", NoCopy: true}}
 	tmpl.Container.Hostname, tmpl.Container.StopSignal = "node1", "SIGUSR1"
 	tmpl.Container.EmptyDirs = []string{"/scratch", "/programs", "/frozen"}
 	tmpl.Container.Tmpfs = map[string]string{"/scratch": "size=1m,noexec", "/programs": "exec,mode=750,uid=103,gid=104", "/frozen": "ro"}
 	c := newContainer(t, d, tmpl, "sh", "-c", `trap "exit 9" USR1; httpd -f -p $PORT & wait`)
 	key := filepath.Join(t.TempDir(), "key")
 	must(t, os.WriteFile(key, []byte("x"), 0o444))
-	c.spec.Mounts = []driver.Mount{{Source: key, Target: "/run/key", Access: service.FileAccess{Owner: "103:104", Mode: 0o440}}}
+	c.spec.Mounts = []driver.Mount{{Source: key, Target: "/run/key", Access: workload.FileAccess{Owner: "103:104", Mode: 0o440}}}
 	c.start().await(c.listening)
 	owner := "103:104"
 	if d.IDs.SingleID() {

@@ -18,9 +18,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/quota"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Entries of a managed volume's directory.
@@ -41,7 +41,7 @@ type ManagedVolumes string
 func (m ManagedVolumes) Names() (names []string) {
 	entries, _ := os.ReadDir(string(m)) // a volume that cannot be found is missing
 	for _, e := range entries {
-		if service.CanManageVolume(e.Name()) {
+		if workload.CanManageVolume(e.Name()) {
 			names = append(names, e.Name())
 		}
 	}
@@ -50,7 +50,7 @@ func (m ManagedVolumes) Names() (names []string) {
 
 // Has reports whether the volume exists.
 func (m ManagedVolumes) Has(name string) bool {
-	return m != "" && service.CanManageVolume(name) && exists(m.home(name))
+	return m != "" && workload.CanManageVolume(name) && exists(m.home(name))
 }
 
 func exists(path string) bool {
@@ -248,7 +248,7 @@ func (t treeTask) run(ctx context.Context, in io.Reader, out io.Writer) (size tr
 
 // initialize calls prepare if v is a writable mount of a whole volume that no writer has prepared, and has no
 // effect otherwise. prepare reports whether it has done so. Other processes wait meanwhile.
-func (m ManagedVolumes) initialize(v service.VolumeMount, prepare func(empty bool) (bool, error)) error {
+func (m ManagedVolumes) initialize(v workload.VolumeMount, prepare func(empty bool) (bool, error)) error {
 	marker := filepath.Join(m.home(v.Name), volumeNew)
 	if v.ReadOnly || filepath.Clean(v.SubPath) != "." || !exists(marker) {
 		return nil
@@ -275,7 +275,7 @@ func (m ManagedVolumes) initialize(v service.VolumeMount, prepare func(empty boo
 const sharedMode = 0o777
 
 // InitializeForProcess prepares a new volume for a process, to which it appears as its own.
-func (m ManagedVolumes) InitializeForProcess(v service.VolumeMount) error {
+func (m ManagedVolumes) InitializeForProcess(v workload.VolumeMount) error {
 	return m.initialize(v, func(empty bool) (bool, error) {
 		if v.Shared && empty {
 			return true, os.Chmod(m.Path(v.Name), sharedMode)
@@ -286,7 +286,7 @@ func (m ManagedVolumes) InitializeForProcess(v service.VolumeMount) error {
 
 // seedVolume gives a new volume the contents, owner and mode of the image's directory that it hides, as Docker does.
 // A user other than root also gets the volume itself, unless the image has filled it for another such user.
-func (b *bundle) seedVolume(v service.VolumeMount) error {
+func (b *bundle) seedVolume(v workload.VolumeMount) error {
 	data, seed := b.ManagedDir.Path(v.Name), filepath.Join(b.ManagedDir.home(v.Name), volumeSeed)
 	return b.ManagedDir.initialize(v, func(empty bool) (bool, error) {
 		source, err := securejoin.SecureJoin(dirRoot, v.Path)
@@ -347,7 +347,7 @@ func (b *bundle) copyImageDir(source, target string) error {
 }
 
 // openManagedVolume is [openVolume] for a managed volume. A directory that it creates belongs to the container's user.
-func (b *bundle) openManagedVolume(v service.VolumeMount) (*os.File, error) {
+func (b *bundle) openManagedVolume(v workload.VolumeMount) (*os.File, error) {
 	if err := b.seedVolume(v); err != nil {
 		return nil, err
 	}
@@ -363,7 +363,7 @@ func (b *bundle) openManagedVolume(v service.VolumeMount) (*os.File, error) {
 }
 
 // ProcessVolume returns the path that a process of the host's own user is to use for a mount of the volume in dir.
-func ProcessVolume(dir string, v service.VolumeMount) (string, error) {
+func ProcessVolume(dir string, v workload.VolumeMount) (string, error) {
 	f, err := openVolume(dir, v)
 	if err != nil {
 		return "", err
@@ -373,7 +373,7 @@ func ProcessVolume(dir string, v service.VolumeMount) (string, error) {
 
 // IsolatedProcessVolume returns a mount of the volume in dir that is not attached anywhere, and in which the files
 // of the mounted directory's owner belong to user. If the file system cannot do that, the IDs are unchanged.
-func IsolatedProcessVolume(dir string, v service.VolumeMount, user *syscall.Credential) (*os.File, error) {
+func IsolatedProcessVolume(dir string, v workload.VolumeMount, user *syscall.Credential) (*os.File, error) {
 	source, err := openVolume(dir, v)
 	if err != nil {
 		return nil, err

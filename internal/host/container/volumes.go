@@ -16,8 +16,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // ResolveVolumes returns the absolute directory of each volume, by name. It returns an
@@ -27,7 +27,7 @@ func ResolveVolumes(volumes map[string]string, stateDirs ...string) (map[string]
 	resolved := map[string]string{}
 	for name, dir := range volumes {
 		abs, err := filepath.Abs(dir)
-		if err := cmp.Or(err, service.CheckVolumeName(name)); err != nil {
+		if err := cmp.Or(err, workload.CheckVolumeName(name)); err != nil {
 			return nil, err
 		}
 		if info, err := os.Stat(dir); err != nil || !info.IsDir() {
@@ -90,7 +90,7 @@ func (b *bundle) keepNoExec(source string) error {
 // openVolume opens v.SubPath without following links out of dir. For a writable mount, a missing
 // directory is created with the permissions of dir, as in Kubernetes. Its path must have no links at all,
 // because writers are told apart by their paths.
-func openVolume(dir string, v service.VolumeMount) (*os.File, error) {
+func openVolume(dir string, v workload.VolumeMount) (*os.File, error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return nil, err
@@ -122,7 +122,7 @@ func openVolume(dir string, v service.VolumeMount) (*os.File, error) {
 
 // bindVolume mounts source at a new mount point. It uses the descriptor, because another container
 // could replace the path with a link. It omits nested mounts, which would stay writable.
-func (b *bundle) bindVolume(source *os.File, v service.VolumeMount, target string) error {
+func (b *bundle) bindVolume(source *os.File, v workload.VolumeMount, target string) error {
 	info, err := source.Stat()
 	switch {
 	case err != nil:
@@ -148,7 +148,7 @@ func (b *bundle) bindVolume(source *os.File, v service.VolumeMount, target strin
 
 // shareUnshifted prepares storage that has no ID-mapped mounts, such as NFS, and so sees the container's
 // IDs on the host. An empty directory is given to the IDs that match its owner. Data is never changed.
-func (b *bundle) shareUnshifted(dir *os.File, stat *syscall.Stat_t, v service.VolumeMount) {
+func (b *bundle) shareUnshifted(dir *os.File, stat *syscall.Stat_t, v workload.VolumeMount) {
 	first := uint32(b.Block)
 	if stat.Uid-first < userns.BlockSize || stat.Mode&0o002 != 0 {
 		return

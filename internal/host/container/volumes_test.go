@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 )
 
@@ -22,21 +22,21 @@ func TestDriver_Volumes(t *testing.T) {
 	d.Volumes = map[string]string{"data": dir}
 
 	c := newContainer(t, d, tmpl, httpd...)
-	c.spec.Template.Volumes = []service.VolumeMount{
+	c.spec.Template.Volumes = []workload.VolumeMount{
 		{Name: "data", Path: "/rw"},
 		{Name: "data", Path: "/ro", ReadOnly: true},
 		{Name: "data", Path: "/sub", SubPath: "a/b"},
 		{Name: "data", Path: "/file", SubPath: "file"},
 	}
 	c.spec.Template.Container.ReadOnlyDirs = []string{"/items"}
-	c.spec.Template.Secrets = []service.SecretRef{{Name: "s", AllKeys: true, Path: "/keys"}}
+	c.spec.Template.Secrets = []workload.SecretRef{{Name: "s", AllKeys: true, Path: "/keys"}}
 	c.spec.Mounts = []driver.Mount{{Source: secret, Target: "/items/a/k"}, {Source: secret, Target: "/keys/k"}}
 	c.start().await(c.listening)
 	c.check("touch /sub/kept", "test -e /ro/a/b/kept", "! touch /ro/new", "grep text /file",
 		"ln -s / /rw/absolute", "ln -s .. /rw/relative", "ln -s a /rw/inside",
 		"grep key /items/a/k", "grep key /keys/k", "! touch /items/new", "! touch /keys/new")
 
-	for _, v := range []service.VolumeMount{
+	for _, v := range []workload.VolumeMount{
 		{Name: "data", Path: "/v", SubPath: "absolute"},
 		{Name: "data", Path: "/v", SubPath: "relative/new"},
 		{Name: "data", Path: "/v", SubPath: "absolute", ReadOnly: true},
@@ -46,14 +46,14 @@ func TestDriver_Volumes(t *testing.T) {
 		{Name: "undeclared", Path: "/v"},
 	} {
 		spec := newContainer(t, d, tmpl, httpd...).spec
-		spec.Template.Volumes = []service.VolumeMount{v}
+		spec.Template.Volumes = []workload.VolumeMount{v}
 		if _, err := d.Start(t.Context(), spec); !errors.Is(err, errcode.Invalid) { // anything else would be retried
 			t.Errorf("mounting %+v: error = %v, want Invalid", v, err)
 		}
 	}
 
 	reader := newContainer(t, d, tmpl, httpd...)
-	reader.spec.Template.Volumes = []service.VolumeMount{{Name: "data", Path: "/v", SubPath: "inside", ReadOnly: true}}
+	reader.spec.Template.Volumes = []workload.VolumeMount{{Name: "data", Path: "/v", SubPath: "inside", ReadOnly: true}}
 	reader.start().await(reader.listening)
 	reader.check("test -e /v/b/kept")
 
@@ -68,7 +68,7 @@ func TestDriver_SeedsManagedVolumes(t *testing.T) {
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t), files))
 	d.ManagedDir = ManagedVolumes(t.TempDir())
 	t.Cleanup(func() { must(t, userns.RemoveAll(string(d.ManagedDir))) })
-	start := func(user string, volumes ...service.VolumeMount) func(...string) {
+	start := func(user string, volumes ...workload.VolumeMount) func(...string) {
 		c := newContainer(t, d, tmpl, httpd...)
 		c.spec.Template.User, c.spec.Template.Volumes = user, volumes
 		c.start().await(c.listening)
@@ -77,12 +77,12 @@ func TestDriver_SeedsManagedVolumes(t *testing.T) {
 	for _, name := range []string{"db", "roots", "absent", "shared", "parts"} {
 		must(t, d.ManagedDir.Create(name))
 	}
-	shared := service.VolumeMount{Name: "shared", Path: "/shared", Shared: true}
-	reader := start("0", service.VolumeMount{Name: "db", Path: "/early", ReadOnly: true}, service.VolumeMount{Name: "absent", Path: "/absent"}, shared)
-	start("999", service.VolumeMount{Name: "db", Path: "/db"}, service.VolumeMount{Name: "roots", Path: "/roots"},
-		service.VolumeMount{Name: "absent", Path: "/absent"}, service.VolumeMount{Name: "parts", Path: "/part", SubPath: "a"}, shared,
+	shared := workload.VolumeMount{Name: "shared", Path: "/shared", Shared: true}
+	reader := start("0", workload.VolumeMount{Name: "db", Path: "/early", ReadOnly: true}, workload.VolumeMount{Name: "absent", Path: "/absent"}, shared)
+	start("999", workload.VolumeMount{Name: "db", Path: "/db"}, workload.VolumeMount{Name: "roots", Path: "/roots"},
+		workload.VolumeMount{Name: "absent", Path: "/absent"}, workload.VolumeMount{Name: "parts", Path: "/part", SubPath: "a"}, shared,
 	)("grep text /db/f", `test "$(busybox stat -c %a /db)" = 750`, "touch /db/new /roots/new /absent/new /part/new /shared/new", "busybox rm /db/f")
-	start("1000", service.VolumeMount{Name: "db", Path: "/db"}, shared)("touch /shared/other")
+	start("1000", workload.VolumeMount{Name: "db", Path: "/db"}, shared)("touch /shared/other")
 	reader("test -e /early/new", "! test -e /early/f", "test -e /shared/other")
 }
 
@@ -94,7 +94,7 @@ func TestDriver_RejectsMountsRedirectedByOtherMounts(t *testing.T) {
 	must(t, os.Symlink("/dev", dir+"/link"))
 	for _, parent := range []string{"/a", "/dev/shm"} { // mounted before and after /dev
 		spec := newContainer(t, d, tmpl, httpd...).spec
-		spec.Template.Volumes = []service.VolumeMount{{Name: "data", Path: parent}, {Name: "data", Path: parent + "/link", SubPath: "fake"}}
+		spec.Template.Volumes = []workload.VolumeMount{{Name: "data", Path: parent}, {Name: "data", Path: parent + "/link", SubPath: "fake"}}
 		if _, err := d.Start(t.Context(), spec); !errors.Is(err, errcode.Invalid) {
 			t.Errorf("through %s: error = %v, want Invalid", parent, err)
 		}
@@ -104,7 +104,7 @@ func TestDriver_RejectsMountsRedirectedByOtherMounts(t *testing.T) {
 func TestDriver_MissingMountPointIsNotTheHostsFault(t *testing.T) {
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
 	d.Volumes = map[string]string{"data": t.TempDir()}
-	tmpl.Volumes = []service.VolumeMount{{Name: "data", Path: "/data", ReadOnly: true}}
+	tmpl.Volumes = []workload.VolumeMount{{Name: "data", Path: "/data", ReadOnly: true}}
 	tmpl.Container.EmptyDirs = []string{"/data/missing"}
 	if _, err := d.Start(t.Context(), newContainer(t, d, tmpl, httpd...).spec); !errors.Is(err, errcode.Invalid) {
 		t.Errorf("error = %v, want Invalid", err)

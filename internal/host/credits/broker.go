@@ -17,9 +17,9 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -48,7 +48,7 @@ type Config struct {
 // Instance is a process that gateways send requests to. Its callbacks must not block or take locks.
 type Instance struct {
 	ID         string
-	Assignment service.Assignment
+	Assignment workload.Assignment
 	Addr       netip.AddrPort
 	Drain      time.Duration // time allowed for requests in flight when the instance stops
 	Token      func() string // returns signed proof that this host may run the instance

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // ledger tracks which gateway owns each credit. It never records fewer credits than a gateway holds. It has no
@@ -127,7 +127,7 @@ func (c *instanceCredits) removeGateway(gateway string) {
 // instance's template, which may be zero. owned holds the credits that gateways got from an earlier host process.
 func (l *ledger) addInstance(instance, requestGroup string, concurrency int, owned map[string]int) []creditMessage {
 	p := &instanceCredits{
-		group: requestGroup, capacity: service.Template{Concurrency: concurrency}.MaxConcurrency(), strict: concurrency > 0,
+		group: requestGroup, capacity: workload.Template{Concurrency: concurrency}.MaxConcurrency(), strict: concurrency > 0,
 		owned: map[string]int{}, suspended: map[string]bool{}, lastReturn: map[string]uint64{},
 		recalled: map[string]int{}, unanswered: map[string]int{},
 	}

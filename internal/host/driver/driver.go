@@ -12,10 +12,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Driver starts instances that outlive the host process. It is safe for concurrent use.
@@ -23,7 +23,7 @@ import (
 // Errors caused by the template, rather than by the host, have the code errcode.Invalid.
 type Driver interface {
 	// Prepare checks that the template can run on this host, and downloads what it needs.
-	Prepare(ctx context.Context, t service.Template) error
+	Prepare(ctx context.Context, t workload.Template) error
 	// Start starts an instance, whether or not Prepare was called. On error, nothing is left running.
 	// ctx does not limit the instance's lifetime.
 	Start(ctx context.Context, spec Spec) (Instance, error)
@@ -60,7 +60,7 @@ type Instance interface {
 // Ref is the part of a [Spec] that the host stores, and so still has after a restart.
 type Ref struct {
 	ID       string
-	Template service.Template
+	Template workload.Template
 	// Container is set within a driver, if the other fields describe one of the instance's sidecars.
 	Container string
 	// Addr is where the instance accepts plaintext. Its port is zero if the instance serves nothing.
@@ -80,7 +80,7 @@ type Spec struct {
 	// Workload and its Revision, or run, label the instance.
 	Workload, Revision, RevisionUID string
 	// UserNumber selects a container's user IDs on a root host.
-	UserNumber service.UserNumber
+	UserNumber workload.UserNumber
 	// Env is the environment, including the template's. The driver adds defaults such as PATH and HOME,
 	// and expands $(VAR) in the command. Values may be secret and must not be written to disk.
 	Env map[string]string
@@ -123,7 +123,7 @@ type User struct {
 type Mount struct {
 	Source, Target string
 	Executable     bool
-	Access         service.FileAccess // of a single file
+	Access         workload.FileAccess // of a single file
 }
 
 // Volume is where a process finds one of its volumes.

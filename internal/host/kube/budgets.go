@@ -15,7 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -31,7 +31,7 @@ func shortHash(s string) string {
 
 // KeepBudgets maintains a PodDisruptionBudget for each revision, in the background. slots returns the
 // assignments that should have a pod.
-func (d *Driver) KeepBudgets(slots func() []service.Assignment) {
+func (d *Driver) KeepBudgets(slots func() []workload.Assignment) {
 	d.workers.Go(func() {
 		var stored map[types.NamespacedName]int // minAvailable
 		for listed := (time.Time{}); d.ctx.Err() == nil; retry.Sleep(d.ctx, budgetInterval) {
@@ -67,8 +67,8 @@ func (d *Driver) listBudgets() (map[types.NamespacedName]int, error) {
 
 // budgets returns the budgets for the slots. They state how many pods must stay, because Kubernetes can derive that
 // from maxUnavailable only for its own controllers.
-func (d *Driver) budgets(slots []service.Assignment) map[types.NamespacedName]*policyv1.PodDisruptionBudget {
-	byRevision := map[string][]*service.Assignment{}
+func (d *Driver) budgets(slots []workload.Assignment) map[types.NamespacedName]*policyv1.PodDisruptionBudget {
+	byRevision := map[string][]*workload.Assignment{}
 	for i := range slots {
 		byRevision[slots[i].RevisionUID] = append(byRevision[slots[i].RevisionUID], &slots[i])
 	}

@@ -17,8 +17,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -78,7 +78,7 @@ func (d *Driver) listClaims(ctx context.Context) error {
 	}
 	slices.SortStableFunc(all, func(a, b claim) int { return cmp.Compare(rank(a), rank(b)) })
 	for i, c := range all {
-		if name := cmp.Or(c.Annotations[annotationVolume], c.Name); !taken[name] && d.cfg.Allow.allowsClaim("", c) && service.CheckVolumeName(name) == nil {
+		if name := cmp.Or(c.Annotations[annotationVolume], c.Name); !taken[name] && d.cfg.Allow.allowsClaim("", c) && workload.CheckVolumeName(name) == nil {
 			if all[i].volume, taken[name] = name, true; c.DeletionTimestamp == nil || d.claims.Load() == nil { // not again after DeleteVolume
 				known = append(known, name)
 			}
@@ -117,7 +117,7 @@ func (d *Driver) Volumes() (declared, managed []string) {
 
 // claimFor returns the claim that a workload in a namespace gets for a volume. If there is none, it returns the zero
 // value, or with create, creates one for a volume that is new. An empty workload stands for any.
-func (d *Driver) claimFor(ctx context.Context, workload, namespace, volume string, create bool) (c claim, err error) {
+func (d *Driver) claimFor(ctx context.Context, workloadName, namespace, volume string, create bool) (c claim, err error) {
 	refuse := func(format string, args ...any) error {
 		return errcode.New(errcode.Invalid, "", "cannot mount volume %s: %s", volume, fmt.Sprintf(format, args...))
 	}
@@ -128,7 +128,7 @@ func (d *Driver) claimFor(ctx context.Context, workload, namespace, volume strin
 	}
 	c = cmp.Or(d.claimOf(volume), d.findClaim(func(c claim) bool { return c.Namespace == namespace && c.Name == claimName(volume) }))
 	switch {
-	case c == claim{} && create && (!service.CanManageVolume(volume) || slices.Contains(d.cfg.KnownVolumes(), volume)):
+	case c == claim{} && create && (!workload.CanManageVolume(volume) || slices.Contains(d.cfg.KnownVolumes(), volume)):
 		err = refuse("its claim is gone; restore it, or start afresh with `fairlead volume delete %s --force`", volume)
 	case c == claim{} && create:
 		c.PersistentVolumeClaim = &corev1.PersistentVolumeClaim{Spec: corev1.PersistentVolumeClaimSpec{StorageClassName: d.cfg.StorageClass}}
@@ -139,13 +139,13 @@ func (d *Driver) claimFor(ctx context.Context, workload, namespace, volume strin
 		c.Spec.Resources.Requests = corev1.ResourceList{corev1.ResourceStorage: *resource.NewQuantity(d.cfg.VolumeBytes, resource.BinarySI)}
 		err = cmp.Or(d.write(ctx, d.core.Post().Namespace(namespace).Resource(resourceClaims).Body(c.PersistentVolumeClaim), nil), d.listClaims(ctx))
 	case c == claim{}:
-	case c.volume != volume || !d.cfg.Allow.allowsClaim(workload, c):
+	case c.volume != volume || !d.cfg.Allow.allowsClaim(workloadName, c):
 		err = refuse("this workload may not use the claim %s/%s; choose another name, or ask the runtime's operator to add it "+
 			"to runtime.allow.claims", c.Namespace, c.Name)
 	case c.DeletionTimestamp != nil:
 		err = refuse("its claim %s/%s is being deleted", c.Namespace, c.Name)
 	case c.Namespace != namespace:
-		err = refuse("its data is in namespace %s; %s", c.Namespace, service.VolumeMoveHint)
+		err = refuse("its data is in namespace %s; %s", c.Namespace, workload.VolumeMoveHint)
 	}
 	return c, err
 }
@@ -165,7 +165,7 @@ func (p *Pod) addClaims(ctx context.Context) error {
 		oneNode := !slices.Contains(c.Spec.AccessModes, corev1.ReadWriteMany) && !slices.Contains(c.Spec.AccessModes, corev1.ReadOnlyMany)
 		for _, other := range p.d.allPods() {
 			other.mu.Lock()
-			if slices.ContainsFunc(other.ref.Template.AllVolumes(), func(v service.VolumeMount) bool {
+			if slices.ContainsFunc(other.ref.Template.AllVolumes(), func(v workload.VolumeMount) bool {
 				return v.Name == name && (oneNode || slices.ContainsFunc(t.AllVolumes(), v.ConflictsWith))
 			}) {
 				peers.Values = append(peers.Values, other.revisionUID, p.revisionUID) // a pod that matches its own term may be the first

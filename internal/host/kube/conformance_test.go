@@ -11,10 +11,10 @@ import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/driver/drivertest"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
@@ -35,7 +35,7 @@ func TestDriver_Conformance(t *testing.T) {
 	h.restart()
 	image := node.Registry.Push(t, "suite:1", imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t)))
 	drivertest.Run(t, drivertest.Config{
-		Driver: h, Template: service.Template{Kind: service.PoolWorkload, Container: image},
+		Driver: h, Template: workload.Template{Kind: workload.PoolWorkload, Container: image},
 		Server: []string{"httpd", "-f", "-p", "$(PORT)"}, Remote: true,
 	})
 }

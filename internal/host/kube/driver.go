@@ -32,9 +32,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Labels of the objects that a runtime owns. It changes only those that have its cluster ID and name.
@@ -143,7 +143,7 @@ func (d *Driver) owned(client *rest.RESTClient, resource, namespace string) *kub
 // deletes the objects of instances that have no signed Secret, unless stored has a template for their ID and namespace.
 // It waits for the API server, and fails only if ctx is done first.
 // It skips a namespace, other than the default, to which access is denied; see [Driver.Outdated].
-func (d *Driver) Load(ctx context.Context, stored map[string]service.Template) (records map[string][]byte, err error) {
+func (d *Driver) Load(ctx context.Context, stored map[string]workload.Template) (records map[string][]byte, err error) {
 	if !d.retry(ctx, func() error { return d.loadSigningKey(ctx) }) {
 		return nil, ctx.Err()
 	}
@@ -403,7 +403,7 @@ func describeUnavailable(err error) string {
 
 // Prepare checks t against the operator's policy, and asks Kubernetes whether it would admit a pod. It returns
 // [errcode.Unavailable] while the API server cannot be used.
-func (d *Driver) Prepare(ctx context.Context, t service.Template) error {
+func (d *Driver) Prepare(ctx context.Context, t workload.Template) error {
 	secret, pod, err := d.objects(ctx, driver.Spec{Ref: driver.Ref{ID: "0", Template: t}, Revision: "check"})
 	if err != nil {
 		return err
@@ -483,7 +483,7 @@ func (p *Pod) Location() Location {
 
 // Assume makes [Driver.Adopt] take a pod that was ready to be running still, if Load has skipped its namespace. As
 // while the API server is unavailable, only the host's probes then decide whether it gets requests.
-func (d *Driver) Assume(id string, a service.Assignment, at Location) {
+func (d *Driver) Assume(id string, a workload.Assignment, at Location) {
 	if namespace := d.cfg.Allow.namespaceOf(a.Template); d.skipped[namespace] != nil && at.IP.IsValid() {
 		d.add(&Pod{
 			id: id, namespace: namespace, name: objectName(a.Revision, id), revisionUID: a.RevisionUID, created: time.Now(), proxied: true,

@@ -12,9 +12,9 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -79,7 +79,7 @@ func (p *Pod) finishLog(ctx context.Context) {
 		if err = p.readLogs(ctx, false, p.loggedContainers()...); p.savedLog {
 			err = nil
 		}
-		retries := p.ref.Template.Kind == service.JobWorkload && !p.savingLog && time.Now().Before(deadline)
+		retries := p.ref.Template.Kind == workload.JobWorkload && !p.savingLog && time.Now().Before(deadline)
 		if err == nil || !retries || isPermissionDenied(err) || !retry.Sleep(ctx, time.Second) {
 			break
 		}

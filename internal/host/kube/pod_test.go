@@ -10,9 +10,9 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Parts of a pod, in YAML.
@@ -88,7 +88,7 @@ func TestPod_Outcome(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := &Pod{d: &Driver{}, status: Status{WasReady: true}}
 				if tc.exclusive {
-					p.ref.Template.Handover = service.HandoverExclusive
+					p.ref.Template.Handover = workload.HandoverExclusive
 				}
 				if tc.terminated {
 					p.Terminate()
@@ -152,7 +152,7 @@ func TestPolicy(t *testing.T) {
 		Namespaces: []string{"apps", "pay=pay-*"}, ServiceAccounts: []string{"reader", "admin=ops"},
 		NodeLabels: []string{"example.com/*"}, Taints: []string{"gpu"}, ExtendedResources: []string{"nvidia.com/gpu"},
 	}
-	type settings = service.KubernetesSettings
+	type settings = workload.KubernetesSettings
 	for _, tc := range []struct {
 		workload string
 		settings settings
@@ -166,12 +166,12 @@ func TestPolicy(t *testing.T) {
 		{"ops", settings{ServiceAccount: "admin"}, "", true},
 		{"web", settings{ServiceAccount: "admin"}, "", false},
 		{"web", settings{}, "node-role.kubernetes.io/control-plane", false},
-		{"web", settings{Tolerations: []service.Toleration{{Key: "gpu"}}}, "", true},
-		{"web", settings{Tolerations: []service.Toleration{{Operator: "Exists"}}}, "", false},
+		{"web", settings{Tolerations: []workload.Toleration{{Key: "gpu"}}}, "", true},
+		{"web", settings{Tolerations: []workload.Toleration{{Operator: "Exists"}}}, "", false},
 		{"web", settings{ExtendedResources: map[string]int64{"nvidia.com/gpu": 1}}, "", true},
 		{"web", settings{ExtendedResources: map[string]int64{"amd.com/gpu": 1}}, "", false},
 	} {
-		template := service.Template{Kubernetes: tc.settings}
+		template := workload.Template{Kubernetes: tc.settings}
 		if tc.selector != "" {
 			template.HostSelector = map[string]string{tc.selector: "x"}
 		}

@@ -11,7 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Policy lists the values that the runtime's operator lets templates choose. Each entry is VALUE, or
@@ -39,7 +39,7 @@ func (c Config) check() error {
 	if problems := content.IsLabelValue(c.ClusterID); len(problems) > 0 || c.ClusterID == "" {
 		return errcode.New(errcode.Invalid, "use up to 63 letters, digits, dots and dashes", "invalid cluster ID %q", c.ClusterID)
 	}
-	if len(content.IsLabelValue(c.Name)) > 0 || c.Name == service.RuntimeHosts {
+	if len(content.IsLabelValue(c.Name)) > 0 || c.Name == workload.RuntimeHosts {
 		return errcode.New(errcode.Invalid, "choose another name", "a Kubernetes runtime cannot be named %q", c.Name)
 	}
 	return nil
@@ -55,7 +55,7 @@ func (p Policy) namespaces() (names []string) {
 }
 
 // namespaceOf returns the namespace of a template's objects.
-func (p Policy) namespaceOf(t service.Template) string {
+func (p Policy) namespaceOf(t workload.Template) string {
 	return cmp.Or(t.Kubernetes.Namespace, p.namespaces()[0])
 }
 
@@ -63,7 +63,7 @@ func (p Policy) namespaceOf(t service.Template) string {
 var wellKnownNodeLabels = []string{"kubernetes.io/*", "topology.kubernetes.io/*"}
 
 // check returns [errcode.Invalid] unless a workload may use t's settings. An empty workload stands for any.
-func (p Policy) check(workload string, t service.Template) error {
+func (p Policy) check(workload string, t workload.Template) error {
 	k := t.Kubernetes
 	var accounts, taints []string
 	if k.ServiceAccount != "" {
@@ -93,7 +93,7 @@ func (p Policy) check(workload string, t service.Template) error {
 }
 
 // CheckAllowed returns [errcode.Invalid] unless the [Policy] lets a workload use t's settings.
-func (d *Driver) CheckAllowed(workload string, t service.Template) error {
+func (d *Driver) CheckAllowed(workload string, t workload.Template) error {
 	return d.cfg.Allow.check(workload, t)
 }
 

@@ -14,8 +14,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 )
@@ -50,7 +50,7 @@ func TestLoad_IgnoresWhatAnotherNamespaceForges(t *testing.T) {
 	_, err = first.Load(t.Context(), nil)
 	must(err)
 	start := func(namespace, id string) *Pod {
-		template := service.Template{Container: service.Container{Image: "app"}, Kubernetes: service.KubernetesSettings{Namespace: namespace}}
+		template := workload.Template{Container: workload.Container{Image: "app"}, Kubernetes: workload.KubernetesSettings{Namespace: namespace}}
 		p, err := first.Start(t.Context(), driver.Spec{Ref: driver.Ref{ID: id, Template: template}, Revision: "r", Record: []byte("of " + id)})
 		must(err)
 		must(p.(*Pod).create(t.Context()))
@@ -72,7 +72,7 @@ func TestLoad_IgnoresWhatAnotherNamespaceForges(t *testing.T) {
   spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}`)
 	}
 
-	for name, stored := range map[string]map[string]service.Template{"with its state": {"v": victim.ref.Template}, "without": nil} {
+	for name, stored := range map[string]map[string]workload.Template{"with its state": {"v": victim.ref.Template}, "without": nil} {
 		d := newDriver()
 		records, err := d.Load(t.Context(), stored)
 		must(err)

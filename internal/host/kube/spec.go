@@ -21,9 +21,9 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -37,7 +37,7 @@ const (
 
 // Hold returns how long a deleted pod keeps running before it gets SIGTERM. Kubernetes cannot ask the host before
 // it evicts a pod, so this is the time in which clients move away from it.
-func Hold(t service.Template) time.Duration {
+func Hold(t workload.Template) time.Duration {
 	switch {
 	case !t.HasPort():
 		return 0
@@ -49,7 +49,7 @@ func Hold(t service.Template) time.Duration {
 
 // HostProbes returns the probes that the host runs once a pod has started. The kubelet runs commands and the probes
 // of sidecars, because those would otherwise depend on the API server.
-func HostProbes(t service.Template) service.Probes {
+func HostProbes(t workload.Template) workload.Probes {
 	p := t.Probes
 	for _, probe := range []*fleet.Probe{&p.Startup, &p.Readiness, &p.Liveness} {
 		if probe.Type == fleet.ProbeExec {
@@ -104,7 +104,7 @@ func (d *Driver) objects(ctx context.Context, spec driver.Spec) (*corev1.Secret,
 	b.schedule(t)
 	for name, c := range t.Containers() {
 		if err := b.addContainer(spec, name, c); err != nil {
-			return nil, nil, service.InContainer(name, err)
+			return nil, nil, workload.InContainer(name, err)
 		}
 	}
 	if err := b.addPullSecrets(ctx, t, d.cfg.PullSecret); err != nil {
@@ -114,7 +114,7 @@ func (d *Driver) objects(ctx context.Context, spec driver.Spec) (*corev1.Secret,
 }
 
 // mainName returns a name for the main container that no sidecar has.
-func mainName(t service.Template) string {
+func mainName(t workload.Template) string {
 	name := "main"
 	for t.Sidecar(name).Name != "" {
 		name += "-0"
@@ -123,14 +123,14 @@ func mainName(t service.Template) string {
 }
 
 // schedule adds the settings that decide where the pod runs, and when it may be evicted.
-func (b podBuilder) schedule(t service.Template) {
+func (b podBuilder) schedule(t workload.Template) {
 	s := &b.pod.Spec
 	for _, x := range t.Kubernetes.Tolerations {
 		s.Tolerations = append(s.Tolerations, corev1.Toleration{
 			Key: x.Key, Operator: corev1.TolerationOperator(x.Operator), Value: x.Value, Effect: corev1.TaintEffect(x.Effect),
 		})
 	}
-	if t.Kind == service.JobWorkload {
+	if t.Kind == workload.JobWorkload {
 		return
 	}
 	s.ReadinessGates = []corev1.PodReadinessGate{{ConditionType: conditionReady}}
@@ -143,7 +143,7 @@ func (b podBuilder) schedule(t service.Template) {
 }
 
 // addContainer adds one of the template's containers. The main one has the name "".
-func (b podBuilder) addContainer(spec driver.Spec, name string, t service.Template) (err error) {
+func (b podBuilder) addContainer(spec driver.Spec, name string, t workload.Template) (err error) {
 	if !t.IsContainer() || len(t.Container.Blobs) > 0 {
 		return errcode.New(errcode.Invalid, "", "Kubernetes can run only an image that it can pull; push one to a registry, and deploy it with --image")
 	}
@@ -216,14 +216,14 @@ func (b podBuilder) configureMain(c *corev1.Container, spec driver.Spec) {
 }
 
 // startupProbe runs every second for as long as the template's may fail. As on a host, a long period thus delays nothing.
-func startupProbe(t service.Template) *corev1.Probe {
+func startupProbe(t workload.Template) *corev1.Probe {
 	p := t.Probes.Startup.WithDefaults()
 	p.Period, p.FailureThreshold = time.Second, int(seconds(p.StartupBudget()-p.InitialDelay))+1
 	return probe(p, t)
 }
 
 // probe returns nil if p has no type.
-func probe(p fleet.Probe, t service.Template) *corev1.Probe {
+func probe(p fleet.Probe, t workload.Template) *corev1.Probe {
 	out := &corev1.Probe{
 		InitialDelaySeconds: int32(seconds(p.InitialDelay)), PeriodSeconds: int32(seconds(p.Period)), TimeoutSeconds: int32(seconds(p.Timeout)),
 		SuccessThreshold: int32(p.SuccessThreshold), FailureThreshold: int32(p.FailureThreshold),
@@ -246,7 +246,7 @@ func probe(p fleet.Probe, t service.Template) *corev1.Probe {
 	return out
 }
 
-func resources(t service.Template) corev1.ResourceRequirements {
+func resources(t workload.Template) corev1.ResourceRequirements {
 	r, out := t.Resources, corev1.ResourceRequirements{Limits: corev1.ResourceList{}, Requests: corev1.ResourceList{}}
 	if r.MemoryBytes > 0 {
 		out.Limits[corev1.ResourceMemory] = *resource.NewQuantity(r.MemoryBytes, resource.BinarySI)
@@ -267,7 +267,7 @@ func resources(t service.Template) corev1.ResourceRequirements {
 }
 
 // securityContext meets the restricted Pod Security standard if the container's user is a number other than 0.
-func securityContext(t service.Template) (*corev1.SecurityContext, error) {
+func securityContext(t workload.Template) (*corev1.SecurityContext, error) {
 	s := &corev1.SecurityContext{AllowPrivilegeEscalation: new(false), ReadOnlyRootFilesystem: &t.Container.ReadOnlyRoot, Capabilities: &corev1.Capabilities{}}
 	user, group, hasGroup := strings.Cut(cmp.Or(t.User, t.Container.ImageUser), ":")
 	if uid, err := strconv.ParseInt(user, 10, 32); err == nil {
@@ -302,10 +302,10 @@ func (b podBuilder) volume(name string, source corev1.VolumeSource) string {
 }
 
 // addDirectories mounts a container's claims and empty directories. all has the mounts of the whole pod.
-func (b podBuilder) addDirectories(c *corev1.Container, t service.Template, all []service.VolumeMount) {
+func (b podBuilder) addDirectories(c *corev1.Container, t workload.Template, all []workload.VolumeMount) {
 	for _, v := range t.Volumes {
 		// Kubernetes changes the group of a claim's files even for a read-only mount, unless the source is read-only too.
-		written := slices.ContainsFunc(all, func(o service.VolumeMount) bool { return o.Name == v.Name && !o.ReadOnly })
+		written := slices.ContainsFunc(all, func(o workload.VolumeMount) bool { return o.Name == v.Name && !o.ReadOnly })
 		name := b.volume(objectName("claim", shortHash(v.Name)), corev1.VolumeSource{
 			PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: v.Name, ReadOnly: !written},
 		})
@@ -331,13 +331,13 @@ func (b podBuilder) addDirectories(c *corev1.Container, t service.Template, all 
 	}
 }
 
-func emptyDir(c service.Container, dir string) *corev1.EmptyDirVolumeSource {
+func emptyDir(c workload.Container, dir string) *corev1.EmptyDirVolumeSource {
 	options, inMemory := c.Tmpfs[dir]
 	if !inMemory {
 		return &corev1.EmptyDirVolumeSource{}
 	}
 	source := &corev1.EmptyDirVolumeSource{Medium: corev1.StorageMediumMemory}
-	if size := service.TmpfsBytes(options); size > 0 {
+	if size := workload.TmpfsBytes(options); size > 0 {
 		source.SizeLimit = resource.NewQuantity(size, resource.BinarySI)
 	}
 	return source
@@ -345,7 +345,7 @@ func emptyDir(c service.Container, dir string) *corev1.EmptyDirVolumeSource {
 
 // addFiles copies files of the host into the Secret, and mounts them. A directory's files are mounted together, so
 // that the kubelet can update them.
-func (b podBuilder) addFiles(c *corev1.Container, t service.Template, mounts []driver.Mount) error {
+func (b podBuilder) addFiles(c *corev1.Container, t workload.Template, mounts []driver.Mount) error {
 	dirs := map[string][]corev1.KeyToPath{} // those that hold nothing else
 	for _, dir := range t.Container.ReadOnlyDirs {
 		if t.Container.EmptyDirNames[dir] == "" {
@@ -427,7 +427,7 @@ func readFiles(m driver.Mount) (map[string][]byte, error) {
 }
 
 // addPullSecrets makes the Secret the pod's pull secret too, with the credentials of all containers.
-func (b podBuilder) addPullSecrets(ctx context.Context, t service.Template, read func(context.Context, string) ([]byte, error)) (err error) {
+func (b podBuilder) addPullSecrets(ctx context.Context, t workload.Template, read func(context.Context, string) ([]byte, error)) (err error) {
 	var merged struct {
 		Auths map[string]json.RawMessage `json:"auths"`
 	}

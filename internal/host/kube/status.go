@@ -10,9 +10,9 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // This file interprets the status of a pod.
@@ -177,7 +177,7 @@ func containerExit(pod *corev1.Pod, sidecar string, t *corev1.ContainerStateTerm
 		exit.Detail = "OOMKilled: out of memory"
 		for _, c := range slices.Concat(pod.Spec.InitContainers, pod.Spec.Containers) {
 			if limit := c.Resources.Limits.Memory().Value(); limit > 0 && c.Name == cmp.Or(sidecar, pod.Annotations[annotationMain]) {
-				exit.Detail += fmt.Sprintf(" (limit %s; raise it with --memory, or in the manifest)", service.FormatMemory(limit))
+				exit.Detail += fmt.Sprintf(" (limit %s; raise it with --memory, or in the manifest)", workload.FormatMemory(limit))
 			}
 		}
 	case t.Reason != "Error" && t.Reason != "Completed" && t.Reason != "":

@@ -11,8 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func must(t testing.TB, err error) {
@@ -103,11 +103,11 @@ func (p *program) exit(status string) {
 }
 
 // history selects all lines of the workload that has the UID of [instance].
-func history() service.LogQuery {
-	return service.LogQuery{Service: "web", WorkloadUID: "uid", Since: time.Unix(1, 0), Tail: allLines}
+func history() workload.LogQuery {
+	return workload.LogQuery{Service: "web", WorkloadUID: "uid", Since: time.Unix(1, 0), Tail: allLines}
 }
 
-func grep(pattern string) service.LogQuery {
+func grep(pattern string) workload.LogQuery {
 	q := history()
 	q.Grep = pattern
 	return q
@@ -130,7 +130,7 @@ func (c *texts) add(lines []Line, _ bool) error {
 	return nil
 }
 
-func (f *fixture) read(q service.LogQuery) []string {
+func (f *fixture) read(q workload.LogQuery) []string {
 	f.t.Helper()
 	got := texts{t: f.t, last: map[*Log]time.Time{}}
 	must(f.t, f.Read(f.t.Context(), q, got.add))
@@ -138,7 +138,7 @@ func (f *fixture) read(q service.LogQuery) []string {
 }
 
 // expect checks the lines that q selects. In want, commas separate them, and # stands for the prefix of a note.
-func (f *fixture) expect(q service.LogQuery, want string) {
+func (f *fixture) expect(q workload.LogQuery, want string) {
 	f.t.Helper()
 	if got := strings.Join(f.read(q), ","); got != want {
 		f.t.Errorf("query %+v:\n got %.500q\nwant %.500q", q, got, want)
@@ -146,7 +146,7 @@ func (f *fixture) expect(q service.LogQuery, want string) {
 }
 
 // follow follows q in a synctest bubble. Its result checks the lines that have arrived since the last call.
-func (f *fixture) follow(q service.LogQuery) (expect func(want string)) {
+func (f *fixture) follow(q workload.LogQuery) (expect func(want string)) {
 	got := texts{t: f.t, last: map[*Log]time.Time{}}
 	q.Follow = true
 	go func() {

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestEarlierRelease_ArchivesStayReadable(t *testing.T) {
@@ -24,8 +24,8 @@ func TestEarlierRelease_ArchivesStayReadable(t *testing.T) {
 			appendText(t, filepath.Join(f.cfg.Dir, file[0]), file[1])
 		}
 		for range 2 {
-			f.expect(service.LogQuery{Service: "web", RevisionUIDs: []string{"uid1"}}, "boom,# process exited: status 1")
-			f.expect(service.LogQuery{Service: "web", RevisionUIDs: []string{"uid2"}, Task: new(int32(3))}, "one,two")
+			f.expect(workload.LogQuery{Service: "web", RevisionUIDs: []string{"uid1"}}, "boom,# process exited: status 1")
+			f.expect(workload.LogQuery{Service: "web", RevisionUIDs: []string{"uid2"}, Task: new(int32(3))}, "one,two")
 			if a, b := f.byID["A"].token(), f.byID["B"].token(); a != "proof of A" || b != "proof of B" {
 				t.Errorf("tokens = %q, %q", a, b)
 			}
@@ -48,7 +48,7 @@ func TestEarlierRelease_ShimKeepsLogging(t *testing.T) {
 		appendText(t, path+".previous", stamped("crash hunter2\n")+stamped("[fairlead] previous process exited: status 7\n"))
 		appendText(t, path, stamped("a\n"))
 		const crash = "crash [redacted],# process exited: status 7"
-		f.expect(service.LogQuery{Service: "web", RevisionUIDs: []string{"v1"}, Previous: true}, crash)
+		f.expect(workload.LogQuery{Service: "web", RevisionUIDs: []string{"v1"}, Previous: true}, crash)
 		expect := f.follow(history())
 		expect(crash + ",a")
 		rotateAndPrint("b")
@@ -68,7 +68,7 @@ func TestEarlierRelease_ArchivesAreReadableOnAFullDisk(t *testing.T) {
 	scenario(t, 0, func(t *testing.T, f *fixture) {
 		original := filepath.Join(f.cfg.Dir, "failed-logs/A_web_web-00001_uid1")
 		appendText(t, original, stamped("boom\n"))
-		query := service.LogQuery{Service: "web", RevisionUIDs: []string{"uid1"}}
+		query := workload.LogQuery{Service: "web", RevisionUIDs: []string{"uid1"}}
 		f.disk.free = 0
 		for range 2 {
 			f.open(f.cfg)

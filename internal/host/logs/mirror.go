@@ -11,16 +11,16 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Mirror writes a [File] from readings of logs that are kept elsewhere. It writes each line once, even if the
 // readings overlap or are concurrent, or an earlier host process has begun the file.
 type Mirror struct {
 	File     shim.LogFile
-	Sidecars []service.Sidecar
+	Sidecars []workload.Sidecar
 
 	mu     sync.Mutex
 	copied map[string]position // by container; nil until the file has been read
@@ -50,7 +50,7 @@ func (m *Mirror) Since(container string) time.Time {
 		text := File{m.File.Path}.readEnd(4 * m.File.Limits.FileBytes)
 		for raw := range bytes.Lines(text) {
 			l, name := parseLine(raw), ""
-			if i := slices.IndexFunc(m.Sidecars, func(s service.Sidecar) bool { return bytes.HasPrefix(l.text, []byte(shim.LogPrefix(s.Name))) }); i >= 0 {
+			if i := slices.IndexFunc(m.Sidecars, func(s workload.Sidecar) bool { return bytes.HasPrefix(l.text, []byte(shim.LogPrefix(s.Name))) }); i >= 0 {
 				name = m.Sidecars[i].Name
 			}
 			if !l.isNote() {

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // containerLog returns a container's log. In text, @N stands for a time.
@@ -44,7 +44,7 @@ func TestMirror_WritesEachLineOnce(t *testing.T) {
 			var m *Mirror
 			for i, text := range c.main {
 				if m == nil || restarts {
-					m = &Mirror{File: file, Sidecars: []service.Sidecar{{Name: "side"}}}
+					m = &Mirror{File: file, Sidecars: []workload.Sidecar{{Name: "side"}}}
 					defer m.Close(nil)
 				}
 				sources := []MirrorSource{containerLog("", text, i == len(c.main)-1)}

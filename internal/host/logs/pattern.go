@@ -9,8 +9,8 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // maxLiterals is the number of alternatives above which looking for each is no faster than the expression.
@@ -32,7 +32,7 @@ func compilePattern(expr string) (*pattern, error) {
 	if expr == "" {
 		return nil, nil
 	}
-	re, err := service.CompileLogPattern(expr)
+	re, err := workload.CompileLogPattern(expr)
 	if err != nil {
 		return nil, err
 	}

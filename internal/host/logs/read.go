@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -34,7 +34,7 @@ type Line struct {
 
 // Read passes the lines that q selects to emit, merged in time order. caughtUp is set from the batch on that has the last
 // line from before the call. With q.Follow, it then passes new lines until ctx is done. A negative q.Tail selects only those.
-func (s *Store) Read(ctx context.Context, q service.LogQuery, emit func(lines []Line, caughtUp bool) error) error {
+func (s *Store) Read(ctx context.Context, q workload.LogQuery, emit func(lines []Line, caughtUp bool) error) error {
 	p, err := compilePattern(q.Grep)
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ const allLines = math.MaxInt32
 
 // reading is the answer to one query.
 type reading struct {
-	query    service.LogQuery
+	query    workload.LogQuery
 	pattern  *pattern
 	emit     func([]Line, bool) error
 	streams  []*stream

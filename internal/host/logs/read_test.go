@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestRead_SelectsAndMergesLogs(t *testing.T) {
@@ -34,23 +34,23 @@ func TestRead_SelectsAndMergesLogs(t *testing.T) {
 		check := func() {
 			t.Helper()
 			for _, c := range []struct {
-				query service.LogQuery
+				query workload.LogQuery
 				want  string
 			}{
-				{service.LogQuery{}, crash2 + lines},
-				{service.LogQuery{Tail: 1}, crash2 + ",line3,line4"},
-				{service.LogQuery{Tail: -1}, ""},
-				{service.LogQuery{Since: start}, "old," + crash1 + crash2 + lines},
-				{service.LogQuery{Since: start.Add(7 * time.Second)}, "line3,line4"},
-				{service.LogQuery{Revision: "v1"}, "old"},
-				{service.LogQuery{Instance: instance(0, 0, "").ID}, "old"},
-				{service.LogQuery{Previous: true}, crash2},
-				{service.LogQuery{Previous: true, Since: start}, crash1 + crash2},
-				{service.LogQuery{Previous: true, Instance: a.ID}, crash2},
-				{service.LogQuery{Previous: true, Instance: b.ID}, ""},
-				{service.LogQuery{Grep: "1$"}, crash1 + "line1"},
-				{service.LogQuery{Grep: "line[023]", Tail: 1}, "line2,line3"},
-				{service.LogQuery{Grep: "2000"}, ""}, // the time is not part of the text
+				{workload.LogQuery{}, crash2 + lines},
+				{workload.LogQuery{Tail: 1}, crash2 + ",line3,line4"},
+				{workload.LogQuery{Tail: -1}, ""},
+				{workload.LogQuery{Since: start}, "old," + crash1 + crash2 + lines},
+				{workload.LogQuery{Since: start.Add(7 * time.Second)}, "line3,line4"},
+				{workload.LogQuery{Revision: "v1"}, "old"},
+				{workload.LogQuery{Instance: instance(0, 0, "").ID}, "old"},
+				{workload.LogQuery{Previous: true}, crash2},
+				{workload.LogQuery{Previous: true, Since: start}, crash1 + crash2},
+				{workload.LogQuery{Previous: true, Instance: a.ID}, crash2},
+				{workload.LogQuery{Previous: true, Instance: b.ID}, ""},
+				{workload.LogQuery{Grep: "1$"}, crash1 + "line1"},
+				{workload.LogQuery{Grep: "line[023]", Tail: 1}, "line2,line3"},
+				{workload.LogQuery{Grep: "2000"}, ""}, // the time is not part of the text
 			} {
 				c.query.Service, c.query.WorkloadUID, c.query.RevisionUIDs = "web", "uid", []string{"v2"}
 				f.expect(c.query, c.want)
@@ -97,7 +97,7 @@ func TestRead_SelectsTasks(t *testing.T) {
 			inst.IsTask, inst.Task = true, i/2
 			f.start(inst).print(strconv.Itoa(i)).exit("")
 		}
-		q := service.LogQuery{Service: "web", Revision: "run1", RevisionUIDs: []string{"run1"}}
+		q := workload.LogQuery{Service: "web", Revision: "run1", RevisionUIDs: []string{"run1"}}
 		if got := f.read(q); len(got) != maxRecent {
 			t.Errorf("lines of a run = %q", got)
 		}

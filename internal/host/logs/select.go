@@ -4,15 +4,15 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // maxRecent limits the ended instances that a query shows if it does not ask for history.
 const maxRecent = 16
 
 // selector decides which of the logs that have a workload's name belong to the answer to a query.
-type selector struct{ service.LogQuery }
+type selector struct{ workload.LogQuery }
 
 // owns reports whether a log is the queried workload's, and not that of a deleted one with the same name.
 func (q selector) owns(l *Log, running bool) bool {

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Send answers a log request of the control plane. If req asks to follow the logs, it continues until ctx is done.
@@ -49,8 +49,8 @@ func (l *Log) token() string {
 	return state.Token
 }
 
-func queryFromProto(req *pb.LogRequest) service.LogQuery {
-	q := service.LogQuery{
+func queryFromProto(req *pb.LogRequest) workload.LogQuery {
+	q := workload.LogQuery{
 		Service: req.GetService(), Instance: req.GetInstance(), Revision: req.GetRevision(), Task: req.Task,
 		RevisionUIDs: req.GetRetained(), WorkloadUID: req.GetWorkloadUid(),
 		Tail: int(req.GetTailLines()), Follow: req.GetFollow(), Previous: req.GetPrevious(), Grep: req.GetGrep(),

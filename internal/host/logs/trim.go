@@ -26,13 +26,13 @@ type share struct {
 	parts []part
 }
 
-type workload struct{ name, uid string }
+type workloadKey struct{ name, uid string }
 
 // shares divides a resource among workloads.
-type shares map[workload]*share
+type shares map[workloadKey]*share
 
 func (all shares) of(l *Log) *share {
-	key := workload{l.Service, l.WorkloadUID}
+	key := workloadKey{l.Service, l.WorkloadUID}
 	if all[key] == nil {
 		all[key] = new(share)
 	}
@@ -169,9 +169,9 @@ func (s *Store) trim(now time.Time) (failure error) {
 // workload and, as far as there is room, of each revision.
 func (s *Store) forgetDeletions(gone []part, now time.Time) (failure error) {
 	slices.SortFunc(gone, func(a, b part) int { return oldestFirst(b, a) })
-	workloads, revisions := map[workload]bool{}, map[string]bool{}
+	workloads, revisions := map[workloadKey]bool{}, map[string]bool{}
 	for _, p := range gone {
-		key := workload{p.log.Service, p.log.WorkloadUID}
+		key := workloadKey{p.log.Service, p.log.WorkloadUID}
 		hasRoom := int64(len(revisions)) < s.budget.logs/10
 		needed := !workloads[key] || hasRoom && !revisions[p.log.RevisionUID]
 		if needed && now.Sub(p.until)-s.cfg.Retention < deletionsKeptFor {

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const day = 24 * time.Hour
@@ -54,7 +54,7 @@ func TestTrim_DeletesExpiredOutputAndSaysSo(t *testing.T) {
 		f.open(f.cfg)
 		const gone = "# the output of this and earlier instances until 2000-01-01T01:00:00Z was deleted, because it was older than 7d"
 		f.expect(history(), gone+",# output until 2000-01-01T02:00:00Z was deleted, because it was older than 7d,a,b")
-		f.expect(service.LogQuery{Service: "web", WorkloadUID: "uid", Revision: "v1"}, gone)
+		f.expect(workload.LogQuery{Service: "web", WorkloadUID: "uid", Revision: "v1"}, gone)
 		recent := history()
 		recent.Since = time.Now().Add(-3 * day)
 		f.expect(recent, "a,b")

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // groupInterval is the time between attempts to start a container, and between the reports of an instance that
@@ -29,7 +29,7 @@ type group struct {
 
 type member struct {
 	name     string
-	template service.Template
+	template workload.Template
 }
 
 // update is the new status of a member.
@@ -143,10 +143,10 @@ func (g *group) memberConfig(ctx context.Context, i int) Config {
 	if name == "" {
 		return cfg
 	}
-	if cfg.Template.Kind == service.JobWorkload { // a task's sidecar may finish early
+	if cfg.Template.Kind == workload.JobWorkload { // a task's sidecar may finish early
 		cfg.Template.Probes.Liveness = fleet.Probe{}
 	}
-	cfg.Template.Kind, cfg.container = service.PoolWorkload, name // as for a worker, only the probes count
+	cfg.Template.Kind, cfg.container = workload.PoolWorkload, name // as for a worker, only the probes count
 	cfg.Addr = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(cfg.Template.Container.Port))
 	cfg.Dial, cfg.Recheck, cfg.HostNames = g.driver.Dial, nil, func() []string { return []string{"localhost"} }
 	return cfg

@@ -14,9 +14,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // containers is a group whose init container takes ten seconds, and whose probes fail at the given times.
@@ -58,7 +58,7 @@ func (*containers) Dial(context.Context, string, string) (net.Conn, error) { ret
 
 func TestRun_StartsContainersInOrder(t *testing.T) {
 	probe := fleet.Probe{Type: fleet.ProbeExec, Command: []string{"check"}}
-	template := service.Template{Probes: service.Probes{Startup: probe}, Sidecars: []service.Sidecar{
+	template := workload.Template{Probes: workload.Probes{Startup: probe}, Sidecars: []workload.Sidecar{
 		{Name: "init", Init: true}, {Name: "proxy", Startup: probe, Liveness: probe}, {Name: "agent", AfterMain: true},
 	}}
 	for name, tc := range map[string]struct {

@@ -14,10 +14,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/prober/netprobe"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // diagnosisInterval is the time between searches for why a new instance is not listening.
@@ -33,7 +33,7 @@ type Instance interface {
 type Config struct {
 	Instance Instance
 	Addr     netip.AddrPort
-	Template service.Template
+	Template workload.Template
 	// HostNames returns the host names that probes may send.
 	HostNames func() []string
 	// WasReady is true if the instance became ready before the host restarted.

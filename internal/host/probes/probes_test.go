@@ -12,9 +12,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const forever = 1000
@@ -62,13 +62,13 @@ type change struct {
 }
 
 // observe returns the status changes in p's first five minutes.
-func observe(t *testing.T, p program, probes service.Probes, adopted bool) (changes []change) {
+func observe(t *testing.T, p program, probes workload.Probes, adopted bool) (changes []change) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	p.launched = time.Now()
 	last := "unready"
 	Run(ctx, Config{
-		Instance: p, Template: service.Template{Probes: probes}, WasReady: adopted,
+		Instance: p, Template: workload.Template{Probes: probes}, WasReady: adopted,
 		SocketInterval: time.Second, NotListeningTimeout: 30 * time.Second,
 		HostNames: func() []string { return nil }, Dial: dialForwarder, Metrics: NewMetrics(promauto.With(nil)),
 		Report: func(s Status, _ bool) {
@@ -92,7 +92,7 @@ func TestRun(t *testing.T) {
 	plain := exec(fleet.Probe{})
 	cloudRun := fleet.Probe{Type: fleet.ProbeTCP, Period: 240 * time.Second, FailureThreshold: 1}
 	for name, tc := range map[string]struct {
-		probes  service.Probes
+		probes  workload.Probes
 		program program
 		adopted bool
 		want    []change // each may be up to a second late
@@ -103,51 +103,51 @@ func TestRun(t *testing.T) {
 			want:    []change{{"ready", 0}, {"unready", 10}, {"NotListening", 39}},
 		},
 		"long startup period does not delay readiness": {
-			probes: service.Probes{Startup: cloudRun}, program: program{closed: span{0, 100}},
+			probes: workload.Probes{Startup: cloudRun}, program: program{closed: span{0, 100}},
 			want: []change{{"ready", 100}},
 		},
 		"tcp probe ignores the forwarder": {
-			probes: service.Probes{Startup: cloudRun}, program: program{closed: span{0, forever}},
+			probes: workload.Probes{Startup: cloudRun}, program: program{closed: span{0, forever}},
 			want: []change{{"StartupProbeFailed", 240}},
 		},
 		"startup runs only until it passes": {
-			probes: service.Probes{Startup: plain}, program: program{fails: span{1, forever}},
+			probes: workload.Probes{Startup: plain}, program: program{fails: span{1, forever}},
 			want: []change{{"ready", 0}},
 		},
 		"startup postpones liveness": {
-			probes:  service.Probes{Startup: exec(fleet.Probe{FailureThreshold: 10}), Liveness: plain},
+			probes:  workload.Probes{Startup: exec(fleet.Probe{FailureThreshold: 10}), Liveness: plain},
 			program: program{fails: span{0, 90}}, want: []change{{"ready", 90}},
 		},
 		"initial delay": {
-			probes: service.Probes{Readiness: exec(fleet.Probe{InitialDelay: 7 * time.Second})},
+			probes: workload.Probes{Readiness: exec(fleet.Probe{InitialDelay: 7 * time.Second})},
 			want:   []change{{"ready", 7}},
 		},
 		"readiness thresholds, without a restart": {
-			probes:  service.Probes{Readiness: exec(fleet.Probe{Period: 5 * time.Second, SuccessThreshold: 2})},
+			probes:  workload.Probes{Readiness: exec(fleet.Probe{Period: 5 * time.Second, SuccessThreshold: 2})},
 			program: program{fails: span{20, 200}}, want: []change{{"ready", 5}, {"unready", 30}, {"ready", 205}},
 		},
 		"default readiness tolerates slow responses": {
-			probes:  service.Probes{Readiness: plain},
+			probes:  workload.Probes{Readiness: plain},
 			program: program{latency: 1200 * time.Millisecond, stalls: span{9, 14}}, want: []change{{"ready", 1.2}},
 		},
 		"default readiness detects a hang in eight seconds": {
-			probes: service.Probes{Readiness: plain}, program: program{stalls: span{10.1, forever}},
+			probes: workload.Probes{Readiness: plain}, program: program{stalls: span{10.1, forever}},
 			want: []change{{"ready", 0}, {"unready", 18}},
 		},
 		"liveness recovers within its threshold": {
-			probes: service.Probes{Liveness: plain}, program: program{fails: span{10, 25}},
+			probes: workload.Probes{Liveness: plain}, program: program{fails: span{10, 25}},
 			want: []change{{"ready", 0}},
 		},
 		"liveness is not delayed by a hung readiness probe": {
-			probes:  service.Probes{Liveness: plain, Readiness: exec(fleet.Probe{Timeout: time.Hour})},
+			probes:  workload.Probes{Liveness: plain, Readiness: exec(fleet.Probe{Timeout: time.Hour})},
 			program: program{stalls: span{5, 100}}, want: []change{{"ready", 0}, {"LivenessProbeFailed", 33}},
 		},
 		"adopted instance stays ready": {
-			probes:  service.Probes{Startup: plain, Readiness: exec(fleet.Probe{InitialDelay: time.Minute})},
+			probes:  workload.Probes{Startup: plain, Readiness: exec(fleet.Probe{InitialDelay: time.Minute})},
 			program: program{latency: 2 * time.Second}, adopted: true, want: []change{{"ready", 0}},
 		},
 		"adopted instance is failing": {
-			probes: service.Probes{Readiness: plain, Liveness: plain}, program: program{fails: span{0, forever}},
+			probes: workload.Probes{Readiness: plain, Liveness: plain}, program: program{fails: span{0, forever}},
 			adopted: true, want: []change{{"ready", 0}, {"unready", 0}, {"LivenessProbeFailed", 30}},
 		},
 	} {

@@ -15,9 +15,9 @@ import (
 	"syscall"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 var errEmptyCommand = errcode.New(errcode.Invalid, "", "cannot run an empty command")
@@ -40,7 +40,7 @@ type Driver struct {
 }
 
 // Prepare implements [driver.Driver].
-func (d *Driver) Prepare(ctx context.Context, t service.Template) (err error) {
+func (d *Driver) Prepare(ctx context.Context, t workload.Template) (err error) {
 	if len(t.Command) == 0 {
 		return errEmptyCommand
 	}

@@ -17,11 +17,11 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/localport"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
@@ -128,7 +128,7 @@ func (n *networked) start(args ...string) *networked {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	n.spec.Template = service.Template{Command: append([]string{self, networkProgramFlag}, args...)}
+	n.spec.Template = workload.Template{Command: append([]string{self, networkProgramFlag}, args...)}
 	if n.Instance, err = new(process.Driver).Start(n.t.Context(), n.spec); err != nil {
 		n.t.Fatal(err)
 	}

@@ -18,8 +18,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // maxSpares limits the search for free IDs.
@@ -41,7 +41,7 @@ type Allocator struct {
 }
 
 // ForService returns the service's user, whose only group has the same number.
-func (a Allocator) ForService(name string, n service.UserNumber) (*driver.User, error) {
+func (a Allocator) ForService(name string, n workload.UserNumber) (*driver.User, error) {
 	id, err := a.FirstID(n)
 	if err != nil {
 		return nil, err
@@ -51,8 +51,8 @@ func (a Allocator) ForService(name string, n service.UserNumber) (*driver.User, 
 
 // FirstID returns the first of a workload's IDs. It returns [errcode.Exhausted] if they and all their
 // spares are taken or outside the range.
-func (a Allocator) FirstID(n service.UserNumber) (uint32, error) {
-	if n.Holder == "" || n.Index >= service.UserNumbers {
+func (a Allocator) FirstID(n workload.UserNumber) (uint32, error) {
+	if n.Holder == "" || n.Index >= workload.UserNumbers {
 		return 0, errcode.New(errcode.Invalid, "delete the workload and deploy it again", "the workload has no user IDs")
 	}
 	if err := os.MkdirAll(a.Dir, 0o700); err != nil {
@@ -65,7 +65,7 @@ func (a Allocator) FirstID(n service.UserNumber) (uint32, error) {
 	defer unlock()
 	size := uint64(cmp.Or(a.Size, 1))
 	var ids []uint64
-	for id := uint64(a.First) + size*uint64(n.Index); id+size-1 <= uint64(a.Last) && len(ids) <= maxSpares; id += size * service.UserNumbers {
+	for id := uint64(a.First) + size*uint64(n.Index); id+size-1 <= uint64(a.Last) && len(ids) <= maxSpares; id += size * workload.UserNumbers {
 		// IDs that this host has used come first: whatever made it choose a spare may have gone.
 		if owner, _ := os.Readlink(filepath.Join(a.Dir, strconv.FormatUint(id, 10))); owner == n.Holder {
 			ids = slices.Insert(ids, 0, id)

@@ -167,6 +167,14 @@ func DurationProto(d time.Duration) *durationpb.Duration {
 	return durationpb.New(d)
 }
 
+// OmitEmpty returns m, or nil if none of its fields is set.
+func OmitEmpty[M proto.Message](m M) (result M) {
+	if proto.Size(m) > 0 {
+		result = m
+	}
+	return result
+}
+
 // ClampInt32 returns the int32 nearest to n.
 func ClampInt32(n int) int32 { return int32(max(math.MinInt32, min(math.MaxInt32, n))) }
 

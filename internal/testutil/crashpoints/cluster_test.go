@@ -31,6 +31,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/testutil/gatewaytest"
@@ -130,7 +131,9 @@ func newCluster(t *testing.T, s store.Store, points *crashpoints.PlanInjector, o
 	})
 	w.clients, w.demand.w = newClients(w), w
 	w.hosts.SetObserver(w.clients)
-	w.hosts.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour { return hosttest.Behaviour{ReadyAfter: readyAfter} })
+	w.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
+		return hosttest.Behaviour{ReadyAfter: readyAfter}
+	})
 	w.start()
 	w.hosts.ServeTasks(t.Context(), func() hostrpc.JobTasks { return w.leader.Load() })
 	return w

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 	"github.com/fairlead-platform/fairlead/view"
@@ -32,7 +33,7 @@ type jobCluster struct {
 	ctx   context.Context
 	store store.Store
 	// task returns how long an attempt takes, and its failure if any.
-	task       func(a service.Assignment, attempt service.TaskAttempt) (time.Duration, string)
+	task       func(a workload.Assignment, attempt workload.TaskAttempt) (time.Duration, string)
 	goroutines sync.WaitGroup
 	failures   service.FailureLog
 
@@ -51,7 +52,7 @@ type jobCluster struct {
 
 type jobWorker struct {
 	host       string
-	assignment service.Assignment
+	assignment workload.Assignment
 	stop       context.CancelFunc
 	busy       bool // it has a process or an undelivered result
 }
@@ -112,14 +113,14 @@ func (c *jobCluster) Place(_ context.Context, place func(*service.ClusterState) 
 
 func (*jobCluster) BindVolumes(context.Context, service.Revision, string) error { return nil }
 
-func (c *jobCluster) Prepare(_ context.Context, _ view.Epoch, _, _ string, t service.Template) error {
+func (c *jobCluster) Prepare(_ context.Context, _ view.Epoch, _, _ string, t workload.Template) error {
 	if t.Command[0] == "missing" {
 		return errcode.Invalid
 	}
 	return nil
 }
 
-func (c *jobCluster) Assign(_ context.Context, _ view.Epoch, host string, a service.Assignment) error {
+func (c *jobCluster) Assign(_ context.Context, _ view.Epoch, host string, a workload.Assignment) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.lost[host] || c.ctx.Err() != nil {
@@ -134,7 +135,7 @@ func (c *jobCluster) Assign(_ context.Context, _ view.Epoch, host string, a serv
 	return nil
 }
 
-func (c *jobCluster) Stop(_ context.Context, _ view.Epoch, _ string, s service.Stop) error {
+func (c *jobCluster) Stop(_ context.Context, _ view.Epoch, _ string, s workload.Stop) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if w := c.workers[s.Slot]; w != nil {
@@ -189,7 +190,7 @@ func (c *jobCluster) work(ctx context.Context, w *jobWorker) {
 }
 
 // begin records the start of an attempt, and checks that it may run beside the others.
-func (c *jobCluster) begin(ctx context.Context, w *jobWorker, attempt service.TaskAttempt) bool {
+func (c *jobCluster) begin(ctx context.Context, w *jobWorker, attempt workload.TaskAttempt) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if ctx.Err() != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
@@ -41,7 +42,7 @@ func jobOperations() (ops []operation) {
 func jobScenarios() []jobScenario {
 	scenarios := []jobScenario{
 		{"retries", job.Spec{Tasks: 3, MaxRetries: 1}, func(c *jobCluster) {
-			c.task = func(_ service.Assignment, a service.TaskAttempt) (time.Duration, string) {
+			c.task = func(_ workload.Assignment, a workload.TaskAttempt) (time.Duration, string) {
 				if a.Index > a.Attempt {
 					return taskTime(a), "exit status 1"
 				}
@@ -57,15 +58,15 @@ func jobScenarios() []jobScenario {
 			c.await(first, job.Succeeded, "0/0")
 			c.await(second, job.Succeeded, "0/0 1/0 2/0")
 		}},
-		{"missing program", job.Spec{Template: service.Template{Command: []string{"missing"}}}, func(c *jobCluster) {
+		{"missing program", job.Spec{Template: workload.Template{Command: []string{"missing"}}}, func(c *jobCluster) {
 			if r := c.await(c.start("a", 0), job.Failed, ""); r.Cause.Reason != "CannotStart" {
 				c.t.Errorf("cause = %v", r.Cause)
 			}
 		}},
-		{"volume taken", job.Spec{MaxRetries: 1, Template: service.Template{
-			Command: []string{"run"}, Container: service.Container{Image: "job"}, Volumes: []service.VolumeMount{{Name: "alias", Path: "/data", Shared: true}},
+		{"volume taken", job.Spec{MaxRetries: 1, Template: workload.Template{
+			Command: []string{"run"}, Container: workload.Container{Image: "job"}, Volumes: []workload.VolumeMount{{Name: "alias", Path: "/data", Shared: true}},
 		}}, func(c *jobCluster) {
-			c.task = func(service.Assignment, service.TaskAttempt) (time.Duration, string) { return time.Hour, "" }
+			c.task = func(workload.Assignment, workload.TaskAttempt) (time.Duration, string) { return time.Hour, "" }
 			c.locked(func() { c.refusal = fleet.ExitVolumeTaken })
 			if r := c.await(c.start("a", 0), job.Failed, "any"); r.Cause.Reason != "VolumeInUse" {
 				c.t.Errorf("cause = %v", r.Cause)
@@ -109,7 +110,7 @@ func jobScenarios() []jobScenario {
 		// A run is cancelled before it could retry a publish that seemed to fail. None of its tasks may
 		// reach the next run.
 		scenarios = append(scenarios, jobScenario{"settlement " + string(mode), job.Spec{Tasks: 5, QueueMode: mode}, func(c *jobCluster) {
-			c.task = func(a service.Assignment, attempt service.TaskAttempt) (time.Duration, string) {
+			c.task = func(a workload.Assignment, attempt workload.TaskAttempt) (time.Duration, string) {
 				if a.Tasks.Count == 5 {
 					return time.Hour, ""
 				}
@@ -129,7 +130,7 @@ func jobScenarios() []jobScenario {
 }
 
 // taskTime differs between tasks, so that their results are committed in a predictable order.
-func taskTime(a service.TaskAttempt) time.Duration {
+func taskTime(a workload.TaskAttempt) time.Duration {
 	return 2*time.Second + time.Duration(a.Index)*330*time.Millisecond
 }
 
@@ -145,7 +146,7 @@ func (c *jobCluster) start(requestID string, tasks int) (name string) {
 
 // startBoth creates a run of two long tasks, and waits until each host runs one.
 func (c *jobCluster) startBoth() string {
-	c.task = func(service.Assignment, service.TaskAttempt) (time.Duration, string) { return 4 * time.Minute, "" }
+	c.task = func(workload.Assignment, workload.TaskAttempt) (time.Duration, string) { return 4 * time.Minute, "" }
 	run := c.start("a", 0)
 	c.until("both tasks", func(*jobcontroller.Controller) (err error) {
 		if states := c.hostStates(); len(states[0].Tasks)+len(states[1].Tasks) < 2 {
@@ -207,13 +208,13 @@ func runJobScenario(t *testing.T, s jobScenario, plan crashpoints.Plan) (res res
 		c := &jobCluster{
 			t: t, ctx: ctx, store: inMemory(t), lost: map[string]bool{}, draining: map[string]bool{},
 			workers: map[string]*jobWorker{}, started: map[string][]string{}, accepted: map[string][]int{},
-			task: func(_ service.Assignment, a service.TaskAttempt) (time.Duration, string) { return taskTime(a), "" },
+			task: func(_ workload.Assignment, a workload.TaskAttempt) (time.Duration, string) { return taskTime(a), "" },
 		}
 		injector := crashpoints.New(plan)
 		defer c.goroutines.Wait()
 		defer injector.Close()
 		defer cancel()
-		s.spec.Parallelism, s.spec.Template.Kind = jobParallelism, service.JobWorkload
+		s.spec.Parallelism, s.spec.Template.Kind = jobParallelism, workload.JobWorkload
 		s.spec.Template.Command = append(slices.Clip(s.spec.Template.Command), "task")
 		var tx records.Tx
 		records.Put(&tx, job.KindJob, "j", 0, job.Job{Name: "j"}.WithSpec(s.spec, service.Author{At: time.Now()}))

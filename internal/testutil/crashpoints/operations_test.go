@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
@@ -68,7 +69,7 @@ func deployTwoAndCollect(w *cluster) {
 }
 
 func breakReleaseTwo(w *cluster) {
-	w.hosts.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+	w.hosts.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 		return hosttest.Behaviour{ReadyAfter: readyAfter, NeverListens: len(a.Template.Command) > 0 && a.Template.Command[0] == "two"}
 	})
 }
@@ -123,9 +124,9 @@ func scaleTo(n int) func(w *cluster) {
 
 func withSharedGroup(d *service.Desired) { d.Template.Group = "workers" }
 
-func withExclusiveHandover(d *service.Desired) { d.Template.Handover = service.HandoverExclusive }
+func withExclusiveHandover(d *service.Desired) { d.Template.Handover = workload.HandoverExclusive }
 
-func asPool(d *service.Desired) { d.Template.Kind, d.Template.Queue = service.PoolWorkload, "mail" }
+func asPool(d *service.Desired) { d.Template.Kind, d.Template.Queue = workload.PoolWorkload, "mail" }
 
 func operations() []operation {
 	failed := allTrafficTo("one", 1, 2)
@@ -250,7 +251,7 @@ func operations() []operation {
 			want: expected{deleted: true}, unserved: true,
 			followUp: func(w *cluster) {
 				w.editDesired(func(d *service.Desired) {
-					*d = service.Desired{Service: name, Instances: 1, Template: service.Template{Command: []string{"one"}}}
+					*d = service.Desired{Service: name, Instances: 1, Template: workload.Template{Command: []string{"one"}}}
 				})
 			}, wantFinal: allTrafficTo("one", 1, 1),
 		},

@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/testutil/historytest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -26,12 +27,12 @@ type checkedHosts struct {
 	w *cluster
 }
 
-func (g *checkedHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
+func (g *checkedHosts) Stop(ctx context.Context, e view.Epoch, host string, s workload.Stop) error {
 	g.check(s)
 	return g.Sim.Stop(ctx, e, host, s)
 }
 
-func (g *checkedHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
+func (g *checkedHosts) Assign(ctx context.Context, e view.Epoch, host string, a workload.Assignment) error {
 	for _, s := range a.Replaces {
 		g.check(s)
 		for _, i := range g.Running() {
@@ -43,7 +44,7 @@ func (g *checkedHosts) Assign(ctx context.Context, e view.Epoch, host string, a 
 	return g.Sim.Assign(ctx, e, host, a)
 }
 
-func (g *checkedHosts) check(s service.Stop) {
+func (g *checkedHosts) check(s workload.Stop) {
 	if problem := g.w.checkStop(s); problem != "" {
 		fmt.Fprintf(&g.w.violations, "at %s slot %s was stopped (%s): %s\n", time.Now().Format(time.StampMilli), s.Slot, s.Reason, problem)
 	}
@@ -51,7 +52,7 @@ func (g *checkedHosts) check(s service.Stop) {
 
 // checkStop returns a problem if the stop removes the last live instance of a revision that a gateway
 // routes to, or would route to after a restart.
-func (w *cluster) checkStop(stop service.Stop) string {
+func (w *cluster) checkStop(stop workload.Stop) string {
 	revision, live := "", 0
 	running := w.hosts.Running()
 	for _, i := range running {

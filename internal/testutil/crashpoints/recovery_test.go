@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -154,8 +155,8 @@ func recoveryCommands() []recoveryCommand {
 func TestRecovery(t *testing.T) {
 	for _, state := range degradedStates() {
 		for _, c := range recoveryCommands() {
-			for _, handover := range []string{"overlapping", service.HandoverExclusive} {
-				exclusive := handover == service.HandoverExclusive
+			for _, handover := range []string{"overlapping", workload.HandoverExclusive} {
+				exclusive := handover == workload.HandoverExclusive
 				if exclusive && (state.gradual || c.gradual || c.name == "deploy exclusively") {
 					continue
 				}
@@ -207,7 +208,7 @@ func runRecovery(t *testing.T, state degradedState, c recoveryCommand, exclusive
 }
 
 func (r *recovery) prepare() {
-	r.hosts.SetBehaviour(func(host string, a service.Assignment) hosttest.Behaviour {
+	r.hosts.SetBehaviour(func(host string, a workload.Assignment) hosttest.Behaviour {
 		if f := r.fault.Load(); f != nil && len(a.Template.Command) > 0 {
 			return cmp.Or((*f)(host, a.Template.Command[0]), hosttest.Behaviour{ReadyAfter: readyAfter})
 		}
@@ -231,7 +232,7 @@ func (r *recovery) deploy(release string, s service.Strategy, exclusive bool) {
 	r.applyCommand(func(d service.Desired, c service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
 		e := service.DeployEdit{Template: d.Template, StrategyOverride: s}
 		if e.Template.Command = []string{release}; exclusive {
-			e.Template.Handover = service.HandoverExclusive
+			e.Template.Handover = workload.HandoverExclusive
 		}
 		next, err := service.Deploy(&d, d.Service, e, c, revs)
 		next.Traffic = nil
@@ -430,10 +431,10 @@ func TestRecovery_FromStalledRollback(t *testing.T) {
 			})
 			return "three"
 		},
-		"traffic": func(r *recovery) string { r.applyCommand(route(service.RevisionName(name, 3))); return "three" },
+		"traffic": func(r *recovery) string { r.applyCommand(route(workload.RevisionName(name, 3))); return "three" },
 		"rollback to an older revision": func(r *recovery) string {
 			r.applyCommand(func(d service.Desired, c service.Catalog, revs []service.Revision, _ []saga.Record) (service.Desired, error) {
-				choice, err := service.ChooseRollback(d, c, revs, service.RevisionName(name, 1))
+				choice, err := service.ChooseRollback(d, c, revs, workload.RevisionName(name, 1))
 				return service.Rollback(d, c, choice, revs), err
 			})
 			return "one"

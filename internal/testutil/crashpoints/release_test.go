@@ -13,13 +13,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/crashpoints"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
 
 // behave runs the release commands of these tests, which are "migrate DURATION [FAILURE]". The release
 // "unready" never listens.
-func behave(_ string, a service.Assignment) hosttest.Behaviour {
+func behave(_ string, a workload.Assignment) hosttest.Behaviour {
 	command := append(slices.Clone(a.Template.Command), "", "")
 	if !a.RunsRelease() {
 		return hosttest.Behaviour{ReadyAfter: readyAfter, NeverListens: command[0] == "unready"}

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -186,7 +187,7 @@ func (h *faultInjectingHosts) ChangesSince(version uint64) fleet.HostChanges {
 
 // runInSlotOrder waits for earlier commands to the same slots, as a host does, and then runs fn with any fault
 // planned for callName. A delayed command takes effect even after ctx is done.
-func (h *faultInjectingHosts) runInSlotOrder(ctx context.Context, callName, slot string, fn func(context.Context) error, replaced ...service.Stop) error {
+func (h *faultInjectingHosts) runInSlotOrder(ctx context.Context, callName, slot string, fn func(context.Context) error, replaced ...workload.Stop) error {
 	errc, slots := make(chan error, 1), []string{slot}
 	for _, stop := range replaced {
 		slots = append(slots, stop.Slot)
@@ -207,23 +208,23 @@ func (h *faultInjectingHosts) runInSlotOrder(ctx context.Context, callName, slot
 	}
 }
 
-func (h *faultInjectingHosts) Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error {
+func (h *faultInjectingHosts) Prepare(ctx context.Context, e view.Epoch, host, revision string, t workload.Template) error {
 	return h.runInSlotOrder(ctx, "prepare "+revision+" on "+host, revision+" on "+host, func(ctx context.Context) error {
 		return h.Hosts.Prepare(ctx, e, host, revision, t)
 	})
 }
 
-func (h *faultInjectingHosts) Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error {
+func (h *faultInjectingHosts) Assign(ctx context.Context, e view.Epoch, host string, a workload.Assignment) error {
 	assign := func(ctx context.Context) error { return h.Hosts.Assign(ctx, e, host, a) }
 	return h.runInSlotOrder(ctx, "assign "+stripULIDs(a.Slot), a.Slot, assign, a.Replaces...)
 }
 
-func (h *faultInjectingHosts) Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error {
+func (h *faultInjectingHosts) Stop(ctx context.Context, e view.Epoch, host string, s workload.Stop) error {
 	return h.runInSlotOrder(ctx, "stop "+stripULIDs(s.Slot), s.Slot, func(ctx context.Context) error { return h.Hosts.Stop(ctx, e, host, s) })
 }
 
 // PermitExit permits a host that is shutting down to exit, subject to injected faults.
-func (h *faultInjectingHosts) PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error {
+func (h *faultInjectingHosts) PermitExit(ctx context.Context, e view.Epoch, host string, r workload.ExitPermission) error {
 	return h.runInSlotOrder(ctx, "release "+host, host, func(ctx context.Context) error { return h.Hosts.PermitExit(ctx, e, host, r) })
 }
 

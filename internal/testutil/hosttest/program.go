@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // QuickExit is a GORACE value that disables the race detector's one-second sleep at exit.
@@ -48,15 +48,15 @@ func Main() {
 }
 
 // TemplateOf returns the command and environment that make the current test binary run program p.
-func TemplateOf(p Program) service.Template {
+func TemplateOf(p Program) workload.Template {
 	if p == Missing {
-		return service.Template{Command: []string{"no-such-command-anywhere"}}
+		return workload.Template{Command: []string{"no-such-command-anywhere"}}
 	}
 	self, err := os.Executable()
 	if err != nil {
 		panic(fmt.Sprintf("cannot find the test binary: %v", err))
 	}
-	return service.Template{
+	return workload.Template{
 		Command: []string{self, programArg, string(p), "$(PORT)"},
 		Env:     map[string]string{"GORACE": QuickExit},
 	}

@@ -11,9 +11,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -75,7 +75,7 @@ type Sim struct {
 	mu              sync.Mutex
 	hosts           map[string]*simHost // keyed by name
 	changed         notify.Broadcast
-	behaviourFor    func(host string, a service.Assignment) Behaviour
+	behaviourFor    func(host string, a workload.Assignment) Behaviour
 	started         int // number of processes started
 	commandLog      []Command
 	observer        InstanceObserver
@@ -106,14 +106,14 @@ type simHost struct {
 	volumes             []string
 	writtenVolumes      []string
 	managedVolumes      []string
-	oneOff              service.Assignment // see [Sim.SetOneOff]
+	oneOff              workload.Assignment // see [Sim.SetOneOff]
 }
 
 // NewSim returns a fleet of connected hosts with no instances.
 func NewSim(hosts ...fleet.Host) *Sim {
 	s := &Sim{
 		hosts:        map[string]*simHost{},
-		behaviourFor: func(string, service.Assignment) Behaviour { return Behaviour{} },
+		behaviourFor: func(string, workload.Assignment) Behaviour { return Behaviour{} },
 	}
 	for _, h := range hosts {
 		s.Add(h)
@@ -148,7 +148,7 @@ func (s *Sim) AnnounceLeader(epoch view.Epoch) {
 
 // SetBehaviour sets the function that decides how a host and its process behave for an assignment. f
 // is called for each command and process start, and must not call the Sim.
-func (s *Sim) SetBehaviour(f func(host string, a service.Assignment) Behaviour) {
+func (s *Sim) SetBehaviour(f func(host string, a workload.Assignment) Behaviour) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.behaviourFor = f
@@ -231,30 +231,30 @@ func (s *Sim) Changed() <-chan struct{} {
 }
 
 // Prepare simulates asking a host to get ready to run a revision. It starts no process.
-func (s *Sim) Prepare(ctx context.Context, epoch view.Epoch, hostName, revision string, t service.Template) error {
+func (s *Sim) Prepare(ctx context.Context, epoch view.Epoch, hostName, revision string, t workload.Template) error {
 	c := Command{Epoch: epoch, Host: hostName, Kind: "prepare", Revision: revision}
-	return s.sendAndWait(ctx, c, service.Assignment{Revision: revision, Template: t}, func(*simHost) {})
+	return s.sendAndWait(ctx, c, workload.Assignment{Revision: revision, Template: t}, func(*simHost) {})
 }
 
 // Assign tells a host to keep an instance running for the assignment.
-func (s *Sim) Assign(ctx context.Context, epoch view.Epoch, hostName string, a service.Assignment) error {
+func (s *Sim) Assign(ctx context.Context, epoch view.Epoch, hostName string, a workload.Assignment) error {
 	c := Command{Epoch: epoch, Host: hostName, Kind: "assign", Slot: a.Slot, Revision: a.Revision, RestartGeneration: a.RestartGeneration}
 	return s.sendAndWait(ctx, c, a, func(h *simHost) { s.assignLocked(h, a) })
 }
 
 // Stop tells a host to drain and stop a slot's instances, and then to delete the slot.
-func (s *Sim) Stop(ctx context.Context, epoch view.Epoch, hostName string, st service.Stop) error {
+func (s *Sim) Stop(ctx context.Context, epoch view.Epoch, hostName string, st workload.Stop) error {
 	c := Command{Epoch: epoch, Host: hostName, Kind: "stop", Slot: st.Slot, Drain: st.Drain}
-	return s.sendAndWait(ctx, c, service.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopSlotLocked(h, st) })
+	return s.sendAndWait(ctx, c, workload.Assignment{Slot: st.Slot}, func(h *simHost) { s.stopSlotLocked(h, st) })
 }
 
 // PermitExit tells a host that is shutting down that it may stop its remaining instances and exit.
-func (s *Sim) PermitExit(ctx context.Context, epoch view.Epoch, hostName string, r service.ExitPermission) error {
+func (s *Sim) PermitExit(ctx context.Context, epoch view.Epoch, hostName string, r workload.ExitPermission) error {
 	kind := "release"
 	if r.Empty {
 		kind = "release empty"
 	}
-	return s.sendAndWait(ctx, Command{Epoch: epoch, Host: hostName, Kind: kind}, service.Assignment{}, func(h *simHost) {
+	return s.sendAndWait(ctx, Command{Epoch: epoch, Host: hostName, Kind: kind}, workload.Assignment{}, func(h *simHost) {
 		if h.leaving {
 			for _, in := range h.instances() {
 				if r.Empty && in.State != fleet.InstanceExited {
@@ -268,7 +268,7 @@ func (s *Sim) PermitExit(ctx context.Context, epoch view.Epoch, hostName string,
 
 // sendAndWait sends cmd to its host and waits for the result until ctx is done. If the host accepts
 // cmd, effect is called. assignment is used only to look up the simulated [Behaviour].
-func (s *Sim) sendAndWait(ctx context.Context, cmd Command, assignment service.Assignment, effect func(*simHost)) error {
+func (s *Sim) sendAndWait(ctx context.Context, cmd Command, assignment workload.Assignment, effect func(*simHost)) error {
 	result := make(chan error, 1)
 	if err := s.send(ctx, cmd, assignment, func(h *simHost) { result <- s.executeLocked(h, cmd, assignment, effect) }); err != nil {
 		return err
@@ -288,7 +288,7 @@ func (s *Sim) sendAndWait(ctx context.Context, cmd Command, assignment service.A
 
 // send simulates sending cmd to its host. It calls deliver after the assignment's
 // [Behaviour.CommandDelay]. If the host is stalled, delivery waits until it resumes.
-func (s *Sim) send(ctx context.Context, cmd Command, assignment service.Assignment, deliver func(*simHost)) error {
+func (s *Sim) send(ctx context.Context, cmd Command, assignment workload.Assignment, deliver func(*simHost)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	h := s.hosts[cmd.Host]
@@ -316,7 +316,7 @@ func (s *Sim) send(ctx context.Context, cmd Command, assignment service.Assignme
 
 // executeLocked runs cmd on host h by calling effect. It returns an error instead if the host is
 // down, the command's epoch is outdated, or the assignment's [Behaviour] has a RejectReason.
-func (s *Sim) executeLocked(h *simHost, cmd Command, assignment service.Assignment, effect func(*simHost)) error {
+func (s *Sim) executeLocked(h *simHost, cmd Command, assignment workload.Assignment, effect func(*simHost)) error {
 	if !h.running {
 		return errcode.New(errcode.Unknown, "", "result of the command to host %q is unknown: the host stopped", h.Name)
 	}

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // The methods in this file inject faults. They ignore unknown hosts and instances.
@@ -62,7 +62,7 @@ func (s *Sim) UndoHandovers(hostName string) {
 	s.updateHost(hostName, func(h *simHost) {
 		for _, slot := range slices.Collect(maps.Values(h.slots)) {
 			if a := slot.fallback; a != nil && !slot.stopped {
-				a.Replaces = []service.Stop{{Slot: slot.assignment.Slot, RevisionUID: slot.assignment.RevisionUID, Reason: service.StopFailedTrial}}
+				a.Replaces = []workload.Stop{{Slot: slot.assignment.Slot, RevisionUID: slot.assignment.RevisionUID, Reason: workload.StopFailedTrial}}
 				slot.assignment.Replaces = nil
 				s.assignLocked(h, *a)
 			}
@@ -115,7 +115,7 @@ func (s *Sim) SetVolumes(hostName string, names ...string) {
 }
 
 // SetOneOff makes a host report the writable mounts of a one-off instance, in place of any earlier one's.
-func (s *Sim) SetOneOff(hostName string, a service.Assignment) {
+func (s *Sim) SetOneOff(hostName string, a workload.Assignment) {
 	s.updateHost(hostName, func(h *simHost) { h.oneOff = a })
 }
 

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // InstanceObserver receives the instance updates that real hosts send to gateways. Its methods run
@@ -32,7 +32,7 @@ func (s *Sim) SetObserver(observer InstanceObserver) {
 const drainCheckInterval = 50 * time.Millisecond
 
 func (s *Sim) markLiveLocked(slot *simSlot, p *simProc) {
-	p.inst.State, p.inst.Detail, p.liveSince = fleet.InstanceLive, service.DetailWithPreviousExit("", p.previousExit), time.Now()
+	p.inst.State, p.inst.Detail, p.liveSince = fleet.InstanceLive, workload.DetailWithPreviousExit("", p.previousExit), time.Now()
 	p.inst.WaitReason = ""
 	if s.observer != nil {
 		s.observer.OnOffer(p.inst, slot.assignment.Group)

@@ -8,15 +8,15 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // simSlot is a slot on a simulated host. It normally has one running process, and two during a
 // replacement.
 type simSlot struct {
-	assignment   service.Assignment
-	fallback     *service.Assignment // see [service.StopOnTrial]
+	assignment   workload.Assignment
+	fallback     *workload.Assignment // see [workload.StopOnTrial]
 	stopped      bool
 	drainTimeout time.Duration // from the stop command
 	procs        []*simProc    // oldest first; an exited one stays until the next starts
@@ -30,7 +30,7 @@ type simSlot struct {
 type simProc struct {
 	inst           fleet.Instance
 	behaviour      Behaviour
-	template       service.Template
+	template       workload.Template
 	liveSince      time.Time // zero means not live
 	draining       bool      // draining before a planned stop
 	drainStartedAt time.Time
@@ -48,7 +48,7 @@ func (p *simProc) snapshot() fleet.Instance {
 
 func (p *simProc) running() bool { return p.inst.State.HasProcess() }
 
-func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
+func (s *Sim) assignLocked(h *simHost, a workload.Assignment) {
 	if a.RunsTasks() {
 		s.assignWorkerLocked(h, a)
 		return
@@ -58,9 +58,9 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 			return
 		}
 	}
-	var fallback *service.Assignment
+	var fallback *workload.Assignment
 	for _, st := range a.Replaces {
-		if old := h.slots[st.Slot]; old != nil && !old.stopped && st.Reason == service.StopOnTrial {
+		if old := h.slots[st.Slot]; old != nil && !old.stopped && st.Reason == workload.StopOnTrial {
 			fallback = new(old.assignment)
 		}
 		s.stopSlotLocked(h, st)
@@ -88,13 +88,13 @@ func (s *Sim) assignLocked(h *simHost, a service.Assignment) {
 	s.reconcileLocked(h, slot)
 }
 
-func (s *Sim) stopSlotLocked(h *simHost, st service.Stop) {
+func (s *Sim) stopSlotLocked(h *simHost, st workload.Stop) {
 	if w := h.workers[st.Slot]; w != nil {
 		w.stopped = true
 		w.interrupt("stopped", s.behaviourFor(h.Name, w.assignment).DrainFor)
 	}
 	for _, heir := range h.slots {
-		if heir.fallback != nil && heir.fallback.Slot == st.Slot && st.Reason != service.StopOnTrial {
+		if heir.fallback != nil && heir.fallback.Slot == st.Slot && st.Reason != workload.StopOnTrial {
 			heir.fallback = nil
 		}
 	}
@@ -175,12 +175,12 @@ func (s *Sim) reconcileLocked(h *simHost, slot *simSlot) {
 
 // awaitsPredecessor reports whether a slot that slot replaces is still stopping.
 func (h *simHost) awaitsPredecessor(slot *simSlot) bool {
-	return slices.ContainsFunc(slot.assignment.Replaces, func(st service.Stop) bool {
+	return slices.ContainsFunc(slot.assignment.Replaces, func(st workload.Stop) bool {
 		return h.slots[st.Slot] != nil && h.slots[st.Slot].stopped
 	})
 }
 
-func drainTimeout(t service.Template) time.Duration {
+func drainTimeout(t workload.Template) time.Duration {
 	if t.Drain == 0 {
 		return 30 * time.Second
 	}
@@ -241,7 +241,7 @@ func (s *Sim) startProcessLocked(h *simHost, slot *simSlot) {
 	}); last >= 0 {
 		p.previousExit = slot.procs[last].inst.Detail
 		p.inst.PreviousExit = p.previousExit
-		p.inst.Detail = service.DetailWithPreviousExit(p.inst.Detail, p.previousExit)
+		p.inst.Detail = workload.DetailWithPreviousExit(p.inst.Detail, p.previousExit)
 	}
 	slot.procs = append(slices.DeleteFunc(slot.procs, func(q *simProc) bool { return !q.running() }), p)
 	if p.behaviour.ExitAfter > 0 {

@@ -9,8 +9,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const taskPollInterval = 100 * time.Millisecond
@@ -19,14 +19,14 @@ const taskPollInterval = 100 * time.Millisecond
 // there is a [Behaviour.ExitStatus].
 type TaskRun struct {
 	Host       string
-	Assignment service.Assignment
+	Assignment workload.Assignment
 	Start, End time.Time // End is in the future while it runs
 	Failure    string
 }
 
 // simWorker is a slot that runs tasks.
 type simWorker struct {
-	assignment service.Assignment
+	assignment workload.Assignment
 	stopped    bool
 	run        *TaskRun // set until the leader has the result
 }
@@ -61,7 +61,7 @@ func (s *Sim) ForgetTasks(hostName string) {
 	})
 }
 
-func (s *Sim) assignWorkerLocked(h *simHost, a service.Assignment) {
+func (s *Sim) assignWorkerLocked(h *simHost, a workload.Assignment) {
 	if h.workers[a.Slot] == nil {
 		h.workers[a.Slot] = &simWorker{assignment: a}
 		s.startWorker(h, h.workers[a.Slot])
@@ -87,7 +87,7 @@ func (s *Sim) advanceWorker(ctx context.Context, leader func() hostrpc.JobTasks,
 	defer s.mu.Unlock()
 	a := w.assignment
 	grant := fleet.Placement{Host: h.Name, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, Slot: a.Slot, QueueID: a.Tasks.QueueID}
-	var attempt *service.TaskAttempt
+	var attempt *workload.TaskAttempt
 	call := func(f func(context.Context) error) error {
 		s.mu.Unlock()
 		defer s.mu.Lock()

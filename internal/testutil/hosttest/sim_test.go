@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -23,7 +23,7 @@ func simFleet() *hosttest.Sim {
 func TestSim_Conformance(t *testing.T) {
 	hosttest.Run(t, func(t *testing.T) hosttest.Harness {
 		sim := simFleet()
-		sim.SetBehaviour(func(_ string, a service.Assignment) hosttest.Behaviour {
+		sim.SetBehaviour(func(_ string, a workload.Assignment) hosttest.Behaviour {
 			if len(a.Template.Command) == 0 {
 				return hosttest.Behaviour{}
 			}
@@ -41,8 +41,8 @@ func TestSim_Conformance(t *testing.T) {
 		})
 		return hosttest.Harness{
 			Hosts: sim, Names: []string{"alpha", "beta"}, Epoch: epoch,
-			Template: func(p hosttest.Program) service.Template {
-				return service.Template{Command: []string{string(p)}}
+			Template: func(p hosttest.Program) workload.Template {
+				return workload.Template{Command: []string{string(p)}}
 			},
 			Crash: sim.Crash, Connect: sim.Connect,
 		}
@@ -51,7 +51,7 @@ func TestSim_Conformance(t *testing.T) {
 
 func assign(t *testing.T, s *hosttest.Sim, slot string) {
 	t.Helper()
-	if err := s.Assign(t.Context(), epoch, "alpha", service.Assignment{Slot: slot, Service: "x", Revision: "x-00001"}); err != nil {
+	if err := s.Assign(t.Context(), epoch, "alpha", workload.Assignment{Slot: slot, Service: "x", Revision: "x-00001"}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -59,7 +59,7 @@ func assign(t *testing.T, s *hosttest.Sim, slot string) {
 func TestSim_UsesVirtualTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := simFleet()
-		s.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		s.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{ReadyAfter: time.Second, ExitAfter: 2500 * time.Millisecond}
 		})
 		assign(t, s, "x-00001.0")
@@ -77,12 +77,12 @@ func TestSim_UsesVirtualTime(t *testing.T) {
 func TestSim_AppliesTimedOutCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := simFleet()
-		s.SetBehaviour(func(string, service.Assignment) hosttest.Behaviour {
+		s.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour {
 			return hosttest.Behaviour{CommandDelay: time.Second}
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		err := s.Assign(ctx, epoch, "alpha", service.Assignment{Slot: "x-00001.0"})
+		err := s.Assign(ctx, epoch, "alpha", workload.Assignment{Slot: "x-00001.0"})
 		if !errors.Is(err, errcode.Unknown) || len(s.Running()) != 0 {
 			t.Fatalf("Assign: %v with %d running, want unknown and none yet", err, len(s.Running()))
 		}

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -16,13 +16,13 @@ type Hosts interface {
 	// Changed returns a channel that is closed when the result of States next changes.
 	Changed() <-chan struct{}
 	// Prepare asks a host to fetch a revision's artifact and check that its command can run.
-	Prepare(ctx context.Context, e view.Epoch, host, revision string, t service.Template) error
+	Prepare(ctx context.Context, e view.Epoch, host, revision string, t workload.Template) error
 	// Assign asks a host to start the assigned instance and keep it running.
-	Assign(ctx context.Context, e view.Epoch, host string, a service.Assignment) error
+	Assign(ctx context.Context, e view.Epoch, host string, a workload.Assignment) error
 	// Stop asks a host to drain and stop a slot's instances.
-	Stop(ctx context.Context, e view.Epoch, host string, s service.Stop) error
+	Stop(ctx context.Context, e view.Epoch, host string, s workload.Stop) error
 	// PermitExit tells a host that is waiting to shut down that it may now exit.
-	PermitExit(ctx context.Context, e view.Epoch, host string, r service.ExitPermission) error
+	PermitExit(ctx context.Context, e view.Epoch, host string, r workload.ExitPermission) error
 }
 
 // Program names a test workload. Every Harness must support the following programs.
@@ -44,7 +44,7 @@ type Harness struct {
 	// Epoch is the current leader's epoch. Its number must be at least 2.
 	Epoch view.Epoch
 	// Template returns a template that runs the program.
-	Template func(Program) service.Template
+	Template func(Program) workload.Template
 	// Crash kills a host process, and Connect restarts it.
 	Crash   func(host string)
 	Connect func(host string)
@@ -102,14 +102,14 @@ type fixture struct {
 	host string
 }
 
-func (f *fixture) assignment(p Program, slot string) service.Assignment {
-	return service.Assignment{
+func (f *fixture) assignment(p Program, slot string) workload.Assignment {
+	return workload.Assignment{
 		Slot: slot, Service: "hello", Revision: "hello-00001", Group: "hello-00001", Template: f.Template(p),
-		UserNumber: service.UserNumber{Holder: "test", Index: 1},
+		UserNumber: workload.UserNumber{Holder: "test", Index: 1},
 	}
 }
 
-func (f *fixture) assign(t *testing.T, a service.Assignment) {
+func (f *fixture) assign(t *testing.T, a workload.Assignment) {
 	t.Helper()
 	if err := f.Hosts.Assign(t.Context(), f.Epoch, f.host, a); err != nil {
 		t.Fatalf("Assign %s: %v", a.Slot, err)
@@ -118,7 +118,7 @@ func (f *fixture) assign(t *testing.T, a service.Assignment) {
 
 func (f *fixture) stop(t *testing.T, slot string) {
 	t.Helper()
-	if err := f.Hosts.Stop(t.Context(), f.Epoch, f.host, service.Stop{Slot: slot, Drain: time.Second}); err != nil {
+	if err := f.Hosts.Stop(t.Context(), f.Epoch, f.host, workload.Stop{Slot: slot, Drain: time.Second}); err != nil {
 		t.Fatalf("Stop %s: %v", slot, err)
 	}
 }

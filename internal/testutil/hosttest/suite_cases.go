@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func testListsHosts(t *testing.T, f *fixture) {
@@ -100,7 +100,7 @@ func testOlderEpochRejected(t *testing.T, f *fixture) {
 	older.Number--
 	older.Nonce = "stale"
 	for desc, err := range map[string]error{
-		"stop":    f.Hosts.Stop(t.Context(), older, f.host, service.Stop{Slot: a.Slot}),
+		"stop":    f.Hosts.Stop(t.Context(), older, f.host, workload.Stop{Slot: a.Slot}),
 		"assign":  f.Hosts.Assign(t.Context(), older, f.host, f.assignment(Serves, "hello-00001.1")),
 		"prepare": f.Hosts.Prepare(t.Context(), older, f.host, "hello-00001", a.Template),
 	} {
@@ -120,7 +120,7 @@ func testConflictingEpochRejected(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(Serves, "hello-00001.0"))
 	conflicting := f.Epoch
 	conflicting.Nonce += "-other"
-	if err := f.Hosts.Stop(t.Context(), conflicting, f.host, service.Stop{Slot: "hello-00001.0"}); !isFenced(err) {
+	if err := f.Hosts.Stop(t.Context(), conflicting, f.host, workload.Stop{Slot: "hello-00001.0"}); !isFenced(err) {
 		t.Errorf("Stop with a conflicting epoch = %v, want a fencing error", err)
 	}
 	f.awaitLive(t, "hello-00001.0")
@@ -167,7 +167,7 @@ func testReportsPreviousExit(t *testing.T, f *fixture) {
 	f.assign(t, f.assignment(Exits, "hello-00001.0"))
 	f.await(t, "hello-00001.0", "restarted process that reports the previous exit", func(list []fleet.Instance) bool {
 		return slices.ContainsFunc(list, func(in fleet.Instance) bool {
-			return in.State != fleet.InstanceExited && strings.Contains(in.Detail, service.DetailWithPreviousExit("", "exit status 3")) &&
+			return in.State != fleet.InstanceExited && strings.Contains(in.Detail, workload.DetailWithPreviousExit("", "exit status 3")) &&
 				strings.HasPrefix(in.PreviousExit, "exit status 3")
 		})
 	})

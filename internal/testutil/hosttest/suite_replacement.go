@@ -6,11 +6,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
-func withRevisionUID(uid string, a service.Assignment) service.Assignment {
+func withRevisionUID(uid string, a workload.Assignment) workload.Assignment {
 	a.RevisionUID = uid
 	return a
 }
@@ -36,7 +36,7 @@ func testExclusiveRevisionWaitsForOldProcess(t *testing.T, f *fixture) {
 	f.assign(t, old)
 	f.awaitLive(t, old.Slot)
 	next := withRevisionUID("new", f.assignment(Serves, old.Slot))
-	next.Template.Handover = service.HandoverExclusive
+	next.Template.Handover = workload.HandoverExclusive
 	f.assign(t, next)
 	f.await(t, old.Slot, "live process with the new revision UID", func(list []fleet.Instance) bool {
 		run := slices.DeleteFunc(list, func(i fleet.Instance) bool { return i.State == fleet.InstanceExited })
@@ -49,7 +49,7 @@ func testExclusiveRevisionWaitsForOldProcess(t *testing.T, f *fixture) {
 
 func testExclusiveRestartStopsOldProcessFirst(t *testing.T, f *fixture) {
 	a := f.assignment(Serves, "hello-00001.0")
-	a.Template.Handover = service.HandoverExclusive
+	a.Template.Handover = workload.HandoverExclusive
 	f.assign(t, a)
 	f.awaitLive(t, a.Slot)
 	a.RestartGeneration, a.MinReady = 1, time.Hour
@@ -68,7 +68,7 @@ func testStopIgnoresOtherUID(t *testing.T, f *fixture) {
 	a := withRevisionUID("new", f.assignment(Serves, "hello-00001.0"))
 	f.assign(t, a)
 	first := f.awaitLive(t, a.Slot)
-	if err := f.Hosts.Stop(t.Context(), f.Epoch, f.host, service.Stop{Slot: a.Slot, RevisionUID: "old", Drain: time.Second}); err != nil {
+	if err := f.Hosts.Stop(t.Context(), f.Epoch, f.host, workload.Stop{Slot: a.Slot, RevisionUID: "old", Drain: time.Second}); err != nil {
 		t.Fatal(err)
 	}
 	f.assign(t, f.assignment(Serves, "hello-00001.1")) // a barrier for the preceding stop
@@ -76,7 +76,7 @@ func testStopIgnoresOtherUID(t *testing.T, f *fixture) {
 	if got := f.awaitLive(t, a.Slot); got.ID != first.ID {
 		t.Errorf("a stop for another revision UID replaced instance %s with %s", first.ID, got.ID)
 	}
-	if err := f.Hosts.Stop(t.Context(), f.Epoch, f.host, service.Stop{Slot: a.Slot, RevisionUID: "new", Drain: time.Second}); err != nil {
+	if err := f.Hosts.Stop(t.Context(), f.Epoch, f.host, workload.Stop{Slot: a.Slot, RevisionUID: "new", Drain: time.Second}); err != nil {
 		t.Fatal(err)
 	}
 	f.awaitEmptySlot(t, a.Slot)
@@ -84,7 +84,7 @@ func testStopIgnoresOtherUID(t *testing.T, f *fixture) {
 
 // beginRestart starts a slot, and then a replacement that runs p beside its process. It returns the second
 // assignment and the first process.
-func (f *fixture) beginRestart(t *testing.T, slot string, p Program) (service.Assignment, fleet.Instance) {
+func (f *fixture) beginRestart(t *testing.T, slot string, p Program) (workload.Assignment, fleet.Instance) {
 	f.assign(t, f.assignment(Serves, slot))
 	first := f.awaitLive(t, slot)
 	a := f.assignment(p, slot)
@@ -137,7 +137,7 @@ func testSlotStartsAfterReplacedSlots(t *testing.T, f *fixture) {
 	old, next := f.assignment(Serves, "hello-00001.0"), f.assignment(Serves, "hello-00001.1")
 	f.assign(t, old)
 	f.awaitLive(t, old.Slot)
-	next.Replaces = []service.Stop{{Slot: old.Slot, Drain: time.Second}, {Slot: "hello-00001.7"}}
+	next.Replaces = []workload.Stop{{Slot: old.Slot, Drain: time.Second}, {Slot: "hello-00001.7"}}
 	f.assign(t, next)
 	f.assign(t, old) // a late copy of the first command
 	f.await(t, next.Slot, "a live successor", func(list []fleet.Instance) bool {

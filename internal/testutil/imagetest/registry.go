@@ -17,7 +17,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"golang.org/x/crypto/bcrypt"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
@@ -95,14 +95,14 @@ type Manifest interface {
 }
 
 // Push uploads an image under a name such as "web:1", and returns its full reference and digest.
-func (r *Registry) Push(t TB, nameAndTag string, m Manifest) service.Container {
+func (r *Registry) Push(t TB, nameAndTag string, m Manifest) workload.Container {
 	t.Helper()
 	ref, err := name.ParseReference(r.Address + "/" + nameAndTag)
 	check(t, err)
 	check(t, remote.Push(ref, m, remote.WithAuth(&authn.Basic{Username: Username, Password: Password})))
 	digest, err := m.Digest()
 	check(t, err)
-	return service.Container{Image: ref.String(), Digest: digest.String()}
+	return workload.Container{Image: ref.String(), Digest: digest.String()}
 }
 
 // Tag adds a tag to an image of a public registry.

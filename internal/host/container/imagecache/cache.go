@@ -32,8 +32,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // DefaultMaxBytes is the default size limit of a cache.
@@ -126,8 +126,8 @@ type CredentialsFunc func(context.Context) (image.Credentials, error)
 // Get returns the image that ref pins, downloading it if necessary. The download continues after ctx is
 // done, so that a later call does not start over. The error is [errcode.Invalid] if the image or the
 // credentials are unusable, and [errcode.Exhausted] if the disk is full.
-func (c *Cache) Get(ctx context.Context, ref service.Container, credentials CredentialsFunc) (Image, error) {
-	if service.CheckDigest(ref.Digest) != nil {
+func (c *Cache) Get(ctx context.Context, ref workload.Container, credentials CredentialsFunc) (Image, error) {
+	if workload.CheckDigest(ref.Digest) != nil {
 		return Image{}, errcode.New(errcode.Invalid, "", "image %s has no valid digest", ref.Image)
 	}
 	if img, err := c.lookup(entryName(ref.Digest, ref)); err == nil {
@@ -150,7 +150,7 @@ func (c *Cache) Get(ctx context.Context, ref service.Container, credentials Cred
 // entryName returns the name under which ref's image, or one of its layers, is cached. Digests are not
 // secret, so what was pulled with a secret serves only the workloads that may use that secret. A secret's name can be reused, so the
 // repository counts too: a deploy proves that its secret has access to that. Uploads are kept apart from both.
-func entryName(digest string, ref service.Container) string {
+func entryName(digest string, ref workload.Container) string {
 	if ref.IsUploaded() {
 		return digest + ".uploaded"
 	}
@@ -164,7 +164,7 @@ func entryName(digest string, ref service.Container) string {
 	return fmt.Sprintf("%s.%.16x", digest, sha256.Sum256([]byte(repository+" "+ref.PullSecret)))
 }
 
-func pullKey(ref service.Container) string { return ref.PinnedImage() + " " + ref.PullSecret }
+func pullKey(ref workload.Container) string { return ref.PinnedImage() + " " + ref.PullSecret }
 
 // lookup returns a cached image and marks it as used. It fails if any part is missing.
 func (c *Cache) lookup(name string) (Image, error) {

@@ -25,8 +25,8 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 )
 
@@ -64,7 +64,7 @@ func (f *fixture) open(dir string) {
 	f.syncFS = func(string) error { return nil }
 }
 
-func (f *fixture) push(layers ...imagetest.Layer) service.Container {
+func (f *fixture) push(layers ...imagetest.Layer) workload.Container {
 	ref := f.registry.Push(f.t, "app:1", imagetest.Image(f.t, imagetest.Config{}, layers...))
 	ref.Image = f.proxy + "/app:1"
 	return ref
@@ -72,7 +72,7 @@ func (f *fixture) push(layers ...imagetest.Layer) service.Container {
 
 func anonymous(context.Context) (image.Credentials, error) { return image.Credentials("{}"), nil }
 
-func (f *fixture) get(ref service.Container, want error) Image {
+func (f *fixture) get(ref workload.Container, want error) Image {
 	f.t.Helper()
 	img, err := f.Get(f.t.Context(), ref, anonymous)
 	if !errors.Is(err, want) {
@@ -82,7 +82,7 @@ func (f *fixture) get(ref service.Container, want error) Image {
 }
 
 // getLongAgo caches an image, and backdates its last use.
-func (f *fixture) getLongAgo(ref service.Container, age time.Duration) service.Container {
+func (f *fixture) getLongAgo(ref workload.Container, age time.Duration) workload.Container {
 	f.get(ref, nil)
 	if err := os.Chtimes(f.path(dirImages, ref.Digest), time.Time{}, time.Now().Add(-age)); err != nil {
 		f.t.Fatal(err)
@@ -107,7 +107,7 @@ func TestGet_DownloadsSharedLayerOnceAndWorksOffline(t *testing.T) {
 	f.onBody = func(body []byte) { downloads.Add(int32(bytes.Count(body, []byte("shared")))) }
 	a, b := f.push(fileLayer("shared"), fileLayer("a")), f.push(fileLayer("shared"), fileLayer("b"), fileLayer("shared"))
 	var wg sync.WaitGroup
-	for _, ref := range []service.Container{a, b, a, b} {
+	for _, ref := range []workload.Container{a, b, a, b} {
 		wg.Go(func() { f.get(ref, nil) })
 	}
 	wg.Wait()

@@ -22,7 +22,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // blobs is a registry that answers each request for a digest with the given handler.
@@ -49,14 +49,14 @@ func (b blobs) addImage(layer v1.Descriptor, diffIDs ...v1.Hash) v1.Descriptor {
 	return b.addJSON(types.OCIManifestSchema1, v1.Manifest{SchemaVersion: 2, Config: config, Layers: []v1.Descriptor{layer}})
 }
 
-func (b blobs) serve(t *testing.T, manifest v1.Descriptor) service.Container {
+func (b blobs) serve(t *testing.T, manifest v1.Descriptor) workload.Container {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if handler := b[path.Base(r.URL.Path)]; handler != nil {
 			handler(w, r)
 		}
 	}))
 	t.Cleanup(server.Close)
-	return service.Container{Image: server.Listener.Addr().String() + "/app:1", Digest: manifest.Digest.String()}
+	return workload.Container{Image: server.Listener.Addr().String() + "/app:1", Digest: manifest.Digest.String()}
 }
 
 // Each attack is followed by a pull of the image that it imitates.
@@ -154,7 +154,7 @@ func TestGet_CachedPrivateImageNeedsItsPullSecret(t *testing.T) {
 	thief := blobs{} // it knows every digest, but has no layer
 	layer.Annotations = map[string]string{"another": "image"}
 	sameLayer := thief.serve(t, thief.addImage(layer, hashOf(archive)))
-	for _, stolen := range []service.Container{sameLayer, {Image: sameLayer.Image, Digest: ref.Digest}} {
+	for _, stolen := range []workload.Container{sameLayer, {Image: sameLayer.Image, Digest: ref.Digest}} {
 		for _, stolen.PullSecret = range []string{"", "other-team", ref.PullSecret} {
 			if _, err := f.Get(t.Context(), stolen, anonymous); err == nil {
 				t.Errorf("%+v was served from the cache", stolen)

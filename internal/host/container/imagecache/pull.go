@@ -18,9 +18,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const (
@@ -32,7 +32,7 @@ const (
 var errStalled = errcode.New(errcode.Unavailable, "", "the registry sent no data for %s", stallTimeout)
 
 // pull downloads an image. If the disk is full, it deletes all unused images and tries once more.
-func (c *Cache) pull(ref service.Container, credentials CredentialsFunc) error {
+func (c *Cache) pull(ref workload.Container, credentials CredentialsFunc) error {
 	start := time.Now()
 	c.cfg.Log.Info("pulling an image", "image", ref.PinnedImage())
 	err := c.download(ref, credentials)
@@ -60,7 +60,7 @@ func (c *Cache) tooLargeError(cause error) error {
 
 func isDiskFull(err error) bool { return errors.Is(err, errcode.Exhausted) || statedir.IsDiskFull(err) }
 
-func (c *Cache) download(ref service.Container, credentials CredentialsFunc) error {
+func (c *Cache) download(ref workload.Container, credentials CredentialsFunc) error {
 	ctx, cancel := context.WithCancelCause(c.ctx)
 	defer cancel(nil)
 	abort := func() { cancel(errStalled) }
@@ -107,7 +107,7 @@ type remoteLayer struct {
 }
 
 // fetchManifest returns an image's record, and its layers in the same order.
-func (c *Cache) fetchManifest(ctx context.Context, ref service.Container, credentials CredentialsFunc) (*record, []remoteLayer, error) {
+func (c *Cache) fetchManifest(ctx context.Context, ref workload.Container, credentials CredentialsFunc) (*record, []remoteLayer, error) {
 	if ref.IsUploaded() {
 		return c.fetchUploadedManifest(ctx, ref)
 	}

@@ -6,11 +6,11 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // fetchUploadedManifest is [Cache.fetchManifest] for an image that the control plane stores.
-func (c *Cache) fetchUploadedManifest(ctx context.Context, ref service.Container) (*record, []remoteLayer, error) {
+func (c *Cache) fetchUploadedManifest(ctx context.Context, ref workload.Container) (*record, []remoteLayer, error) {
 	open := func(digest string) (io.ReadCloser, error) {
 		r, w := io.Pipe()
 		go func() { // ends at the latest when the reader is closed or ctx is done
@@ -33,7 +33,7 @@ func (c *Cache) fetchUploadedManifest(ctx context.Context, ref service.Container
 	var layers []remoteLayer
 	for i, desc := range manifest.Layers {
 		digest := desc.Digest.String()
-		if err := service.CheckDigest(digest); err != nil {
+		if err := workload.CheckDigest(digest); err != nil {
 			return nil, nil, err
 		}
 		layers = append(layers, remoteLayer{

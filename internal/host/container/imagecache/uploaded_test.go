@@ -15,7 +15,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/imagetest"
 )
 
@@ -69,7 +69,7 @@ func TestGet_UploadedImage(t *testing.T) {
 		}
 		digest := store(json.Marshal(v1.Manifest{Config: store(json.Marshal(config)), Layers: step.blobs})).Digest.String()
 		fetches.Store(0)
-		if f.get(service.Container{Image: service.UploadedImage(digest), Digest: digest}, step.want); fetches.Load() != step.fetches {
+		if f.get(workload.Container{Image: workload.UploadedImage(digest), Digest: digest}, step.want); fetches.Load() != step.fetches {
 			t.Errorf("%s: %d fetches, want %d", step.name, fetches.Load(), step.fetches)
 		}
 	}

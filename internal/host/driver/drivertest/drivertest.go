@@ -21,10 +21,10 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
 )
 
@@ -33,7 +33,7 @@ type Config struct {
 	Driver driver.Driver
 	// Template is the base of every instance's template. Instances must find sh, cat, env, setsid,
 	// sleep and stty in their PATH.
-	Template service.Template
+	Template workload.Template
 	// Server is a command that listens on $(PORT).
 	Server []string
 	// Remote is set if instances are pods, which have no local processes or shim. Their driver can signal only the

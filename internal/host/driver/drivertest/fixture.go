@@ -12,11 +12,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // patience bounds waits that end quickly unless the test fails.
@@ -38,7 +38,7 @@ func newFixture(t *testing.T, cfg Config) *fixture {
 			Dir: t.TempDir(), StateDir: t.TempDir(), LogPath: filepath.Join(t.TempDir(), "log"), LogLimits: shim.LogLimits{FileBytes: 1 << 20},
 		},
 		Env:        map[string]string{driver.EnvInstance: id},
-		UserNumber: service.UserNumber{Holder: "test"},
+		UserNumber: workload.UserNumber{Holder: "test"},
 	}}
 	f.spec.Template.GracePeriod = time.Hour
 	t.Cleanup(func() {

@@ -1,4 +1,4 @@
-package workloadpb_test
+package templatepb_test
 
 import (
 	"testing"
@@ -8,22 +8,22 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestTemplate_RoundTrip(t *testing.T) {
-	for name, tmpl := range map[string]service.Template{
+	for name, tmpl := range map[string]workload.Template{
 		"zero": {},
 		"all": {
 			Command: []string{"serve", "$(PORT)"}, Artifact: "sha256:ab", Env: map[string]string{"A": "b"}, Dir: "/srv",
-			Probes: service.Probes{Readiness: fleet.HTTPProbe("/ready")}, User: "www", Concurrency: 7, RequestTimeout: time.Minute, Drain: 3 * time.Second,
+			Probes: workload.Probes{Readiness: fleet.HTTPProbe("/ready")}, User: "www", Concurrency: 7, RequestTimeout: time.Minute, Drain: 3 * time.Second,
 			ReadyTimeout: 1500 * time.Millisecond, Group: "g", Handover: "exclusive", Idempotent: true, SessionAffinity: true,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := workloadpb.TemplateFromProto(roundTrip(t, workloadpb.TemplateProto(tmpl), new(pb.Template)))
+			got := templatepb.TemplateFromProto(roundTrip(t, templatepb.TemplateProto(tmpl), new(pb.Template)))
 			if diff := cmp.Diff(tmpl, got); diff != "" {
 				t.Errorf("round trip mismatch (-want +got):\n%s", diff)
 			}

@@ -1,13 +1,11 @@
-package service
+package workload
 
 import (
 	"cmp"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
 
-	"github.com/fairlead-platform/fairlead/internal/base/canonical"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -92,20 +90,8 @@ func (k KubernetesSettings) Validate() (err error) {
 
 // RuntimeWarning describes the settings that t's runtime ignores, or returns "".
 func (t Template) RuntimeWarning() string {
-	if t.KubernetesRuntime() == "" && len(t.Kubernetes.encode()) > 0 {
+	if t.KubernetesRuntime() == "" && len(appendKubernetesSettings(nil, &t.Kubernetes)) > 0 {
 		return "serviceAccountName, tolerations and kubernetesNamespace have no effect on hosts"
 	}
 	return ""
-}
-
-func (k KubernetesSettings) encode() canonical.Message {
-	var empty canonical.Message
-	m := empty.Text(1, k.Namespace).Text(2, k.ServiceAccount)
-	for _, t := range k.Tolerations {
-		m = m.Nested(3, empty.Text(1, t.Key).Text(2, t.Operator).Text(3, t.Value).Text(4, t.Effect))
-	}
-	for _, name := range slices.Sorted(maps.Keys(k.ExtendedResources)) {
-		m = m.Nested(4, empty.Nested(1, canonical.Message(name)).Int(2, k.ExtendedResources[name]))
-	}
-	return m
 }

@@ -1,4 +1,4 @@
-package service
+package workload
 
 import (
 	"io/fs"
@@ -10,8 +10,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
-
-// This file has the settings of the files and directories that exist only while a container does.
 
 var tmpfsOption = naming.LazyRegexp(`^(r[ow]|(no)?exec|nosuid|nodev|(no|rel|strict)atime|` +
 	`size=\d{1,15}[kKmMgG%]?|nr_inodes=\d{1,9}[kKmM]?|mode=0?[0-7]{3,4}|[ug]id=\d{1,5})$`)

@@ -1,4 +1,4 @@
-package workloadpb
+package templatepb
 
 import (
 	"crypto/hmac"

@@ -1,6 +1,7 @@
-package service
+package workload
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -43,3 +44,6 @@ func (t Template) WithoutUploadLists() Template {
 	}
 	return t
 }
+
+// Program identifies the image, source directory or executable that t runs. It is empty for a program on the hosts.
+func (t Template) Program() string { return cmp.Or(t.Container.Digest, t.Source, t.Artifact) }

@@ -1,4 +1,4 @@
-package service
+package workload
 
 import (
 	"cmp"
@@ -9,9 +9,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/view"
 )
-
-// Gateways and probes use a service's main port. Callers reach its other ports through each instance's tunnel: a mutual
-// TLS port of its host, whose clients name a port in their handshake.
 
 const maxFurtherPorts, maxAllPortsCallers = 64, 500
 
@@ -28,9 +25,9 @@ func (t Template) HasMainPort() bool {
 }
 
 // ServesMTLS reports whether the address of an instance accepts only mutual TLS.
-func (t Template) ServesMTLS() bool { return t.MTLS || t.onlyTunnel() }
+func (t Template) ServesMTLS() bool { return t.MTLS || t.OnlyTunnel() }
 
-func (t Template) onlyTunnel() bool { return t.HasPort() && !t.HasMainPort() }
+func (t Template) OnlyTunnel() bool { return t.HasPort() && !t.HasMainPort() }
 
 // mainPort returns the number by which programs call the main port, or zero if any number leads to it.
 func (t Template) mainPort() int { return cmp.Or(t.ServicePort, t.Container.Port) }
@@ -73,7 +70,7 @@ func (t Template) checkAllPortsCallers() error {
 }
 
 func (t Template) checkWithoutMainPort() error {
-	if !t.onlyTunnel() {
+	if !t.OnlyTunnel() {
 		return nil
 	}
 	for _, p := range []fleet.Probe{t.Probes.Startup, t.Probes.Readiness, t.Probes.Liveness} {
@@ -91,7 +88,7 @@ func (t Template) checkPodPorts() error {
 	case len(t.FurtherPorts) > 0:
 		return naming.Invalidf("run it with --runtime hosts, or split it into services that have one port each",
 			"a service on the Kubernetes runtime %.63s can be called only on its main port, not on port %d", t.Runtime, t.FurtherPorts[0])
-	case t.onlyTunnel():
+	case t.OnlyTunnel():
 		return naming.Invalidf("give it one with --port, or in a Compose file with expose; if nothing calls it, set x-fairlead.kind to pool",
 			"a service on the Kubernetes runtime %.63s needs a port", t.Runtime)
 	}

@@ -1,11 +1,10 @@
-package service
+package workload
 
 import (
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
@@ -83,17 +82,6 @@ type UserNumber struct {
 	NeedsIsolation bool `json:"needsIsolation,omitempty"`
 }
 
-// KindUserNumber holds the holder of each [UserNumber], by its index, and the cluster's random ID under
-// UserNumberCluster. They are never deleted, because files outlive their workloads.
-var KindUserNumber, UserNumberCluster = kind.New[UserNumberHolder]("user-number"), "cluster"
-
-// UserNumberHolder is the workload that has, or last had, a [UserNumber].
-type UserNumberHolder struct {
-	Workload string `json:"workload"`
-	Creator  string `json:"creator"`
-	ID       string `json:"id"` // see [UserNumber.Holder]; it stays when the number is reused
-}
-
 // Supersedes reports whether a replaces the slot of other, which must then never start again.
 func (a Assignment) Supersedes(other Assignment) bool {
 	return slices.ContainsFunc(a.Replaces, func(s Stop) bool { return s.Slot == other.Slot && s.RevisionUID == other.RevisionUID })
@@ -167,3 +155,16 @@ func ShellQuote(command []string) string {
 	}
 	return strings.Join(out, " ")
 }
+
+// MaxRestartsInRollout is how often an instance may be restarted during a rollout. One more exit fails it.
+const MaxRestartsInRollout = 3
+
+// MaxPodDelay limits the time that pods get for expected delays, such as an image pull. It is the default progress
+// deadline of a Kubernetes Deployment.
+const MaxPodDelay = 10 * time.Minute
+
+// ReleaseQueueID is the [TaskSource.QueueID] of the slot that runs a release command. It names no queue.
+const ReleaseQueueID = "release"
+
+// RunsRelease reports whether the slot's only task is a release command, which must never start twice.
+func (a Assignment) RunsRelease() bool { return a.Tasks.QueueID == ReleaseQueueID }
