@@ -25,7 +25,7 @@ RACE := -race -cpu 1
 # would cause false reports. GOFLAGS also applies to the programs that tests build.
 RACE_ENV := CGO_ENABLED=1 GOFLAGS='$(GOFLAGS) -gcflags=modernc.org/sqlite/lib=-race=false' GORACE=atexit_sleep_ms=0
 # The whole race tier is too slow for every change, so CI covers the packages with the most concurrency.
-CORE_RACE_PKGS := ./resolver/... $(addprefix ./internal/,agent/proxy control/leader control/table deploy/hostrpc \
+CORE_RACE_PKGS := ./resolver/... $(addprefix ./internal/,agent/proxy base/tcpio control/leader control/table deploy/hostrpc \
   gateway/dispatch gateway/httpserver gateway/spool gateway/upstream host/credits stream/acks stream/viewclient stream/viewstream)
 # The tag cloud marks tests that start Kubernetes, an S3 server or an AWS emulator. They need root.
 # The tag xds marks programs that import gRPC's xds package, which is slow to compile.

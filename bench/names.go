@@ -121,7 +121,7 @@ func benchNames(ctx context.Context, b *bench) (*section, error) {
 	return &section{tables: []table{t, memory}, notes: []string{fmt.Sprintf(
 		"%d interleaved rounds of %s. The load generator, the proxy and the backend share the CPUs. The load generator runs in an instance for the node proxy, "+
 			"and on the machine for the peers and the gateway, which an instance would reach through its relay. With mTLS, one agent does the work of both ends. Between containers, both the caller and the backend are containers. "+
-			"The HTTP target is Envoy's rate on no more CPU; the TCP targets are 0.8 of HAProxy's rate, and 0.9 for pgbench, which runs selects. "+
+			"The HTTP target is twice Envoy's rate, with a browser's headers; the TCP targets are 0.8 of HAProxy's rate, and 0.9 for pgbench, which runs selects. "+
 			"Memory is RssAnon of the agent.", b.runs, b.sampleDuration)}}, nil
 }
 
@@ -337,7 +337,7 @@ func (n *namesBench) comparisons(ctx context.Context, root, rootless *cluster) (
 	seconds := fmt.Sprint(n.bench.sampleDuration.Seconds())
 	pgbench := func(p path) []string { return n.pgbenchArgs(p.address, "-n", "-S", "-c", "8", "-T", seconds) }
 	all := []comparison{
-		{"HTTP/1.1, 32 connections", n.wrk("-c", "32"), 1, 2, append([]path{envoy, gateway}, byName("http")...)},
+		{"HTTP/1.1, 32 connections", n.wrk(append([]string{"-c", "32"}, browserHeaders...)...), 2, 2, append([]path{envoy, gateway}, byName("http")...)},
 		{"TCP, 32 connections with small requests", n.wrk("-c", "32"), 0.8, 1, append(haproxy(small), byName("tcp")...)},
 		{"TCP, 4 connections with 1 MiB responses", n.wrk("-c", "4"), 0.8, 1, append(haproxy(large), byName("bulk")...)},
 		{"TCP, a connection for each request", n.wrk("-c", "8", "-H", "Connection: close"), 0, 0, append(haproxy(small), byName("tcp")[:3]...)},
@@ -403,7 +403,7 @@ func (n *namesBench) compare(ctx context.Context, c comparison, t *table) error 
 	for i, p := range c.paths {
 		relative, met := ratios(rates[i], rates[0]), ""
 		if i > 0 && i <= c.targeted {
-			met = formatMet(median(relative) >= c.minRatio && (c.minRatio < 1 || median(cpu[i]) <= median(cpu[0])))
+			met = formatMet(median(relative) >= c.minRatio)
 		}
 		cost := fmt.Sprintf("%.0f µs", median(cpu[i]))
 		t.addRow(c.label, p.label, fmt.Sprintf("%.0f", median(rates[i])), formatMedianRange(relative, "%.2f"), cost, met)

@@ -19,7 +19,7 @@ const (
 )
 
 // gatewayBuffers limits all of a gateway's buffered bodies together.
-var gatewayBuffers = spool.Limits{MemoryPerBody: 2 << 20, Memory: 64 << 20, Disk: 2 << 30, FreeDisk: 1 << 30}
+var gatewayBuffers = spool.Limits{MemoryPerBody: 16 << 20, Memory: 64 << 20, Disk: 2 << 30, FreeDisk: 1 << 30}
 
 // callerBuffers holds the bodies of all Dispatchers. Their clients are on the same machine, so they need no disk.
 var callerBuffers = spool.NewStore("", spool.Limits{MemoryPerBody: 16 << 20, Memory: 64 << 20})

@@ -4,34 +4,18 @@ import (
 	"context"
 	"net"
 	"net/http"
-	"runtime"
-	"sync/atomic"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/fairlead-platform/fairlead/internal/base/tcpio"
 )
 
 // clientConn is a client's socket, beneath any TLS or PROXY protocol layer.
 type clientConn struct {
-	*net.TCPConn
-	streams atomic.Int32 // HTTP/2 requests in progress
+	*tcpio.Conn
 	// These are set only by a ConnServer.
 	handler http.Handler
 	onClose func()
-}
-
-// NetConn returns the socket.
-func (c *clientConn) NetConn() net.Conn { return c.TCPConn }
-
-// smallWrite is the size in bytes below which a write's cost is mostly the system call.
-const smallWrite = 1 << 10
-
-// Write yields before a small write to a connection with several streams. net/http flushes whenever
-// it has no more frames, so this lets the other streams' frames accumulate and share the next write.
-func (c *clientConn) Write(p []byte) (int, error) {
-	if len(p) < smallWrite && c.streams.Load() > 1 {
-		runtime.Gosched()
-	}
-	return c.TCPConn.Write(p)
 }
 
 func (c *clientConn) Close() error {
@@ -64,7 +48,7 @@ func (g *Gateway) wrapClientListener(l net.Listener, name string) net.Listener {
 func (l clientListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if tcp, ok := c.(*net.TCPConn); ok {
-		return &clientConn{TCPConn: tcp}, nil
+		return &clientConn{Conn: tcpio.Wrap(tcp)}, nil
 	}
 	return c, err
 }

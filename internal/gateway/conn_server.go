@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/tcpio"
 	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 )
 
@@ -35,7 +36,7 @@ func NewConnServer(log *slog.Logger) *ConnServer {
 
 // Serve serves conn in the background, and calls done when it is closed.
 func (s *ConnServer) Serve(conn *net.TCPConn, h http.Handler, done func()) {
-	s.server.ServeConn(context.Background(), &clientConn{TCPConn: conn, handler: h, onClose: sync.OnceFunc(done)})
+	s.server.ServeConn(context.Background(), &clientConn{Conn: tcpio.Wrap(conn), handler: h, onClose: sync.OnceFunc(done)})
 }
 
 // idleGrace is how long a draining server waits for a request with which to tell a client to reconnect.

@@ -80,10 +80,6 @@ func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossi
 	}
 	defer g.inflight.RUnlock()
 	defer g.joinCohort().Add(-1)
-	if c, ok := r.Context().Value(clientConnKey{}).(*clientConn); ok && r.ProtoMajor == 2 {
-		c.streams.Add(1)
-		defer c.streams.Add(-1)
-	}
 	x := g.newExchange(w, r, fromPeer, to)
 	defer x.finish()
 	if x.serve(); x.result.aborted {

@@ -2,9 +2,10 @@ package gateway
 
 import (
 	"cmp"
-	"crypto/rand"
+	"encoding/binary"
 	"encoding/hex"
 	"maps"
+	"math/rand/v2"
 	"net/http"
 	"strings"
 	"time"
@@ -44,7 +45,8 @@ func inspectRequest(r *http.Request, now time.Time) requestInfo {
 
 func newRequestID() string {
 	var b [12]byte
-	rand.Read(b[:]) // never fails
+	binary.NativeEndian.PutUint64(b[:8], rand.Uint64())
+	binary.NativeEndian.PutUint32(b[8:], rand.Uint32())
 	return hex.EncodeToString(b[:])
 }
 

@@ -53,7 +53,7 @@ func TestBuffering_GivesABodyItsLength(t *testing.T) {
 
 func TestBuffering_SlowUploadHoldsNoPermit(t *testing.T) {
 	t.Parallel()
-	const size = 3 << 20
+	const size = 17 << 20 // more than a body may have in memory
 	body, _ := io.ReadAll(&patternReader{n: size})
 	for name, tc := range map[string]struct{ head, end string }{
 		"with a length":  {fmt.Sprintf("Content-Length: %d\r\n\r\n", size), ""},

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/fairlead-platform/fairlead/internal/base/tcpio"
 )
 
 const (
@@ -66,9 +68,13 @@ func socketOf(c net.Conn) *net.TCPConn {
 // as an early error response. Meanwhile src is drained, because its peer may not read until it has written.
 func (p *pair) run(dst, src net.Conn) {
 	writable := true
+	var out io.Writer = dst
+	if socket, plain := dst.(*net.TCPConn); plain {
+		out = tcpio.Wrap(socket)
+	}
 	err := receive(src, func(data []byte) {
 		if writable {
-			if _, err := dst.Write(data); err != nil {
+			if _, err := out.Write(data); err != nil {
 				writable = false
 				go p.end() // it may wait for src's peer
 			}
@@ -123,10 +129,10 @@ func receive(c net.Conn, deliver func([]byte)) (err error) {
 	}
 	var buf *[bufferSize]byte
 	var n int
-	var readErr error
+	var readErr syscall.Errno
 	read := func(fd uintptr) bool {
 		buf = buffers.Get().(*[bufferSize]byte)
-		if n, readErr = syscall.Read(int(fd), buf[:]); readErr == syscall.EAGAIN {
+		if n, readErr = tcpio.Receive(fd, buf[:], 0); readErr == syscall.EAGAIN {
 			buffers.Put(buf)
 			buf = nil
 		}
@@ -139,8 +145,12 @@ func receive(c net.Conn, deliver func([]byte)) (err error) {
 		if n > 0 {
 			deliver(buf[:n])
 		}
-		if buffers.Put(buf); n <= 0 && readErr != syscall.EINTR {
+		buffers.Put(buf)
+		switch {
+		case readErr != 0:
 			return readErr
+		case n == 0:
+			return nil
 		}
 	}
 }

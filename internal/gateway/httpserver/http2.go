@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"sync"
 
+	"github.com/fairlead-platform/fairlead/internal/base/tcpio"
 	"github.com/fairlead-platform/fairlead/internal/gateway/http1"
 )
 
@@ -85,7 +86,7 @@ func describeHeaderLimit(cfg Config) string {
 // adopt takes over a connection. unread is what has already been read from it.
 func (s *http2Server) adopt(c *conn, unread []byte) {
 	s.start()
-	plain := &http2Conn{Conn: c.Conn, owner: c, unread: unread}
+	plain := &http2Conn{Conn: tcpio.Batch(adoptedConn{c.Conn, c}), owner: c, unread: unread}
 	var adopted net.Conn = plain
 	if c.tls != nil {
 		adopted = secureHTTP2Conn{plain}
@@ -114,7 +115,13 @@ func (c *http2Conn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-func (c *http2Conn) Close() error {
+// adoptedConn tells the server when a connection that net/http serves has ended.
+type adoptedConn struct {
+	net.Conn
+	owner *conn
+}
+
+func (c adoptedConn) Close() error {
 	c.owner.close()
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/remote"
+	"github.com/fairlead-platform/fairlead/internal/base/tcpio"
 )
 
 // ErrNoHTTP2 means that the instance accepted a connection but closed it during the HTTP/2 handshake.
@@ -62,7 +63,7 @@ func newTransport() *http.Transport {
 // conn is a connection to an instance. It observes what is read and written.
 type conn struct {
 	net.Conn // socket, or TLS over it
-	socket   *net.TCPConn
+	socket   *tcpio.Conn
 	pool     *Pool
 	http2    bool
 	client   *http.ClientConn // nil for HTTP/1.1
@@ -98,16 +99,16 @@ func dialConn(ctx context.Context, p *Pool, http2 bool) (*conn, error) {
 		return nil, err
 	}
 	c := &conn{
-		socket: tcp.(*net.TCPConn), mtls: p.mtls.Load(),
+		socket: tcpio.Wrap(tcp.(*net.TCPConn)), mtls: p.mtls.Load(),
 		pool: p, http2: http2, settled: make(chan struct{}), closed: make(chan struct{}),
 	}
 	if http2 {
-		remote.SetUserTimeout(c.socket)
+		remote.SetUserTimeout(c.socket.TCPConn)
 	}
 	if c.mtls != nil {
-		c.Conn, c.releaseTLS, err = c.mtls.secure(ctx, tcp, alpn(http2))
+		c.Conn, c.releaseTLS, err = c.mtls.secure(ctx, c.socket, alpn(http2))
 	} else {
-		c.Conn, err = p.origin.secure(ctx, tcp, http2)
+		c.Conn, err = p.origin.secure(ctx, c.socket, http2)
 	}
 	if err != nil {
 		return nil, err
@@ -121,7 +122,7 @@ func (c *conn) handshake(ctx context.Context) (err error) {
 	if c.pool.toGateway {
 		transport = gatewayTransport
 	}
-	c.client, err = transport.NewClientConn(context.WithValue(ctx, connKey{}, c), "http", c.pool.address)
+	c.client, err = transport.NewClientConn(context.WithValue(ctx, connKey{}, tcpio.Batch(c)), "http", c.pool.address)
 	if err != nil {
 		return err
 	}
@@ -198,10 +199,10 @@ func (c *conn) prepareHTTP1() error {
 		_ = c.socket.SetDeadline(longAgo) // it fails only if the socket is closed
 		c.interrupted <- struct{}{}
 	}
-	var peekErr error
+	var peekErr syscall.Errno
 	peek := func(fd uintptr) {
 		var b [1]byte
-		_, _, peekErr = syscall.Recvfrom(int(fd), b[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
+		_, peekErr = tcpio.Receive(fd, b[:], syscall.MSG_PEEK)
 	}
 	c.quiet = func() bool { return raw.Control(peek) == nil && peekErr == syscall.EAGAIN }
 	return nil
