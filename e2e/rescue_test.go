@@ -76,6 +76,48 @@ func TestRescue_UsersDoNotSeeABadRelease(t *testing.T) {
 	}
 }
 
+func TestRescue_RehearsalRefusesABrokenRelease(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "100ms")
+	w.must("deploy", "web", "--instances", "2", "--", testapp)
+	for range 12 {
+		w.get("web", "/cart")
+		time.Sleep(50 * time.Millisecond) // the least time between the gateway's samples
+	}
+	orders := w.startClients("POST", "web", "/order")
+	r := w.run("deploy", "web", "--env", "FAIL_EVERY=1")
+	t.Log(r.all())
+	if want := "web-00002 failed its rehearsal: GET /cart got 500 where web-00001 answers 200"; r.code != 1 || !strings.Contains(r.all(), want) {
+		t.Errorf("exit %d, want 1 and %q", r.code, want)
+	}
+	w.must("deploy", "web", "--env", "VERSION=3")
+	if _, body, _ := w.get("web", "/"); !strings.HasPrefix(body, "web-00003 ") || orders.failed.Load() > 0 {
+		t.Errorf("after the fix, %q answered, and %d orders have failed", body, orders.failed.Load())
+	}
+}
+
+func TestRescue_UsersDoNotSeeAReleaseThatHangs(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "100ms")
+	w.must("deploy", "web", "--instances", "2", "--", testapp)
+	var users []*clients
+	for range 4 {
+		users = append(users, w.startClients("GET", "web", "/cart?user=1"))
+	}
+	r := w.run("deploy", "web", "--env", "HANG_ON=/cart", "--verify")
+	t.Log(r.all())
+	if r.code != 1 || w.status("web").serving() != "web-00001" {
+		t.Errorf("exit %d, and %s serves", r.code, w.status("web").serving())
+	}
+	for _, u := range users {
+		if n := u.failed.Load(); n > 0 {
+			t.Errorf("%d of a client's %d requests failed", n, u.sent.Load())
+		}
+	}
+}
+
 func TestRescue_IsOffWithoutAutomaticRollback(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)

@@ -21,7 +21,7 @@ func TestRollout_CanaryAndAutomaticRollback(t *testing.T) {
 	w := newFixture(t)
 	w.up("--min-ready", "500ms")
 	w.must("deploy", "web", "--instances", "2", "--", testapp)
-	w.startLoad("web", "/", 4)
+	w.startLoad("web", "/?user=1", 4) // no rehearsal has a query, so these releases get traffic
 	// expect runs a command, and checks the rollout and the share of one revision in its result.
 	expect := func(line string, code int, phase, reason, revision string, percent int) {
 		t.Helper()
@@ -266,7 +266,7 @@ func TestRollout_Releases(t *testing.T) {
 		"bad-after-a-new-endpoint": func(r *releasedService) {
 			r.deploy("-- " + testapp)
 			r.deploy("--env FEATURE=1ms")
-			r.request("/new")
+			r.request("/new?user=1") // no rehearsal has a query
 			r.awaitRequests()
 			r.deploy("--env FAIL_EVERY=1")
 			r.await("RolledBack", "ErrorRateRegression", 2)

@@ -203,7 +203,7 @@ func newHandler() http.Handler {
 		}
 		n := served.Add(1)
 		fmt.Printf("request %d: %s %s\n", n, r.Method, r.URL.Path)
-		if hangs.Load() {
+		if hangs.Load() || r.URL.Path == os.Getenv("HANG_ON") {
 			<-r.Context().Done()
 			return
 		}

@@ -107,7 +107,7 @@ func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained fun
 		Tracer: p.traces.Tracer(), TraceLimit: o.Proxy.TraceLimit,
 		VerifyAssignment: g.keys.VerifyAssignment,
 		PeerName:         peerName, Logger: p.log, Metrics: p.ops.Registry(), Zone: o.Zone, WrapListener: p.ops.InstrumentListener,
-		Drain: o.Drain, ReconnectPeriod: time.Second, OnDrained: onDrained,
+		Drain: o.Drain, ReconnectPeriod: time.Second, OnDrained: onDrained, OnRehearsed: func() { g.routes.Acknowledge() },
 		AnnounceStop: func() bool {
 			g.routes.AnnounceStop()
 			return g.routes.Status().Connected
@@ -136,7 +136,7 @@ func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained fun
 		Name: cfg.Name, Session: session, PublicAddress: advertised(g.gateway.PublicAddr(), o.Advertise), HostAddress: g.gateway.HostAddr().String(),
 		Library: "fairlead gateway " + p.Version, Path: filepath.Join(dir, "routes"), Servers: cfg.Servers,
 		Dial: controlDialOptions(g.keys, cfg.Servers), ConnectedHosts: g.gateway.ConnectedHosts,
-		QueuedRequests: g.gateway.Waiting, Saturation: g.gateway.Saturation, Convictions: g.gateway.Convictions, Log: p.log,
+		QueuedRequests: g.gateway.Waiting, Saturation: g.gateway.Saturation, Convictions: g.gateway.Convictions, Rehearsing: g.gateway.Rehearsing, Log: p.log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, g.gateway.Close())

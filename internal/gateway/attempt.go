@@ -37,6 +37,7 @@ type attempt struct {
 	refused      bool      // the instance refused the connection, or the region the request
 	released     bool      // the credit has been released
 	openEnded    bool      // the response is a stream that ends only when someone cancels it
+	stalled      bool      // a hedge answered the request while the instance had it
 	closed       bool
 }
 
@@ -86,7 +87,12 @@ func (a *attempt) close() {
 	}
 	a.closed = true
 	deadline := a.start.Add(a.exchange.svc.firstByteTimeout())
-	if a.openEnded || !a.call.Working() || !a.isLimited() || time.Until(deadline) <= 0 {
+	await := a.call.AwaitInstance
+	if a.stalled {
+		await = a.followStall
+	}
+	outlastsRequest := a.stalled || a.isLimited() && !a.openEnded
+	if !outlastsRequest || !a.call.Working() || time.Until(deadline) <= 0 {
 		a.release()
 		return
 	}
@@ -95,7 +101,7 @@ func (a *attempt) close() {
 		ctx, cancel := context.WithDeadline(a.exchange.g.aborted, deadline)
 		defer cancel()
 		defer a.backend.openEnded.add(a.start, cancel)() // nobody wants the response, so it must not delay a handover
-		a.call.AwaitInstance(ctx)
+		await(ctx)
 	}()
 }
 
@@ -180,13 +186,23 @@ func (a *attempt) roundTrip() error {
 
 // handleResponse validates a response and sends it to the client.
 func (a *attempt) handleResponse(resp *http.Response) error {
+	x := a.exchange
 	switch {
+	case x.overtaken():
+		x.noteOvertaken()
+		a.recordLateResponse(resp)
+		return errOvertaken
+	case x.purpose == forGreeting:
+		a.openEnded = true // the rest is not worth waiting for
+		return nil
 	case resp.StatusCode == http.StatusSwitchingProtocols:
 		return a.switchProtocols(resp)
 	case resp.StatusCode < http.StatusOK || resp.StatusCode > 999:
 		return fmt.Errorf("%w: status %d", upstream.ErrMalformed, resp.StatusCode)
 	case a.rescues(resp), a.retriesStatus(resp.StatusCode):
 		return errRetryStatus
+	case x.purpose == forHedge:
+		a.offerToClient(resp)
 	}
 	return a.forwardResponse(resp)
 }
@@ -196,6 +212,11 @@ func (a *attempt) handleError(err error) (retry bool) {
 	x := a.exchange
 	if errors.Is(err, errRetryStatus) {
 		return true
+	}
+	if x.overtaken() {
+		x.noteOvertaken()
+		a.stalled = !a.responded && !a.call.HTTP2
+		return false
 	}
 	if d := x.info.callDeadline; !d.IsZero() && time.Until(d) <= 0 {
 		x.watchdog.cancel(callTimeout) // the instance may have noticed first

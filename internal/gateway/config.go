@@ -120,6 +120,8 @@ type Config struct {
 	// AbandonedAfter is how long an instance may keep clients waiting without sending any data. After
 	// that, each request that a client abandons counts as an instance failure. The default is 5s.
 	AbandonedAfter time.Duration
+	// OnRehearsed, if set, is called when a service has left [Gateway.Rehearsing]. It must not block.
+	OnRehearsed func()
 	// WrapListener, if set, wraps each listener before the gateway accepts from it.
 	WrapListener func(l net.Listener, name string) net.Listener
 	// OnDrained, if set, is called during shutdown after all requests have finished.
@@ -136,6 +138,9 @@ func (c *Config) validateAndSetDefaults() error {
 	c.Regions.Log = cmp.Or(c.Regions.Log, c.Logger)
 	if c.AllowTCPPort == nil {
 		c.AllowTCPPort = func(int) bool { return false }
+	}
+	if c.OnRehearsed == nil {
+		c.OnRehearsed = func() {}
 	}
 	if c.WrapListener == nil {
 		c.WrapListener = func(l net.Listener, _ string) net.Listener { return l }

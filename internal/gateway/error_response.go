@@ -25,6 +25,9 @@ const maxListedHosts = 20
 // has already started. The text can name services and instances and quote their output, so only
 // local clients receive it.
 func (x *exchange) fail(status int, code, text string) {
+	if x.overtaken() {
+		return
+	}
 	if x.result.errorCode = code; x.r == nil {
 		x.g.log.Debug("connection failed", "code", code, "detail", text)
 		return
@@ -50,7 +53,7 @@ func (x *exchange) fail(status int, code, text string) {
 }
 
 func (x *exchange) setRetryAfter() {
-	if x.r != nil {
+	if x.r != nil && !x.overtaken() {
 		x.finalHeader().Set("Retry-After", "1")
 	}
 }
@@ -113,6 +116,7 @@ func grpcCodeFor(status int) codes.Code {
 // failCanceled ends a request that was canceled because of the client.
 func (x *exchange) failCanceled(cause error) {
 	switch {
+	case x.overtaken():
 	case errors.Is(cause, uploadTimeout):
 		x.fail(http.StatusRequestTimeout, "slow-body",
 			fmt.Sprintf("request body stalled or arrived at less than %d bytes per second", minUploadRate))
@@ -141,7 +145,7 @@ func (x *exchange) abort() {
 		return
 	}
 	x.interim.close()
-	if c, ok := http1Conn(x.r); ok && !x.r.ProtoAtLeast(1, 1) {
+	if c, ok := http1Conn(x.r); ok && x.purpose == forClient && !x.r.ProtoAtLeast(1, 1) {
 		_ = c.SetLinger(0) // in HTTP/1.0, an orderly close marks the end of the body
 	}
 }

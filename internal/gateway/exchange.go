@@ -11,12 +11,15 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/crossregion"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/http1"
+	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
 
 // exchange is the state of one client request across all its attempts.
 type exchange struct {
 	g        *Gateway
+	purpose  purpose
 	w        http.ResponseWriter
 	r        *http.Request   // nil for a TCP connection, as is w
 	ctx      context.Context // canceled by watchdog, or when the client disconnects
@@ -33,6 +36,8 @@ type exchange struct {
 	interim  interimWriter
 	failures failureCounts
 	rescue   rescueState
+	hedge    *hedge // nil unless one may answer the request, or this is its copy
+	spelling http1.Spelling
 	result   result
 	crossing *crossing     // nil unless the request may go to another region, or came from one
 	tunnel   *tcpTunnel    // nil for a request
@@ -91,6 +96,7 @@ func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossi
 func (g *Gateway) newExchange(w http.ResponseWriter, r *http.Request, fromPeer *crossing, to selection) *exchange {
 	x := &exchange{g: g, w: w, r: r, svc: to.svc, decision: to.decision, start: time.Now()}
 	x.entry.Tag = to.tag
+	x.spelling = httpserver.RequestSpelling(w)
 	if fromPeer != nil {
 		x.crossing, fromPeer.x = fromPeer, x
 	}
@@ -148,8 +154,14 @@ func (x *exchange) dispatch(arrived time.Time) {
 	}
 	if x.crossing != nil {
 		x.crossing.serve()
-		return
+	} else {
+		x.attemptLocally()
 	}
+	x.finishHedge()
+}
+
+// attemptLocally makes attempts on this region's instances.
+func (x *exchange) attemptLocally() {
 	for retry := false; x.acquireInstance(retry); retry = true {
 		if !x.runAttempt() || !x.awaitRetry() {
 			return

@@ -17,6 +17,9 @@ import (
 // forward sends the request to a gateway of another region, and reports whether to retry it.
 func (c *crossing) forward(to *crossregion.Gateway) (retry bool) {
 	x := c.x
+	if x.overtaken() {
+		return false
+	}
 	if c.region, x.entry.inst = to.Region(), nil; x.tunnel != nil {
 		return c.forwardTCP(to)
 	}

@@ -83,6 +83,7 @@ func New(cfg Config) (*Gateway, error) {
 	g.regions, g.passwords, g.rejectStalled = crossregion.New(cfg.Regions), newPasswordChecker(), make(chan struct{})
 	g.buffers = spool.NewStore(cfg.Dir, gatewayBuffers)
 	g.router.handshaker, g.router.start, g.router.setFailover = cfg.MTLS, g.start, g.regions.SetFailover
+	g.router.rehearse = g.rehearse
 	if cfg.Metrics != nil {
 		cfg.Metrics.MustRegister(append(g.regions.Collectors(), newGauges(g.router, g.buffers), g.metrics.byRule.collector())...)
 	}

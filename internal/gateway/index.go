@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
@@ -49,6 +50,7 @@ type service struct {
 	bypassed   []string // see bypassedGroups
 	hasSources bool     // the splits include those of weighted sources
 	trial      *trial   // nil unless a revision is unverified
+	memory     *rescue.Memory
 	// restartWait, which only a Dispatcher sets, is how long a request waits for an instance if there is none.
 	restartWait time.Duration
 }

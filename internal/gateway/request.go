@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/gateway/httpserver"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
@@ -101,7 +100,7 @@ func (a *attempt) buildRequest(out *http.Request) {
 	}
 	keepPathEscaping(&a.url)
 	*out = http.Request{Method: r.Method, URL: &a.url, Header: r.Header, ProtoMajor: 1, ProtoMinor: 1}
-	a.call.Interim, a.call.Spelling = &x.interim, httpserver.RequestSpelling(x.w)
+	a.call.Interim, a.call.Spelling = &x.interim, x.spelling
 	if a.call.HTTP2 && r.ProtoMajor == 1 { // the connection's next request has the same map
 		out.Header = maps.Clone(r.Header)
 	}
@@ -123,9 +122,9 @@ func (a *attempt) buildRequest(out *http.Request) {
 		out.Header = maps.Clone(out.Header)
 		out.Header.Set(rules.SessionHeader, s.Value)
 	}
-	if x.rescue.Repeating() {
+	if kind := x.attemptKind(); kind != "" {
 		out.Header = maps.Clone(out.Header)
-		out.Header.Set(attemptHeader, "rescue")
+		out.Header.Set(attemptHeader, kind)
 	}
 	out.Header = x.trace.startAttempt(a, out.Header)
 }

@@ -18,7 +18,7 @@ import (
 // This file connects exchanges to package rescue, which decides where their attempts go while a revision is on trial.
 
 const (
-	// attemptHeader tells an instance that another has already had the request.
+	// attemptHeader tells an instance that no client has asked for this attempt.
 	attemptHeader = "Fairlead-Attempt"
 	// maxRescueWait is how long a failed request waits in the baseline's queue before it returns to the revision.
 	maxRescueWait = 2 * time.Second
@@ -54,6 +54,14 @@ func newTrial(s, previous *service) *trial {
 	return t
 }
 
+// memoryAfter returns the memory of the service that replaces previous, which may be nil.
+func memoryAfter(previous *service) *rescue.Memory {
+	if previous == nil {
+		return new(rescue.Memory)
+	}
+	return previous.memory
+}
+
 func revisionOf(s routing.Split) string {
 	if revision, ok := strings.CutPrefix(s.Group, revisionGroupPrefix); ok {
 		return revision
@@ -80,6 +88,7 @@ type rescueState struct {
 	rescue.Course
 	failedOn  *dispatch.Instance // the revision's instance that last failed the request
 	discarded int                // responses that the client did not get
+	stall     *rescue.Stall      // nil unless a hedge has answered the request
 }
 
 // steer returns the index of the split for the next attempt, given the one that the traffic split has selected.
@@ -90,7 +99,19 @@ func (x *exchange) steer(usual int) int {
 		return usual
 	}
 	if x.rescue.Trial() != t.Trial {
-		x.rescue.Course = t.Begin((*triedRequest)(x))
+		x.rescue.Course = x.beginCourse(t.Trial)
+	}
+	switch x.purpose {
+	case forHedge:
+		x.entry.Diverted = true
+		return t.baseline
+	case forGreeting:
+		return t.revision
+	case forRehearsal:
+		usual = t.revision
+		if x.rescue.Repeating() { // any instance may take part in a comparison
+			x.entry.Session = dispatch.Session{}
+		}
 	}
 	usualSide := rescue.Elsewhere
 	switch x.svc.queues[usual] {
@@ -107,6 +128,8 @@ func (x *exchange) steer(usual int) int {
 	case side == rescue.Revision && x.rescue.Repeating():
 		x.entry.Avoid = x.rescue.failedOn
 		return t.revision
+	case side == rescue.Revision && x.purpose == forClient:
+		x.armHedge()
 	}
 	return usual
 }
@@ -157,7 +180,7 @@ func (a *attempt) classify(r result, header http.Header) rescue.Result {
 // trial then chooses the side.
 func (a *attempt) tellTrialOfDrop() {
 	if a.exchange.rescue.Trial() != nil {
-		a.tellTrial(rescue.Dropped, "no response")
+		a.tellTrial(rescue.Dropped, rescue.NoResponse)
 	}
 }
 
@@ -174,25 +197,40 @@ type triedRequest exchange
 
 func (x *triedRequest) Target() (method, path string) { return x.r.Method, x.r.URL.Path }
 
-// Repeat is stricter than the retry after a lost connection: a PUT or DELETE that the revision has answered may have
-// had an effect that the baseline does not expect.
-func (x *triedRequest) Repeat() bool {
-	safe := x.svc.limits.Idempotent || (*exchange)(x).rule().Retry != nil
-	switch x.r.Method {
-	case http.MethodGet, http.MethodHead, http.MethodOptions:
-		safe = safe || x.r.ContentLength == 0
+// isSafe reports whether both revisions may get the request. That is stricter than the retry after a lost connection:
+// a PUT or DELETE that the revision has answered may have had an effect that the baseline does not expect.
+func (x *exchange) isSafe() bool {
+	if x.svc.limits.Idempotent || x.rule().Retry != nil {
+		return true
 	}
-	return safe && x.ctx.Err() == nil && !x.interim.hasForwarded() && time.Until(x.deadline) > 0 && x.body.complete() && x.body.rewind()
+	method := x.r.Method
+	return x.r.ContentLength == 0 && (method == http.MethodGet || method == http.MethodHead || method == http.MethodOptions)
 }
 
-func (x *triedRequest) BaselineReady() bool {
-	gq := x.svc.queues[x.svc.trial.baseline]
+func (x *triedRequest) Repeat() bool {
+	stillWanted := x.ctx.Err() == nil && !x.interim.hasForwarded() && time.Until(x.deadline) > 0
+	return (*exchange)(x).isSafe() && stillWanted && x.body.complete() && x.body.rewind()
+}
+
+func (x *triedRequest) Stalled() bool {
+	waited := time.Since(x.g.start) - x.entry.Arrived
+	return waited >= x.svc.memory.Patience(x.Target())
+}
+
+func (x *triedRequest) BaselineReady() bool { return x.svc.baselineReady() }
+
+// baselineReady reports whether the baseline of the service's trial has a healthy instance.
+func (s *service) baselineReady() bool {
+	gq := s.queues[s.trial.baseline]
 	gq.mu.Lock()
 	defer gq.mu.Unlock()
 	return gq.q.Prospect(isReachable) == dispatch.Healthy
 }
 
 func (x *triedRequest) Domain() rescue.Domain {
+	if x.entry.inst == nil {
+		return rescue.Domain{}
+	}
 	b := x.entry.inst.UserData.(*backend)
 	b.queue.mu.Lock()
 	defer b.queue.mu.Unlock()

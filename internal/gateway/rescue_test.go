@@ -39,14 +39,19 @@ func (s *side) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprint(w, strings.TrimSpace(s.name+" "+r.Header.Get("Fairlead-Attempt")+" "+string(body)))
 }
 
-// startTrial gives revision 2 of hello all traffic and the tag next, with revision 1 as its baseline.
+// trialRoute gives revision 2 of hello all traffic and the tag next, with revision 1 as its baseline.
+func trialRoute() routing.Route {
+	trial := canary("hello", 100)
+	trial.Splits[0].SessionsOnly, trial.Splits[1].Baseline = true, revision("hello", 1)
+	return trial
+}
+
 func startTrial(t *testing.T, edit func(*routing.Route)) (r *fixture, revisionSide, baselineSide *side) {
 	r, revisionSide, baselineSide = newFixture(t), &side{name: "new"}, &side{name: "old"}
 	h := r.host("h1")
 	h.offer(instance{ID: "old", Service: "hello", Revision: revision("hello", 1), Address: r.backend(baselineSide)}, 4)
 	h.offer(instance{ID: "new", Service: "hello", Revision: revision("hello", 2), Address: r.backend(revisionSide)}, 4)
-	trial := canary("hello", 100)
-	trial.Splits[0].SessionsOnly, trial.Splits[1].Baseline = true, revision("hello", 1)
+	trial := trialRoute()
 	if edit != nil {
 		edit(&trial)
 	}
@@ -124,9 +129,7 @@ func TestRescue_EndsWhenTheBaselineStops(t *testing.T) {
 	h := r.host("h1")
 	h.offer(instance{ID: "old", Service: "hello", Revision: revision("hello", 1), Address: r.backend(named("old"))}, 4)
 	h.offer(instance{ID: "new", Service: "hello", Revision: revision("hello", 2), Address: r.backend(&side{name: "new"})}, 4)
-	trial := canary("hello", 100)
-	trial.Splits[0].SessionsOnly, trial.Splits[1].Baseline = true, revision("hello", 1)
-	r.tables.publish(1, trial)
+	r.tables.publish(1, trialRoute())
 	h.synced()
 	until(t, "the breaker opens", func() bool {
 		r.get("hello.localhost", "/?new=500")
@@ -147,9 +150,7 @@ func TestRescue_DoesNotWaitForABusyBaseline(t *testing.T) {
 	h := r.host("h1")
 	h.offer(instance{ID: "old", Service: "hello", Revision: revision("hello", 1), Address: r.backend(named("old"))}, 0)
 	h.offer(instance{ID: "new", Service: "hello", Revision: revision("hello", 2), Address: r.backend(&side{name: "new"})}, 4)
-	trial := canary("hello", 100)
-	trial.Splits[0].SessionsOnly, trial.Splits[1].Baseline = true, revision("hello", 1)
-	r.tables.publish(1, trial)
+	r.tables.publish(1, trialRoute())
 	h.synced()
 	if resp, body := r.get("hello.localhost", "/?new=500"); resp.StatusCode != http.StatusInternalServerError {
 		t.Errorf("got %d: %s", resp.StatusCode, body)

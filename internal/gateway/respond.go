@@ -43,6 +43,7 @@ func (a *attempt) forwardResponse(resp *http.Response) error {
 		x.result.grpcCode = grpcStatusOf(resp)
 	}
 	a.recordResponse(&x.result)
+	a.remember()
 	return nil
 }
 

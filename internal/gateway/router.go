@@ -44,6 +44,7 @@ type requestRouter struct {
 	setFailover    func(service string, f view.Failover)
 	instanceReport instanceReport
 	onRefused      func(service, instance string)
+	rehearse       func(*service) // nil in a Dispatcher
 
 	table    atomic.Pointer[appliedTable] // nil until there is one
 	index    *routeIndex
@@ -225,7 +226,8 @@ func (rt *requestRouter) applyRouteLocked(t *appliedTable, r routing.Route) *ser
 	bypassed := bypassedGroups(r, v)
 	effective := effectiveRoute(r.WithoutShares(bypassed), v)
 	s, rules := newService(r, effective.Splits, v), dispatch.RulesByGroup(t.Version, effective)
-	s.bypassed, s.trial = bypassed, newTrial(s, rt.index.liveService(r.Service))
+	previous := rt.index.liveService(r.Service)
+	s.bypassed, s.trial, s.memory = bypassed, newTrial(s, previous), memoryAfter(previous)
 	for _, split := range s.splits {
 		s.queues = append(s.queues, rt.ensureQueueLocked(dispatch.Key{Service: r.Service, Group: split.Group}))
 	}
@@ -243,6 +245,10 @@ func (rt *requestRouter) applyRouteLocked(t *appliedTable, r routing.Route) *ser
 		}
 		rt.deleteIfIdleLocked(gq)
 		gq.mu.Unlock()
+	}
+	if rt.rehearse != nil && s.needsRehearsal(previous) {
+		s.trial.BeginRehearsal()
+		go rt.rehearse(s)
 	}
 	return s
 }

@@ -570,6 +570,8 @@ type RouteAck struct {
 	// These two are unused.
 	LostAddresses []*LostAddress `protobuf:"bytes,6,rep,name=lost_addresses,json=lostAddresses,proto3" json:"lost_addresses,omitempty"`
 	LostTables    []*Version     `protobuf:"bytes,7,rep,name=lost_tables,json=lostTables,proto3" json:"lost_tables,omitempty"`
+	// The services whose new revision gets no traffic yet, because the gateway is trying it. Another RouteAck follows.
+	Rehearsing    []string `protobuf:"bytes,8,rep,name=rehearsing,proto3" json:"rehearsing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -649,6 +651,13 @@ func (x *RouteAck) GetLostAddresses() []*LostAddress {
 func (x *RouteAck) GetLostTables() []*Version {
 	if x != nil {
 		return x.LostTables
+	}
+	return nil
+}
+
+func (x *RouteAck) GetRehearsing() []string {
+	if x != nil {
+		return x.Rehearsing
 	}
 	return nil
 }
@@ -1269,7 +1278,9 @@ type Conviction struct {
 	Adverse     uint32 `protobuf:"varint,7,opt,name=adverse,proto3" json:"adverse,omitempty"`
 	Comparisons uint32 `protobuf:"varint,8,opt,name=comparisons,proto3" json:"comparisons,omitempty"`
 	// The requests that the revision failed, and the baseline answered.
-	Rescued       uint64 `protobuf:"varint,9,opt,name=rescued,proto3" json:"rescued,omitempty"`
+	Rescued uint64 `protobuf:"varint,9,opt,name=rescued,proto3" json:"rescued,omitempty"`
+	// The finding comes from the gateway's own requests, before it gave the revision any traffic.
+	Rehearsed     bool `protobuf:"varint,10,opt,name=rehearsed,proto3" json:"rehearsed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1365,6 +1376,13 @@ func (x *Conviction) GetRescued() uint64 {
 		return x.Rescued
 	}
 	return 0
+}
+
+func (x *Conviction) GetRehearsed() bool {
+	if x != nil {
+		return x.Rehearsed
+	}
+	return false
 }
 
 // Saturation reports the limits that a service has reached at one gateway.
@@ -5149,7 +5167,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\fpeer_address\x18\x96\x01 \x01(\tR\vpeerAddress\"U\n" +
 	"\vSnapshotRef\x12.\n" +
 	"\aversion\x18\x01 \x01(\v2\x14.fairlead.v1.VersionR\aversion\x12\x16\n" +
-	"\x06digest\x18\x02 \x01(\tR\x06digest\"\xeb\x02\n" +
+	"\x06digest\x18\x02 \x01(\tR\x06digest\"\x8b\x03\n" +
 	"\bRouteAck\x122\n" +
 	"\aserving\x18\x01 \x01(\v2\x18.fairlead.v1.SnapshotRefR\aserving\x126\n" +
 	"\tpersisted\x18\x02 \x01(\v2\x18.fairlead.v1.SnapshotRefR\tpersisted\x129\n" +
@@ -5158,7 +5176,10 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\tdisk_full\x18\x05 \x01(\bR\bdiskFull\x12?\n" +
 	"\x0elost_addresses\x18\x06 \x03(\v2\x18.fairlead.v1.LostAddressR\rlostAddresses\x125\n" +
 	"\vlost_tables\x18\a \x03(\v2\x14.fairlead.v1.VersionR\n" +
-	"lostTables\"\xd6\x01\n" +
+	"lostTables\x12\x1e\n" +
+	"\n" +
+	"rehearsing\x18\b \x03(\tR\n" +
+	"rehearsing\"\xd6\x01\n" +
 	"\vLostAddress\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12+\n" +
@@ -5205,7 +5226,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x12\n" +
 	"\x04acme\x18\x03 \x01(\bR\x04acme\x127\n" +
 	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\x8f\x02\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\xad\x02\n" +
 	"\n" +
 	"Conviction\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
@@ -5216,7 +5237,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x0fbaseline_status\x18\x06 \x01(\tR\x0ebaselineStatus\x12\x18\n" +
 	"\aadverse\x18\a \x01(\rR\aadverse\x12 \n" +
 	"\vcomparisons\x18\b \x01(\rR\vcomparisons\x12\x18\n" +
-	"\arescued\x18\t \x01(\x04R\arescued\"^\n" +
+	"\arescued\x18\t \x01(\x04R\arescued\x12\x1c\n" +
+	"\trehearsed\x18\n" +
+	" \x01(\bR\trehearsed\"^\n" +
 	"\n" +
 	"Saturation\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +

@@ -241,6 +241,9 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	if err != nil || s.IsPool() {
 		return err
 	}
+	if acks.Refusal.Revision == r.Record.Subject {
+		return newFailure(service.FailureRehearsal, "%s failed its rehearsal: %s", r.Record.Subject, acks.Refusal)
+	}
 	r.SetText("%s; %s", service.RouteText(route), acks.Text())
 	return nil
 }

@@ -18,6 +18,8 @@ const (
 	FailureNotReady    saga.Code = "NotReady"    // an instance missed the ready timeout
 	// FailureReleaseCommand means that the release command failed or timed out, or that its result is unknown.
 	FailureReleaseCommand saga.Code = "ReleaseCommandFailed"
+	// FailureRehearsal means that the revision failed the requests that a gateway tried before giving it traffic.
+	FailureRehearsal saga.Code = "RehearsalFailed"
 
 	// FailureHandoverUndone means that a platform failure undid an exclusive handover. The release is not to blame, but
 	// is treated alike, because each attempt is an outage.
@@ -49,7 +51,7 @@ const (
 // IsReleaseFailure reports whether code blames the program or its settings, not the platform.
 func IsReleaseFailure(code saga.Code) bool {
 	switch code {
-	case FailureReleaseCommand, FailureCannotStart, FailureCrashLoop,
+	case FailureReleaseCommand, FailureRehearsal, FailureCannotStart, FailureCrashLoop,
 		FailureNotReady, FailureErrorRate, FailureLatency, FailureUnresponsive, FailureInconclusive:
 		return true
 	case FailureTasks, FailureDependency, FailureRelease, FailureHandoverUndone:

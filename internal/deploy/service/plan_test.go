@@ -403,6 +403,8 @@ func TestCheckAcks_ClassifiesGateways(t *testing.T) {
 	foreign.State.Serving.Incarnation = "another"
 	rejecting := gatewayAt("r", 9, 9)
 	rejecting.State.Rejected = map[string]string{"s": "bad"}
+	rehearsing := gatewayAt("h", 9, 9)
+	rehearsing.State.Rehearsing = []string{"s"}
 	for name, c := range map[string]struct {
 		gateways []KnownGateway
 		done     bool
@@ -415,6 +417,7 @@ func TestCheckAcks_ClassifiesGateways(t *testing.T) {
 		"all unreachable":     {[]KnownGateway{behind}, false, "unreachable: b"},
 		"one not yet seen":    {[]KnownGateway{gatewayAt("a", 5, 5), unseen}, false, "waiting for u"},
 		"another incarnation": {[]KnownGateway{gatewayAt("a", 5, 5), foreign}, false, "waiting for f"},
+		"rehearsing":          {[]KnownGateway{gatewayAt("a", 5, 5), rehearsing}, false, "waiting for h"},
 		"rejected":            {[]KnownGateway{rejecting}, true, "acknowledged by 1"},
 	} {
 		got := CheckAcks(c.gateways, versionAt(1, 5), "s")

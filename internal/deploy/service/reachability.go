@@ -291,18 +291,24 @@ type AckStatus struct {
 	Waiting      []string
 	// Rejected maps a gateway to its reason for rejecting the service's route.
 	Rejected map[string]string
+	// Refusal is set if a gateway's rehearsal has convicted the service's new revision.
+	Refusal routing.Conviction
 }
 
 // CheckAcks reports which gateways have acknowledged route table v, and which rejected the service's
-// route. Pass the current gateways on each call, so that new ones are included.
+// route. One that is rehearsing the service's new revision is still waited for. Pass the current gateways on each call, so that new ones are included.
 func CheckAcks(gateways []KnownGateway, v view.Version, service string) AckStatus {
 	s := AckStatus{Rejected: map[string]string{}}
 	for _, g := range gateways {
 		serving, _ := g.TableVersions()
 		order := serving.Compare(v)
+		hasTable := g.State != nil && !g.drifted() && (order == view.Same || order == view.Newer)
 		switch {
-		case g.State != nil && !g.drifted() && (order == view.Same || order == view.Newer):
+		case hasTable && !slices.Contains(g.State.Rehearsing, service):
 			s.Acknowledged = append(s.Acknowledged, g.Name)
+			if c := g.State.Convictions[service]; c.Rehearsed {
+				s.Refusal = c
+			}
 			if reason, ok := g.State.Rejected[service]; ok {
 				s.Rejected[g.Name] = reason
 			}

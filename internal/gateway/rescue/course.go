@@ -27,6 +27,9 @@ const (
 	Dropped          // the instance got the request, and did not answer
 )
 
+// NoResponse is the status of an attempt that was dropped, or that hangs.
+const NoResponse = "no response"
+
 func (r Result) isFailure() bool { return r == Failed || r == Dropped }
 
 // Request is the proxy's side of a [Course]. Its methods are not called while the revision is healthy.
@@ -37,8 +40,10 @@ type Request interface {
 	Repeat() bool
 	// BaselineReady reports whether the baseline has a healthy instance.
 	BaselineReady() bool
-	// Domain returns that of the latest attempt's instance.
+	// Domain returns that of the latest attempt's instance, or zero if there was none.
 	Domain() Domain
+	// Stalled reports whether the request has waited long enough for a hedge.
+	Stalled() bool
 }
 
 // stage is what a request's next attempt is for.
@@ -66,6 +71,8 @@ type Course struct {
 	side    Side
 	// chance is the probability with which side was drawn for the first attempt, or zero if it was not.
 	chance float64
+	// rehearsed is set if the proxy has made the request, which always begins with the revision.
+	rehearsed bool
 }
 
 // Begin returns the course of a request.
@@ -96,12 +103,12 @@ func (c *Course) SkipBaseline() { c.stage, c.side = last, Revision }
 func (c *Course) chooseFirst(usual Side) {
 	c.side, c.chance = usual, 0
 	t := c.trial
-	if usual != Revision || !t.alert.Load() || !c.request.BaselineReady() {
+	if usual != Revision || c.rehearsed || !t.alert.Load() || !c.request.BaselineReady() {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.breakerOpenLocked() {
+	if t.rehearsing || t.breakerOpenLocked() {
 		c.side = Baseline
 		return
 	}
@@ -165,7 +172,7 @@ func (c *Course) seekOtherSide() (again bool) {
 func (c *Course) finishFirst(a attempt) (again bool) {
 	t := c.trial
 	if c.chance > 0 {
-		t.observeDivided(a, c.chance)
+		t.observeDivided(c.judgeLateness(a), c.chance)
 		c.chance = 0
 	}
 	switch {
@@ -192,6 +199,15 @@ func (c *Course) finishFirst(a attempt) (again bool) {
 		c.stage, c.side = firstOfPair, Baseline
 	}
 	return true
+}
+
+// judgeLateness turns a success that took as long as a stall into a failure. A hedge would have overtaken it on the
+// revision, and the comparison is fair only if both sides meet the same standard.
+func (c *Course) judgeLateness(a attempt) attempt {
+	if a.result == Succeeded && c.request.Stalled() {
+		a.result, a.status = Dropped, NoResponse
+	}
+	return a
 }
 
 func (c *Course) finishRescue(a attempt) (again bool) {

@@ -19,7 +19,7 @@ func (t *Trial) mayRescue(a attempt) bool {
 	defer t.mu.Unlock()
 	r := t.recordLocked(a.path)
 	r.note(a)
-	r.budget = min(r.budget+1.0/failuresPerRescue, budgetBurst)
+	r.earn(1.0 / failuresPerRescue)
 	return r.budget >= 1
 }
 
@@ -44,13 +44,13 @@ func (t *Trial) settle(a attempt) {
 		r.budget = max(r.budget-1, 0)
 		return
 	}
-	r.budget = min(r.budget+1, budgetBurst)
+	r.earn(1)
 	if a.side == Baseline {
 		t.rescued++
 	}
 }
 
-// extendStreak takes a failure of the revision that reaches its client, because it cannot be repeated.
+// extendStreak takes a failure of the revision that no pair can follow, because the request is unsafe or has been answered.
 func (t *Trial) extendStreak(a attempt) {
 	if !t.cfg.Judges {
 		return

@@ -6,6 +6,9 @@
 // a request, so the results show whether the revision is the cause. Once they convict it, the breaker sends its
 // traffic to the baseline.
 //
+// A request that stalls is hedged, and a rehearsal can convict the revision before any client has met it. Both draw on
+// the service's [Memory].
+//
 // The package uses no I/O or goroutines, and its clock and chance are given to it.
 package rescue
 
@@ -46,10 +49,11 @@ type Config struct {
 // Trial is what one proxy knows about an unverified revision. It is safe for concurrent use.
 type Trial struct {
 	cfg Config
-	// alert is set while requests that succeed matter too: the breaker is open, or a path has a streak.
+	// alert is set while requests that succeed matter too: during the rehearsal, while the breaker is open, or if a path has a streak.
 	alert atomic.Bool
 
 	mu         sync.Mutex
+	rehearsing bool
 	paths      map[Path]*pathRecord
 	streaks    int // paths whose streak is not zero
 	tests      tests
@@ -73,6 +77,9 @@ type pathRecord struct {
 	status, baselineStatus string
 }
 
+// earn adds to the path's budget.
+func (r *pathRecord) earn(rescues float64) { r.budget = min(r.budget+rescues, budgetBurst) }
+
 // NewTrial returns a trial without evidence.
 func NewTrial(cfg Config) *Trial {
 	return &Trial{cfg: cfg, paths: map[Path]*pathRecord{}}
@@ -95,7 +102,7 @@ func (t *Trial) breakerOpenLocked() bool {
 	if t.conviction != nil && !t.cfg.Now().Before(t.reopens) {
 		clear(t.paths)
 		t.conviction, t.overall, t.streaks = nil, signTest{}, 0
-		t.alert.Store(false)
+		t.updateAlertLocked()
 	}
 	return t.conviction != nil
 }
@@ -128,7 +135,11 @@ func (t *Trial) setStreakLocked(r *pathRecord, n int) {
 		t.streaks++
 	}
 	r.streak = n
-	t.alert.Store(t.streaks > 0 || t.conviction != nil)
+	t.updateAlertLocked()
+}
+
+func (t *Trial) updateAlertLocked() {
+	t.alert.Store(t.rehearsing || t.streaks > 0 || t.conviction != nil)
 }
 
 // weighLocked adds an observation about a path, and opens the breaker if that convicts the revision. The test of all
@@ -149,10 +160,10 @@ func (t *Trial) weighLocked(r *pathRecord, o observation) {
 	}
 	t.conviction = &routing.Conviction{
 		Revision: t.cfg.Revision, Baseline: t.cfg.Baseline, Request: string(r.path), Status: r.status, BaselineStatus: r.baselineStatus,
-		Adverse: decisive.adverse, Comparisons: decisive.observations,
+		Adverse: decisive.adverse, Comparisons: decisive.observations, Rehearsed: t.rehearsing,
 	}
 	t.reopens = t.cfg.Now().Add(BreakerPeriod)
-	t.alert.Store(true)
+	t.updateAlertLocked()
 }
 
 // Domain is what can fail apart from its revision: a host, or an instance if the revision is on one host.
@@ -168,9 +179,11 @@ type domains struct {
 }
 
 func (d *domains) add(x Domain) {
-	if d.first.Name == "" || d.first.Name == x.Name {
+	switch {
+	case x.Name == "": // the request reached no instance
+	case d.first.Name == "", d.first.Name == x.Name:
 		d.first = x
-	} else {
+	default:
 		d.several = true
 	}
 }

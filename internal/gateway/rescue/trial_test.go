@@ -33,11 +33,13 @@ type simulatedRequest struct {
 	*world
 	method, path string
 	host         int
+	stalled      bool
 }
 
 func (r *simulatedRequest) Target() (string, string) { return r.method, r.path }
-func (r *simulatedRequest) Repeat() bool             { return r.method == "GET" }
+func (r *simulatedRequest) Repeat() bool             { return r.method == "GET" && !r.stalled }
 func (r *simulatedRequest) BaselineReady() bool      { return !r.baselineDown }
+func (r *simulatedRequest) Stalled() bool            { return r.stalled }
 func (r *simulatedRequest) Domain() Domain {
 	return Domain{Name: fmt.Sprint(r.host), Only: r.hosts == 1}
 }

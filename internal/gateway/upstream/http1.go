@@ -211,6 +211,18 @@ func (c *Call) awaitHTTP1(ctx context.Context) {
 	}
 }
 
+// Resume waits for the header of the response to an HTTP/1.1 call that is [Call.Working], until ctx is done. The body
+// must not be read.
+func (c *Call) Resume(ctx context.Context, method string) (*http.Response, error) {
+	conn := c.conn
+	if err := conn.socket.SetDeadline(time.Time{}); err != nil {
+		return nil, err
+	}
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	c.Interim = nil
+	return &c.http1.response.Response, c.readResponse(method)
+}
+
 // ResponseSpelling returns the field names of the response as they were sent.
 func (c *Call) ResponseSpelling() http1.Spelling { return c.http1.response.Spelling }
 

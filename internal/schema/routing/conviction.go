@@ -1,5 +1,7 @@
 package routing
 
+import "fmt"
+
 // Conviction is a gateway's finding that a revision fails requests which its baseline serves. While it stands, the
 // gateway sends the revision's traffic to the baseline.
 type Conviction struct {
@@ -11,4 +13,12 @@ type Conviction struct {
 	Adverse, Comparisons uint32
 	// Rescued counts the requests that the revision failed, and the baseline answered.
 	Rescued uint64
+	// Rehearsed is set if the finding comes from the gateway's own requests, before it gave the revision any traffic.
+	Rehearsed bool
+}
+
+// String describes the finding.
+func (c Conviction) String() string {
+	return fmt.Sprintf("%s got %s where %s answers %s (%d of %d comparisons)",
+		c.Request, c.Status, c.Baseline, c.BaselineStatus, c.Adverse, c.Comparisons)
 }

@@ -163,6 +163,8 @@ type GatewayState struct {
 	Waiting map[string]int
 	// Saturated contains the services that are at a limit, as last reported.
 	Saturated map[string]Saturation
+	// Rehearsing lists the services whose new revision gets no traffic yet, as of the last acknowledgement.
+	Rehearsing []string
 	// Convictions has the findings against unverified revisions, by service, as last reported.
 	Convictions map[string]Conviction
 	// HandshakeFailures has the latest recent mutual TLS failure of each service, as last reported.

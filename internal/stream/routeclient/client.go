@@ -64,6 +64,8 @@ type Config struct {
 	Saturation func() map[string]routing.Saturation
 	// Convictions, if set, returns the findings against unverified revisions by service, for heartbeats.
 	Convictions func() map[string]routing.Conviction
+	// Rehearsing, if set, returns the services whose new revision gets no traffic yet. Call [Client.Acknowledge] when one leaves.
+	Rehearsing func() []string
 	// TCPPorts, if set, returns the state of each service's TCP port, for heartbeats.
 	TCPPorts func() map[string]routing.TCPPortState
 	// HandshakeFailures, if set, returns recent mutual TLS failures by service, for heartbeats.

@@ -26,6 +26,9 @@ import (
 // AnnounceStop asks the control plane to send clients to other gateways. Routes are still received and acknowledged.
 func (c *Client) AnnounceStop() { c.stopping.Store(true) }
 
+// Acknowledge repeats the acknowledgement of the current table.
+func (c *Client) Acknowledge() { notify.Signal(c.ackNeeded) }
+
 // Deregister removes a gateway that has stopped serving from the cluster. It waits for the control
 // plane to confirm, after which Run returns.
 func (c *Client) Deregister(ctx context.Context) error {
@@ -55,6 +58,7 @@ type session struct {
 	servedWanted      chan struct{} // signals the sender
 	pendingDeregister chan error    // written by the sender; read after it exits
 	sentHTTPS         *routing.HTTPSReport
+	sentConvictions   bool // before the latest acknowledgement
 }
 
 // runStream runs one stream until it closes, and reports whether a table was applied.
@@ -119,6 +123,9 @@ func (s *session) sendLoop(ctx context.Context) {
 			continue
 		case <-s.client.ackNeeded:
 			m = s.client.ackMessage()
+			if s.sendConvictions() != nil {
+				return
+			}
 		case <-heartbeat.C:
 			m = s.client.heartbeatMessage()
 		case s.pendingDeregister = <-goodbyes:
@@ -131,6 +138,16 @@ func (s *session) sendLoop(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// sendConvictions precedes an acknowledgement, so that the leader knows the result of a rehearsal when it learns of its end.
+func (s *session) sendConvictions() error {
+	convictions, sentBefore := s.client.cfg.Convictions, s.sentConvictions
+	s.sentConvictions = convictions != nil && len(convictions()) > 0
+	if !s.sentConvictions && !sentBefore {
+		return nil
+	}
+	return s.stream.Send(s.client.heartbeatMessage())
 }
 
 // sendHTTPSReport sends the state of the certificates if it has changed. It precedes acknowledgements,
@@ -273,7 +290,7 @@ func (c *Client) heartbeatMessage() *pb.WatchRoutesRequest {
 		for service, x := range c.cfg.Convictions() {
 			b.Convictions = append(b.Convictions, &pb.Conviction{
 				Service: service, Revision: x.Revision, Baseline: x.Baseline, Request: x.Request, Status: x.Status, BaselineStatus: x.BaselineStatus,
-				Adverse: x.Adverse, Comparisons: x.Comparisons, Rescued: x.Rescued,
+				Adverse: x.Adverse, Comparisons: x.Comparisons, Rescued: x.Rescued, Rehearsed: x.Rehearsed,
 			})
 		}
 	}
@@ -315,6 +332,9 @@ func (c *Client) ackMessage() *pb.WatchRoutesRequest {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m := &pb.RouteAck{Serving: cachedVersionProto(c.applied), Persisted: cachedVersionProto(c.persisted), DiskFull: c.diskFull}
+	if c.cfg.Rehearsing != nil {
+		m.Rehearsing = c.cfg.Rehearsing()
+	}
 	nacks, orphaned := c.applied.NackReasons(), c.applied.Orphaned()
 	for _, service := range slices.Sorted(maps.Keys(nacks)) {
 		_, isOrphan := slices.BinarySearch(orphaned, service)

@@ -77,6 +77,7 @@ func (s *Server) recordAck(gs *gatewayStream, a *pb.RouteAck, e view.Epoch) {
 	s.checkDriftLocked(g, wasDrifted)
 	g.Persisted = wire.Version(a.GetPersisted().GetVersion())
 	g.PersistError, g.DiskFull = a.GetPersistError(), a.GetDiskFull()
+	g.Rehearsing = a.GetRehearsing()
 	g.Rejected, g.Orphaned = nil, nil
 	for _, r := range a.GetRejected() {
 		if g.Rejected == nil {
@@ -120,7 +121,7 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	for _, x := range b.GetConvictions() {
 		g.Convictions[x.GetService()] = routing.Conviction{
 			Revision: x.GetRevision(), Baseline: x.GetBaseline(), Request: x.GetRequest(), Status: x.GetStatus(), BaselineStatus: x.GetBaselineStatus(),
-			Adverse: x.GetAdverse(), Comparisons: x.GetComparisons(), Rescued: x.GetRescued(),
+			Adverse: x.GetAdverse(), Comparisons: x.GetComparisons(), Rescued: x.GetRescued(), Rehearsed: x.GetRehearsed(),
 		}
 	}
 	for _, x := range b.GetSaturated() {
