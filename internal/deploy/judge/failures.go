@@ -16,8 +16,7 @@ func convicted(e Evidence) Verdict {
 	if c.Revision == "" || e.Outage.State != NoOutage {
 		return abstain
 	}
-	cause := fmt.Sprintf("%s got %s where %s answers %s (%d of %d comparisons)",
-		c.Request, c.Status, c.Baseline, c.BaselineStatus, c.Adverse, c.Comparisons)
+	cause := c.String()
 	if c.Rescued > 0 {
 		cause += fmt.Sprintf("; %s answered %d of the failed requests instead", c.Baseline, c.Rescued)
 	}
