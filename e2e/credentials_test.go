@@ -5,6 +5,7 @@ package e2e
 import (
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -23,7 +24,7 @@ func TestCredentials_StayOutOfUploadsAndLogs(t *testing.T) {
 	}
 	w.must("secret", "set", "key", "--from-file", writeProgram(t, "key", "quince"))
 	w.must("deploy", "site", "--source", site, "--env-file", env, "--secret", "A=key", "--",
-		"sh", "-c", "echo $URL >url; echo have $PASS and $A; exec python3 -m http.server $PORT")
+		"sh", "-c", "echo $URL >url; echo have $PASS and $A; echo token $FAIRLEAD_SELF_TOKEN; exec python3 -m http.server $PORT")
 	for path, want := range map[string]int{"/.env": http.StatusNotFound, "/deploy.key": http.StatusNotFound, "/built.js": http.StatusOK} {
 		if code, _, _ := w.get("site", path); code != want {
 			t.Errorf("GET %s = %d, want %d", path, code, want)
@@ -33,8 +34,43 @@ func TestCredentials_StayOutOfUploadsAndLogs(t *testing.T) {
 		t.Errorf("URL = %q", body)
 	}
 	eventually(t, "the logs have the redacted line", func() bool {
-		return strings.Contains(w.must("logs", "site").stdout, "have [redacted] and [redacted]")
+		logs := w.must("logs", "site").stdout
+		return strings.Contains(logs, "have [redacted] and [redacted]") && strings.Contains(logs, ".[redacted]\n")
 	})
+}
+
+func TestCredentials_AViewerSeesNoneInARoute(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up()
+	w.must("deploy", "web", "--", testapp)
+	w.must("apply", "-f", writeProgram(t, "route.yaml", `
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: web}
+spec:
+  parentRefs: [{name: fairlead}]
+  hostnames: [api.example.com]
+  rules:
+    - matches: [{headers: [{name: X-Api-Key, value: plum}, {name: X-Color, value: mauve}]}]
+      filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: Authorization, value: Bearer plum}]}}]
+      backendRefs: [{name: web}]
+`))
+	token := strings.TrimSpace(w.must("auth", "add-user", "guest", "--role", "viewer", "--quiet").stdout)
+	for _, what := range []string{"httproute/web", "httproutes"} {
+		viewer := exec.Command(fairlead, "get", what, "-o", "yaml", "--api", w.api)
+		viewer.Env = append(w.env(), "FAIRLEAD_TOKEN="+token)
+		export, err := viewer.Output()
+		if err != nil || strings.Contains(string(export), "plum") || !strings.Contains(string(export), "mauve") {
+			t.Fatalf("a viewer gets %v:\n%s", err, export)
+		}
+		if r := w.run("apply", "-f", writeProgram(t, "export.yaml", string(export))); r.code != 2 {
+			t.Errorf("applying a viewer's export: %+v", r)
+		}
+	}
+	if own := w.must("get", "httproute/web", "-o", "yaml").stdout; strings.Count(own, "plum") != 2 {
+		t.Errorf("an administrator gets:\n%s", own)
+	}
 }
 
 func TestRollback_KeepsRotatedSecrets(t *testing.T) {

@@ -44,6 +44,9 @@ type authorizer struct {
 func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		rule, isUser, err := userRule(identity.PeerFromContext(ctx), req.Spec().Procedure)
+		if err == nil {
+			err = checkNothingHidden(req.Any().(proto.Message)) // also on the local socket, which has no user
+		}
 		if err != nil {
 			return nil, err
 		} else if !isUser {
@@ -51,9 +54,6 @@ func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 		}
 		user := a.permissions(ctx)
 		if err := user.authorize(ctx, rule, req.Any()); err != nil {
-			return nil, err
-		}
-		if err := checkNothingHidden(req.Any().(proto.Message)); err != nil {
 			return nil, err
 		}
 		resp, err := next(a.scopeArtifacts(ctx), req)

@@ -34,7 +34,7 @@ func checkNothingHidden(request proto.Message) (err error) {
 				"an argument, variable or probe is %s, as in what a viewer exports", workload.HiddenText)
 		}
 	})
-	return err
+	return cmp.Or(err, checkNoRouteFieldHidden(request))
 }
 
 func hasHiddenText(m protoreflect.Message) (found bool) {
@@ -78,15 +78,20 @@ func eachTemplate(m proto.Message, workload string, visit func(t *pb.Template, w
 		visit(m, workload)
 		return
 	}
+	eachChild(m, func(child proto.Message) { eachTemplate(child, workload, visit) })
+}
+
+// eachChild calls visit for the messages in m's fields and lists.
+func eachChild(m proto.Message, visit func(proto.Message)) {
 	m.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case field.Message() == nil, field.IsMap():
 		case field.IsList():
 			for i := range v.List().Len() {
-				eachTemplate(v.List().Get(i).Message().Interface(), workload, visit)
+				visit(v.List().Get(i).Message().Interface())
 			}
 		default:
-			eachTemplate(v.Message().Interface(), workload, visit)
+			visit(v.Message().Interface())
 		}
 		return true
 	})

@@ -68,7 +68,7 @@ func (a *resourceAPI) GetResource(ctx context.Context, req *pb.GetResourceReques
 		return nil, err
 	}
 	r, err := resources.Get(ctx, resourceName(k, req.GetName()), true)
-	return &pb.GetResourceResponse{Resource: r}, err
+	return &pb.GetResourceResponse{Resource: a.authorizer.permissions(ctx).withoutRouteCredentials(ctx, r)}, err
 }
 
 func (a *resourceAPI) ListResources(ctx context.Context, req *pb.ListResourcesRequest) (*pb.ListResourcesResponse, error) {
@@ -95,7 +95,7 @@ func (a *resourceAPI) list(ctx context.Context, kindName, after string, limit in
 			break
 		}
 		if r, err := resources.Get(ctx, name, withStatus); err == nil {
-			out.Resources = append(out.Resources, r)
+			out.Resources = append(out.Resources, user.withoutRouteCredentials(ctx, r))
 		} else if !errors.Is(err, errcode.NotFound) {
 			return nil, err
 		}

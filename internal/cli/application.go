@@ -34,15 +34,15 @@ func (f applicationFlags) dependencies(current []string) []string {
 
 // member is a service, pool or job of an application.
 type member struct {
-	name       string
-	template   *pb.Template
-	dependsOn  []string
-	generation int32
-	job        *pb.Job                // nil for a service or pool
-	service    *pb.GetServiceResponse // set only by [invocation.members]
-	deployed   *pb.DeployResponse     // the change of a service or pool to wait for
-	unchanged  bool                   // of a job
-	unwatched  bool                   // --verify has no verdict to wait for
+	name         string
+	template     *pb.Template
+	dependsOn    []string
+	generation   int32
+	job          *pb.Job                // nil for a service or pool
+	service      *pb.GetServiceResponse // set only by [invocation.members]
+	deployed     *pb.DeployResponse     // the change of a service or pool to wait for
+	unchanged    bool                   // of a job
+	verification verification
 }
 
 func jobMember(j *pb.Job) member {

@@ -65,7 +65,7 @@ func (inv *invocation) followRelease(cl *client, op operation, all []member) (fa
 		application := m.template.GetApplication()
 		op.service, op.generation = m.name, m.deployed.GetGeneration()
 		// A pool gets no requests by which to verify it.
-		op.verify = verify && !m.unwatched && m.template.GetKind() == ""
+		op.verify = verify && m.verification == awaitVerdict && m.template.GetKind() == ""
 		var err error
 		switch {
 		case unfinished[application] != "":
@@ -81,6 +81,9 @@ func (inv *invocation) followRelease(cl *client, op operation, all []member) (fa
 					unfinished[application] = m.name
 				}
 				succeeded = append(succeeded, op)
+			}
+			if err == nil && verify {
+				err = inv.reportUnverified(m)
 			}
 		}
 		if err != nil && errors.Is(failed, exitError{ExitInconclusive}) {
@@ -100,6 +103,15 @@ func (inv *invocation) followRelease(cl *client, op operation, all []member) (fa
 		}
 	}
 	return failed
+}
+
+// reportUnverified makes --verify inconclusive if the release has changed a service whose requests nobody watches.
+func (inv *invocation) reportUnverified(m member) error {
+	if m.verification != cannotVerify || m.deployed.GetGeneration() <= 1 { // a first revision has no baseline
+		return nil
+	}
+	fmt.Fprintf(inv.env.Stderr, "%s is not verified, because its automatic rollback is off. Check it with: fairlead explain %[1]s\n", m.name)
+	return exitError{ExitInconclusive}
 }
 
 // deploymentCondition returns the condition that says why a job's template is not in effect, or nil.

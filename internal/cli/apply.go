@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // fileFlags select a set of manifests.
@@ -299,7 +300,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	op.follow = !cmd.watching
 	members := appliedMembers(req, resp)
 	for i, s := range set.services {
-		members[i].unwatched = !s.isWatched()
+		members[i].verification = s.verification()
 	}
 	if set.compose != nil && !req.GetPrune() {
 		set.mentionOrphans(c, cl, members)
@@ -371,6 +372,28 @@ func (inv *invocation) applyExitError(written bool, err error) error {
 // hasOwnSplit reports whether the manifest asks for more than the default of all traffic to the latest revision.
 func (s *manifestService) hasOwnSplit() bool {
 	return len(s.Traffic) > 0 && !slices.Equal(s.Traffic, []service.Target{{Percent: 100}})
+}
+
+// verification is what --verify can do for a workload.
+type verification uint8
+
+const (
+	awaitVerdict   verification = iota
+	awaitReadiness              // it is a worker or a database, which has no requests by which to judge it
+	cannotVerify                // it serves requests, but is not watched
+)
+
+func (s *manifestService) verification() verification {
+	t := s.Template(s.digest)
+	switch {
+	case !t.HasMainPort():
+		return awaitReadiness
+	case s.isWatched():
+		return awaitVerdict
+	case t.EffectiveProtocol() == view.TCP:
+		return awaitReadiness
+	}
+	return cannotVerify
 }
 
 // isWatched reports whether --verify has a verdict to wait for.

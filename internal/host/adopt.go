@@ -115,6 +115,9 @@ func (sv *supervisor) adoptRunning(f foundInstance) {
 	sv.log.Info("resumed supervising a running instance", "instance", r.ID, "slot", s.name, "pid", r.Pid)
 	inst := sv.addAdoptedLocked(s, f)
 	inst.unreachable = exposeErr
+	if exposeErr != nil && r.Assignment.Template.HasPort() {
+		inst.disruption = "the host's address has changed"
+	}
 	// Its shim reaches the node proxy by the former path. A task is left to finish.
 	if r.HostDir != "" && r.Assignment.Template.Kind != workload.JobWorkload && !sameDirectory(r.HostDir, sv.cfg.Dir) {
 		inst.disruption = "the host's data directory was moved"

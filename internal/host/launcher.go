@@ -140,8 +140,15 @@ func (l *launcher) newInstance(r instanceRecord) *instance {
 		rec: r, addr: netip.AddrPortFrom(l.cfg.Advertise, uint16(r.Port)),
 		output:  logs.File{Path: l.ref(r).LogPath},
 		recheck: make(chan struct{}, 1), done: make(chan struct{}),
-		state: fleet.InstanceStarting, sleep: r.Assignment.Sleep, redactor: l.secrets.Redactor(r.Assignment.Template),
+		state: fleet.InstanceStarting, sleep: r.Assignment.Sleep, redactor: l.redactorFor(r),
 	}
+}
+
+// redactorFor returns the redactor for an instance's output, as far as its secrets are cached.
+func (l *launcher) redactorFor(r instanceRecord) redactor {
+	redactor := l.secrets.Redactor(r.Assignment.Template)
+	redactor.tokenPrefix = r.ID + "."
+	return redactor
 }
 
 // instanceDir returns the path of an instance's directory: under the state directory, or under
@@ -163,7 +170,7 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 	if err != nil {
 		return err
 	}
-	inst.redactor = l.secrets.Redactor(inst.rec.Assignment.Template) // Load may have fetched more values
+	inst.redactor = l.redactorFor(inst.rec) // Load may have fetched more values
 	spec := driver.Spec{
 		Ref: l.ref(inst.rec), Env: l.environment(inst.rec, secretValues.Env), User: inst.rec.User, Cgroups: inst.rec.Cgroup,
 		UserNumber:  inst.rec.Assignment.UserNumber,

@@ -24,6 +24,8 @@ const (
 type redactor struct {
 	byPrefix map[string][]string // values, by their first minSecretBytes bytes
 	starts   *[1 << 16]bool      // has their first two bytes, which spares most of a log the map
+	// tokenPrefix, if set, begins the instance's token for the host's API. That needs no table, which most instances lack.
+	tokenPrefix string
 }
 
 // commonWords are settings that often share a secret with credentials. Hiding them would only garble logs.
@@ -95,7 +97,7 @@ func (r *redactor) addProbeCredentials(p fleet.Probe) {
 
 // forLogs returns the function that redacts a line of a log, or nil if there is nothing to hide.
 func (r redactor) forLogs() func(string) string {
-	if r.byPrefix == nil {
+	if r.hidesNothing() {
 		return nil
 	}
 	return r.hide
@@ -103,13 +105,24 @@ func (r redactor) forLogs() func(string) string {
 
 // Redact returns text as valid UTF-8, with each secret replaced by a placeholder.
 func (r redactor) Redact(text string) string {
-	if r.byPrefix == nil {
+	if r.hidesNothing() {
 		return text
 	}
 	return strings.ToValidUTF8(r.hide(text), "?")
 }
 
+func (r redactor) hidesNothing() bool { return r.byPrefix == nil && r.tokenPrefix == "" }
+
+// signature matches the end of an instance's token.
+var signature = naming.LazyRegexp(`\.[0-9a-f]{32}\b`)
+
 func (r redactor) hide(text string) string {
+	if r.tokenPrefix != "" && strings.Contains(text, r.tokenPrefix) {
+		text = signature().ReplaceAllLiteralString(text, "."+placeholder)
+	}
+	if r.byPrefix == nil {
+		return text
+	}
 	var out strings.Builder
 	hiddenUntil := 0
 	for i := 0; i+minSecretBytes <= len(text); i++ {

@@ -28,7 +28,7 @@ func (l *launcher) addSidecars(ctx context.Context, spec *driver.Spec, inst *ins
 		if err != nil {
 			return workload.InContainer(s.Name, err)
 		}
-		inst.redactor = l.secrets.Redactor(r.Assignment.Template) // Load may have fetched more values
+		inst.redactor = l.redactorFor(r) // Load may have fetched more values
 		own := r
 		own.Assignment.Template.Env = t.Env
 		out := driver.Sidecar{Env: l.environment(own, secrets.Env), Cgroups: r.Cgroup.OfContainer(s.Name)}

@@ -11,6 +11,9 @@ var (
 	credentialName = naming.LazyRegexp(`(?i)PASS|(_|\w)PWD|_PW$|SECRET|TOKEN|KEY|CREDENTIAL|SALT|PEPPER|PRIVATE|AUTH(ORIZATION)?$|_DSN|WEBHOOK|LICENSE|COOKIE$`)
 	// credentialValue matches a URL with a user or a query, a connection string with a password, a bearer token and a private key.
 	credentialValue = naming.LazyRegexp(`(?i)://[^/\s]*@|://\S*\?\S*=|\w:\S+@tcp\(|(password|pwd|secret|token|authorization)"?\s*[=:]|\bbearer \S|PRIVATE KEY`)
+	// issuedToken matches the tokens of providers that give theirs a fixed prefix, and JSON Web Tokens.
+	issuedToken = naming.LazyRegexp(`\b(?:[sr]k_(?:live|test)_|whsec_|gh[opsur]_|github_pat_|glpat-|xox[abprs]-)[\w-]{6}|` +
+		`\b(?:sk-|SG\.)[\w-]{20}|\beyJ[\w-]+\.eyJ`)
 	// credentialOption matches an option that takes a credential, and captures that. It also finds one in a shell's script.
 	credentialOption = naming.LazyRegexp(`(?i)(?:^|\s)--?(?:[\w.-]*(?:password|passwd|passphrase|secret|token|(?:api|access|secret)[_-]?key)|` +
 		`(?:[\w.-]*[_.-]|require)?pass|masterauth)(?:=|\s+)["']?([^\s"'-][^\s"']*)`)
@@ -23,7 +26,9 @@ func IsCredential(name, value string) bool {
 }
 
 // HasCredential guesses whether text, such as an argument or a line of a configuration file, contains a credential.
-func HasCredential(text string) bool { return credentialValue().MatchString(text) }
+func HasCredential(text string) bool {
+	return credentialValue().MatchString(text) || issuedToken().MatchString(text)
+}
 
 // HiddenText stands for a credential that a reader may not see.
 const HiddenText = "(hidden)"

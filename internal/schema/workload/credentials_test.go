@@ -8,15 +8,16 @@ import (
 
 func TestHideCredentials(t *testing.T) {
 	for command, want := range map[string]string{
-		"serve|--password|plum|--port|80":      "serve|--password|(hidden)|--port|80",
-		"redis-server|--requirepass|plum":      "redis-server|--requirepass|(hidden)",
-		"serve|--api-key=plum|--db-pass|plum":  "serve|(hidden)|--db-pass|(hidden)",
-		"sh|-c|exec serve --auth-token 'plum'": "sh|-c|(hidden)",
-		"serve|postgres://app:plum@db":         "serve|(hidden)",
-		"curl|-H|X-Key: Bearer plum":           "curl|-H|(hidden)",
-		"serve|--no-password|--verbose":        "serve|--no-password|--verbose",
-		"serve|--bypass|cache|--keyspace|shop": "serve|--bypass|cache|--keyspace|shop",
-		"serve|--token-file|/run/token":        "serve|--token-file|/run/token",
+		"serve|--password|plum|--port|80":                     "serve|--password|(hidden)|--port|80",
+		"redis-server|--requirepass|plum":                     "redis-server|--requirepass|(hidden)",
+		"serve|--api-key=plum|--db-pass|plum":                 "serve|(hidden)|--db-pass|(hidden)",
+		"sh|-c|exec serve --auth-token 'plum'":                "sh|-c|(hidden)",
+		"serve|postgres://app:plum@db":                        "serve|(hidden)",
+		"curl|-H|X-Key: Bearer plum":                          "curl|-H|(hidden)",
+		"pay|sk_test_plumtree|task-queue-for-nightly-reports": "pay|(hidden)|task-queue-for-nightly-reports",
+		"serve|--no-password|--verbose":                       "serve|--no-password|--verbose",
+		"serve|--bypass|cache|--keyspace|shop":                "serve|--bypass|cache|--keyspace|shop",
+		"serve|--token-file|/run/token":                       "serve|--token-file|/run/token",
 	} {
 		if got := HideCredentials(strings.Split(command, "|")); !slices.Equal(got, strings.Split(want, "|")) {
 			t.Errorf("%s becomes %q, want %s", command, got, want)
