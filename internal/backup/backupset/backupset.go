@@ -100,6 +100,7 @@ func (j Job) readCluster(ctx context.Context, consume func(archive io.Reader, ke
 // volumeSink stores the archives of volumes, one at a time.
 type volumeSink interface {
 	begin(*pb.VolumeCopy) (io.Writer, error)
+	// end corrects the size if what it has stored differs from what was written.
 	end(*pb.VolumeCopy) error
 }
 
@@ -113,9 +114,12 @@ func (j Job) copyVolumes(ctx context.Context, record *pb.BackupRecord, sink volu
 			return nil
 		}
 		current.SizeBytes = count.done
+		if err := sink.end(current); err != nil {
+			return err
+		}
 		record.Volumes = append(record.Volumes, current)
-		record.SizeBytes += count.done
-		return sink.end(current)
+		record.SizeBytes += current.GetSizeBytes()
+		return nil
 	}
 	begin := func(c *pb.VolumeCopy) error {
 		if err := end(); err != nil {

@@ -72,7 +72,10 @@ func OpenForWriting(ctx context.Context, at restic.Location, passphrase, incarna
 	if err != nil {
 		return nil, err
 	}
-	r := &Repository{restic: inner, cluster: incarnation}
+	r := &Repository{restic: inner, cluster: incarnation, entries: map[string]*entry{}}
+	if inner.IsNew { // each run of restic spends half a second on the passphrase
+		return r, nil
+	}
 	if foreign, err := r.list(ctx); err != nil {
 		return nil, err
 	} else if foreign {
@@ -169,14 +172,25 @@ type backupWriter struct {
 	ctx        context.Context
 	repository *Repository
 	record     *pb.BackupRecord
-	current    *restic.Writer
+	current    snapshotWriter
 	tags       []string // of current
 }
 
-func (w *backupWriter) create(name string, tags ...string) (_ io.Writer, err error) {
+// snapshotWriter is a [restic.Writer] or a [restic.ArchiveWriter].
+type snapshotWriter interface {
+	io.Writer
+	Commit() (restic.Stored, error)
+	Abort()
+}
+
+func (w *backupWriter) create(name string, tags ...string) (*restic.Writer, error) {
 	w.tags = append(tags, tagCluster+w.repository.cluster, tagBackup+w.record.GetId())
-	w.current, err = w.repository.restic.Create(w.ctx, name, w.tags...)
-	return w.current, err
+	stream, err := w.repository.restic.Create(w.ctx, name, w.tags...)
+	if err != nil {
+		return nil, err
+	}
+	w.current = stream
+	return stream, nil
 }
 
 func (w *backupWriter) commit() (restic.Stored, error) {
@@ -195,12 +209,17 @@ func (w *backupWriter) abort() {
 }
 
 func (w *backupWriter) begin(c *pb.VolumeCopy) (io.Writer, error) {
-	return w.create(volumeFile(c.GetVolume()))
+	stream, err := w.create(volumeFile(c.GetVolume()))
+	if err != nil {
+		return nil, err
+	}
+	w.current = restic.NewArchiveWriter(stream)
+	return w.current, nil
 }
 
 func (w *backupWriter) end(c *pb.VolumeCopy) error {
 	stored, err := w.commit()
-	c.Snapshot = stored.Snapshot
+	c.Snapshot, c.SizeBytes = stored.Snapshot, stored.Size
 	return err
 }
 

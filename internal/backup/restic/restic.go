@@ -41,6 +41,8 @@ const (
 // Repository is a restic repository. It is safe for concurrent use.
 type Repository struct {
 	Location Location
+	// IsNew is set if [Open] has created it.
+	IsNew bool
 
 	backend    backend
 	program    string
@@ -78,6 +80,7 @@ func Open(ctx context.Context, at Location, passphrase string, create bool) (*Re
 	}
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
+	r.IsNew = true
 	return r, r.run(ctx, "create", nil, "init")
 }
 
