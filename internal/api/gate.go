@@ -45,9 +45,9 @@ func (g gate) options() connect.HandlerOption {
 			// Streams carry bulk data, which gzip would slow to a tenth of the network's speed.
 			return []connect.HandlerOption{limit, connect.WithCompressMinBytes(math.MaxInt)}
 		}),
-		connect.WithCodec(codec{"proto", proto.Marshal, unmarshalProto}),
-		connect.WithCodec(codec{"json", protojson.Marshal, unmarshalJSON}),
-		connect.WithCodec(codec{"json; charset=utf-8", protojson.Marshal, unmarshalJSON}),
+		connect.WithCodec(codec{"proto", proto.MarshalOptions{}.MarshalAppend, unmarshalProto}),
+		connect.WithCodec(codec{"json", protojson.MarshalOptions{}.MarshalAppend, unmarshalJSON}),
+		connect.WithCodec(codec{"json; charset=utf-8", protojson.MarshalOptions{}.MarshalAppend, unmarshalJSON}),
 	)
 }
 
@@ -106,15 +106,18 @@ func userRule(p identity.Peer, procedure string) (rule rpcauth.MethodRule, isUse
 // codec implements [connect.Codec] for protobuf messages.
 type codec struct {
 	name      string
-	marshal   func(proto.Message) ([]byte, error)
+	marshal   func([]byte, proto.Message) ([]byte, error)
 	unmarshal func([]byte, proto.Message) error
 }
 
 func (c codec) Name() string { return c.name }
 
-func (c codec) Marshal(message any) ([]byte, error) {
+func (c codec) Marshal(message any) ([]byte, error) { return c.MarshalAppend(nil, message) }
+
+// MarshalAppend lets package connect reuse its buffers.
+func (c codec) MarshalAppend(buffer []byte, message any) ([]byte, error) {
 	if m, ok := message.(proto.Message); ok {
-		return c.marshal(m)
+		return c.marshal(buffer, m)
 	}
 	return nil, fmt.Errorf("cannot encode %T", message)
 }

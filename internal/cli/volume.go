@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sync/errgroup"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
@@ -113,8 +115,9 @@ func (cmd *volumeExportCmd) Run(c *invocation, cl *client) error {
 	var downloadErr error
 	err := fsutil.Write(cmd.File, func(f *os.File) error {
 		if !strings.HasSuffix(cmd.File, ".tgz") && !strings.HasSuffix(cmd.File, ".gz") {
-			downloadErr = cmd.download(c, cl, f)
-			return downloadErr
+			out := newSyncingWriter(f)
+			downloadErr = cmd.download(c, cl, out)
+			return cmp.Or(downloadErr, out.syncs.Wait())
 		}
 		compressed := gzip.NewWriter(f)
 		downloadErr = cmd.download(c, cl, compressed)
@@ -141,6 +144,29 @@ func (cmd *volumeExportCmd) download(c *invocation, cl *client, w io.Writer) err
 		}
 	}
 	return apiError(stream.Err())
+}
+
+// syncingWriter has the disk write a file while more of it arrives, so that the last sync has little left to do. The
+// caller must wait for syncs, because the system reports a failure only once.
+type syncingWriter struct {
+	file     *os.File
+	unsynced int
+	syncs    errgroup.Group
+}
+
+func newSyncingWriter(f *os.File) *syncingWriter {
+	w := &syncingWriter{file: f}
+	w.syncs.SetLimit(1)
+	return w
+}
+
+func (w *syncingWriter) Write(p []byte) (int, error) {
+	const syncBytes = 32 << 20
+	if w.unsynced >= syncBytes && w.syncs.TryGo(w.file.Sync) {
+		w.unsynced = 0
+	}
+	w.unsynced += len(p)
+	return w.file.Write(p)
 }
 
 type volumeImportCmd struct {

@@ -26,6 +26,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/console"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/stream/routestream"
@@ -71,7 +72,8 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 		auditor.OnRejected(p, procedure, err)
 	}}
 	guard.Authenticate = c.api.Users.Authenticator.Authenticate
-	c.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions(), guard.ServerOptions(viewstream.Codec())),
+	codec := hostrpc.Codec(viewstream.Codec())
+	c.grpc = grpc.NewServer(append(slices.Concat(routestream.ServerOptions(), viewstream.ServerOptions(), guard.ServerOptions(codec)),
 		grpc.Creds(rpcauth.LimitIncompleteMessages(c.keys.ServerCredentials(c.revoked))),
 		grpc.ChainUnaryInterceptor(auditor.Unary, validate.Unary, api.ConvertErrors, c.leaderProxy.Unary),
 		grpc.ChainStreamInterceptor(auditor.Stream, validate.Stream))...)

@@ -30,6 +30,7 @@ type Session struct {
 	start    *pb.SessionStart
 	answers  chan sessionStream // passes the host's call to OpenSession
 	stream   sessionStream
+	received sessionRequest
 	finished bool // Recv has returned the last message
 }
 
@@ -86,17 +87,16 @@ func (s *Session) Send(in *pb.SessionInput) error {
 }
 
 // Recv returns the action's next output. The last one has an exit code, and is followed by io.EOF. If the action
-// fails, Recv returns its error instead.
+// fails, Recv returns its error instead. The output's data is valid only until the next call.
 func (s *Session) Recv() (*pb.SessionOutput, error) {
 	if s.finished {
 		return nil, io.EOF
 	}
-	m, err := s.stream.Recv()
-	if err != nil {
+	if err := s.stream.RecvMsg(&s.received); err != nil {
 		s.abort(s.lostError())
 		return nil, context.Cause(s.ctx)
 	}
-	out := m.GetOutput()
+	out := s.received.GetOutput()
 	if out == nil {
 		out = &pb.SessionOutput{}
 	}

@@ -35,6 +35,12 @@ func (c sessionCall) Recv() (*pb.SessionRequest, error) {
 	}
 }
 
+func (c sessionCall) RecvMsg(into any) error {
+	m, err := c.Recv()
+	into.(*sessionRequest).Output = m.GetOutput()
+	return err
+}
+
 func answerSession(ctx context.Context, s *Server, host, id string, last *pb.SessionOutput) {
 	ctx, cancel := context.WithCancel(context.WithValue(ctx, hostKey{}, host))
 	defer cancel()
