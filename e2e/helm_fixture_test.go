@@ -56,16 +56,19 @@ type helmRelease struct {
 	t      *testing.T
 	w      *fixture
 	values string   // the path of the values file
+	s3     string   // the address at which pods reach the bucket
 	killed sync.Map // the IDs of the containers that the test has killed
 }
 
 func newHelmRelease(t *testing.T) *helmRelease {
 	postgres, bucket := postgrestest.Start(t), s3test.Start(t)
 	bucket.CreateBucket(t, "fairlead", false)
+	bucket.CreateBucket(t, "backups", false)
 	r := &helmRelease{Node: kubetest.StartNode(t), t: t, w: newFixture(t), values: filepath.Join(t.TempDir(), "values.yaml")}
 	r.AddNamespace("fairlead")
 	r.Kubectl("label", "namespace", "fairlead", "pod-security.kubernetes.io/enforce=restricted")
-	r.check(os.WriteFile(r.values, fmt.Appendf(nil, helmValues, r.Forward("tcp", strings.TrimPrefix(bucket.Endpoint, "http://"))), 0o600))
+	r.s3 = r.Forward("tcp", strings.TrimPrefix(bucket.Endpoint, "http://"))
+	r.check(os.WriteFile(r.values, fmt.Appendf(nil, helmValues, r.s3), 0o600))
 	database := r.Forward("unix", filepath.Join(postgres.Dir, ".s.PGSQL.5432"))
 	cert, key := tlstest.PEM(t, 365*24*time.Hour, "payments.localhost")
 	for name, data := range map[string]map[string]string{

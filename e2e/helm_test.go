@@ -195,6 +195,11 @@ func TestHelm_RunsCluster(t *testing.T) {
 	r.awaitHealthy()
 	r.cli("get probers", "zone-a")
 
+	r.step("the leader makes a backup, and restores it in a drill")
+	r.cli("set backup/nightly schedule=@daily passphrase=a-long-passphrase to=s3://backups?endpoint=http://"+r.s3, "The latest backup is in s3://backups")
+	r.cli("cluster backup backup/nightly --drill", "verified")
+	r.cli("delete backup/nightly")
+
 	r.step("an annotated Service is resolved by the agent, and served by the gateways and by Envoy")
 	r.cli("instances payments", "2/2 healthy", "zone-a")
 	r.cli("expose payments")

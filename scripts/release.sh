@@ -21,14 +21,17 @@ case $VERSION in
 esac
 export PACKAGE_VERSION
 
-# licenses prints the license of Go, of every linked module, and of the files that the binary embeds.
-licenses() {
-  local name dir file platform
+# The image's restic, with the tag of its own releases.
+restic=(-modfile=tools/restic/go.mod -tags=disable_grpc_modules github.com/restic/restic/cmd/restic)
+
+# module_licenses prints the license of Go, and of every module in the program that its arguments select.
+module_licenses() {
+  local name dir platform
   {
     echo "Go $(go env GOROOT)"
     for platform in $PLATFORMS; do
       CGO_ENABLED=0 GOOS=${platform%/*} GOARCH=${platform#*/} go list -deps \
-        -f '{{with .Module}}{{if not .Main}}{{.Path}}@{{.Version}} {{.Dir}}{{end}}{{end}}' ./cmd/fairlead
+        -f '{{with .Module}}{{if not .Main}}{{.Path}}@{{.Version}} {{.Dir}}{{end}}{{end}}' "$@"
     done
   } | sort -u | while read -r name dir; do
     printf '\n======== %s\n\n' "$name"
@@ -38,6 +41,12 @@ licenses() {
       sed '/^$/q' "$dir"/*.go | grep -B 99 -A 99 -i 'license' ||
       { echo "cannot find the license of $name" >&2 && exit 1; }
   done
+}
+
+# licenses adds the licenses of the files that Fairlead embeds to those of its modules.
+licenses() {
+  local file
+  module_licenses ./cmd/fairlead
   find internal -type f -iname '*licen[cs]e*' ! -name '*.go' | sort | while read -r file; do
     printf '\n======== %s\n\n' "$file" && cat "$file"
   done
@@ -79,14 +88,20 @@ archive() {
   fi
 }
 
-linux_binaries=()
+image_programs=()
 for platform in $PLATFORMS; do
   os=${platform%/*} arch=${platform#*/}
   if [ "$os" = linux ]; then
     echo "building $platform"
     dir=$stage/${os}_$arch name=$dist/fairlead_${version}_${os}_$arch
     GOOS=$os GOARCH=$arch scripts/build.sh "$dir" ./cmd/fairlead
-    [ "$mode" = deb ] || linux_binaries+=("$arch=$dir/fairlead")
+    if [ "$mode" != deb ]; then
+      echo "building restic for $platform"
+      programs=$stage/programs_$arch
+      CGO_ENABLED=0 GOOS=$os GOARCH=$arch go build -trimpath -buildvcs=false -gcflags=all=-dwarf=false -ldflags='-s -w' -o "$programs/" "${restic[@]}"
+      cp "$dir/fairlead" "$programs"
+      image_programs+=("$arch=$programs")
+    fi
     [ "$mode" = image ] || package deb
     if [ "$mode" = all ]; then
       package rpm
@@ -105,7 +120,7 @@ for platform in $PLATFORMS; do
   archive
 done
 
-if [ "${#linux_binaries[@]}" -gt 0 ]; then
+if [ "${#image_programs[@]}" -gt 0 ]; then
   echo "building the image"
   # The system's own bundle may include private authorities.
   if [ -z "${CA_BUNDLE:-}" ]; then
@@ -113,8 +128,9 @@ if [ "${#linux_binaries[@]}" -gt 0 ]; then
     awk 1 /usr/share/ca-certificates/mozilla/*.crt >"$CA_BUNDLE" ||
       { echo "set CA_BUNDLE to a PEM file of root certificates" >&2 && exit 1; }
   fi
-  go run ./scripts/image -version "$VERSION" -time "$SOURCE_DATE_EPOCH" \
-    -ca-bundle "$CA_BUNDLE" -third-party-licenses "$THIRD_PARTY_LICENSES" -out "$stage/image" -push "${PUSH:-}" "${linux_binaries[@]}"
+  module_licenses "${restic[@]}" >"$stage/RESTIC_LICENSES"
+  go run ./scripts/image -version "$VERSION" -time "$SOURCE_DATE_EPOCH" -restic-licenses "$stage/RESTIC_LICENSES" \
+    -ca-bundle "$CA_BUNDLE" -third-party-licenses "$THIRD_PARTY_LICENSES" -out "$stage/image" -push "${PUSH:-}" "${image_programs[@]}"
   tar_of "$stage/image" >"$dist/fairlead_${version}_image.oci.tar"
 fi
 

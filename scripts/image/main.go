@@ -1,5 +1,6 @@
 // Command image builds Fairlead's multi-platform container image from static binaries, without a
-// container runtime or a base image. scripts/release.sh runs it with arguments of the form ARCH=BINARY.
+// container runtime or a base image. scripts/release.sh runs it with arguments of the form ARCH=DIRECTORY.
+// Each directory has fairlead, and restic for its backups.
 //
 // The image can run every role except `host` and `up`, which start programs.
 package main
@@ -13,6 +14,7 @@ import (
 	"io"
 	"log"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -31,12 +33,13 @@ import (
 const uid = 65532
 
 var (
-	version  = flag.String("version", "dev", "the image's version and tag")
-	created  = flag.Int64("time", 0, "the time of all files, in Unix seconds")
-	caBundle = flag.String("ca-bundle", "", "a PEM file of root certificates")
-	licenses = flag.String("third-party-licenses", "", "a file with the licenses of dependencies")
-	out      = flag.String("out", "", "the directory for the OCI image layout")
-	push     = flag.String("push", "", "a reference to push to, with Docker's credentials")
+	version        = flag.String("version", "dev", "the image's version and tag")
+	created        = flag.Int64("time", 0, "the time of all files, in Unix seconds")
+	caBundle       = flag.String("ca-bundle", "", "a PEM file of root certificates")
+	licenses       = flag.String("third-party-licenses", "", "a file with the licenses of dependencies")
+	resticLicenses = flag.String("restic-licenses", "", "a file with the licenses of restic and its dependencies")
+	out            = flag.String("out", "", "the directory for the OCI image layout")
+	push           = flag.String("push", "", "a reference to push to, with Docker's credentials")
 )
 
 func main() {
@@ -47,11 +50,11 @@ func main() {
 	}
 }
 
-func run(binaries []string) error {
+func run(args []string) error {
 	var index v1.ImageIndex = empty.Index
-	for _, arg := range binaries {
-		arch, binary, _ := strings.Cut(arg, "=")
-		image, err := build(arch, binary)
+	for _, arg := range args {
+		arch, programs, _ := strings.Cut(arg, "=")
+		image, err := build(arch, programs)
 		if err != nil {
 			return fmt.Errorf("cannot build the image for %s: %w", arch, err)
 		}
@@ -73,8 +76,8 @@ func run(binaries []string) error {
 	return remote.WriteIndex(ref, index, remote.WithAuthFromKeychain(authn.DefaultKeychain))
 }
 
-func build(arch, binary string) (v1.Image, error) {
-	files, err := rootFS(binary)
+func build(arch, programs string) (v1.Image, error) {
+	files, err := rootFS(programs)
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +104,7 @@ func build(arch, binary string) (v1.Image, error) {
 }
 
 // rootFS returns the image's only layer, as a tar archive.
-func rootFS(binary string) ([]byte, error) {
+func rootFS(programs string) ([]byte, error) {
 	var archive bytes.Buffer
 	w := tar.NewWriter(&archive)
 	for _, entry := range []struct {
@@ -115,12 +118,14 @@ func rootFS(binary string) ([]byte, error) {
 		{name: "etc/ssl/certs/ca-certificates.crt", source: *caBundle, mode: 0o644},
 		{name: "licenses/"},
 		{name: "licenses/LICENSE", source: "LICENSE", mode: 0o644},
+		{name: "licenses/RESTIC_LICENSES", source: *resticLicenses, mode: 0o644},
 		{name: "licenses/THIRD_PARTY_LICENSES", source: *licenses, mode: 0o644},
 		{name: "tmp/", mode: 0o1777},
 		{name: "usr/"},
 		{name: "usr/local/"},
 		{name: "usr/local/bin/"},
-		{name: "usr/local/bin/fairlead", source: binary},
+		{name: "usr/local/bin/fairlead", source: filepath.Join(programs, "fairlead")},
+		{name: "usr/local/bin/restic", source: filepath.Join(programs, "restic")},
 		{name: "var/"},
 		{name: "var/lib/"},
 		{name: "var/lib/fairlead/", owner: uid},
