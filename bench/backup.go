@@ -5,9 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/maphash"
+	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -43,7 +46,7 @@ func benchBackup(ctx context.Context, b *bench) (*section, error) {
 	if err := x.startDatabase(ctx, scale); err != nil {
 		return nil, err
 	}
-	var first, toFile, toPipe, share, alone, scattered, paused, waited []float64
+	var first, toFile, toPipe, share, alone, differing, scattered, paused, waited []float64
 	var size int64
 	for range b.runs {
 		r, err := x.round(ctx)
@@ -53,7 +56,7 @@ func benchBackup(ctx context.Context, b *bench) (*section, error) {
 		size = r.size
 		first, toFile, toPipe = append(first, r.first), append(toFile, r.toFile), append(toPipe, r.toPipe)
 		share, scattered = append(share, 100*r.share), append(scattered, 100*r.scattered)
-		alone = append(alone, 100*r.alone)
+		alone, differing = append(alone, 100*r.alone), append(differing, 100*r.differing)
 		paused, waited = append(paused, millis(r.paused)), append(waited, millis(r.waited))
 	}
 	files, err := x.changeOneFile(ctx, size)
@@ -73,13 +76,14 @@ func benchBackup(ctx context.Context, b *bench) (*section, error) {
 	addShare("one of 100 files", []float64{100 * files})
 	addShare("1% of the rows, adjacent", share)
 	t.addRow("the same with restic alone", formatMedianRange(alone, "%.1f%%"), "", "")
+	t.addRow("the pages that this change writes, in the table, its index and the log", formatMedianRange(differing, "%.1f%%"), "", "")
 	addShare("1% of the pages, at random", scattered)
 	t.addResult("the database's pause", formatMedianRange(paused, "%.0f ms"), "< 1000 ms", median(paused) < millis(maxBackupPause))
 	t.addResult("the longest wait of a client", formatMedianRange(waited, "%.0f ms"), "< 1000 ms", median(waited) < millis(maxBackupPause))
 	return &section{tables: []table{t}, notes: []string{fmt.Sprintf(
 		"PostgreSQL runs on a volume of %d MiB that pgbench has filled, in the page cache, on a file system without clones. The repository is a directory on the "+
 			"same disk. restic alone is `restic init` and `restic backup` of the live files; tar to a file includes a `sync` of it, as the export does. "+
-			"What is stored is measured before compression, and includes the write-ahead log. The files are random, and as large in total. restic's chunks average 1 MiB, so scattered changes touch most of them. "+
+			"What is stored is measured before compression, and includes the write-ahead log. The files are random, and as large in total. restic's chunks have at least 512 KiB, so scattered changes touch most of them. "+
 			"During the last backup of a round, four clients update random rows, so all of the table's files are read again in the pause.", size>>20)}}, nil
 }
 
@@ -128,6 +132,7 @@ type backupRound struct {
 	size                    int64
 	first, toFile, toPipe   float64 // relative to the other program's time
 	share, alone, scattered float64
+	differing               float64 // the least that share could be
 	paused, waited          time.Duration
 }
 
@@ -165,10 +170,19 @@ func (x *backupBench) round(ctx context.Context) (r backupRound, err error) {
 	r.toFile = seconds(`"$F" volume export rows v.tar --force`) / seconds(`tar -cf v.tar -C "$V" . || test $? = 1; sync v.tar`)
 	r.toPipe = seconds(`"$F" volume export rows - --force | cat >/dev/null`) / seconds(`{ tar -c -C "$V" . || test $? = 1; } | cat >/dev/null`)
 	r.first = seconds(`"$F" cluster backup ours/ --passphrase-file "$RESTIC_PASSWORD_FILE"`) / seconds(`restic init; restic backup --no-cache "$V"`)
+	pages := map[uint64]bool{}
+	addPages := func() (added int64) {
+		if err == nil {
+			added, err = x.addPages(pages)
+		}
+		return added
+	}
+	addPages()
 	start := rand.IntN(x.accounts * 99 / 100)
 	execute(fmt.Sprintf("UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid > %d AND aid <= %d", start, start+x.accounts/100))
 	second := backUp()
 	r.size, r.share = second.SizeBytes, second.share()
+	r.differing = float64(addPages()) / float64(r.size)
 	seconds(`restic backup --no-cache --quiet --json "$V" | tail -n 1 >alone.json`)
 	var alone struct {
 		Added float64 `json:"data_added"`
@@ -194,6 +208,27 @@ func (x *backupBench) round(ctx context.Context) (r backupRound, err error) {
 	r.paused, err = time.ParseDuration(underLoad.Volumes[0].Pause)
 	return r, err
 }
+
+// addPages adds the hashes of the volume's pages to known, and returns the size of those that were new.
+func (x *backupBench) addPages(known map[uint64]bool) (added int64, err error) {
+	const pageBytes = 8 << 10
+	err = filepath.WalkDir(x.volume, func(path string, e fs.DirEntry, err error) error {
+		if err != nil || !e.Type().IsRegular() {
+			return err
+		}
+		content, err := os.ReadFile(path)
+		for page := range slices.Chunk(content, pageBytes) {
+			if hash := maphash.Bytes(pageSeed, page); !known[hash] {
+				known[hash] = true
+				added += int64(len(page))
+			}
+		}
+		return err
+	})
+	return added, err
+}
+
+var pageSeed = maphash.MakeSeed()
 
 // changeOneFile returns the share of a volume of random files that a backup stores again after one has been replaced.
 func (x *backupBench) changeOneFile(ctx context.Context, size int64) (float64, error) {
