@@ -95,6 +95,10 @@ type Attributes struct {
 	Compression bool `json:"compression,omitempty"`
 	// StreamRequests is set if proxies forward request bodies as they arrive.
 	StreamRequests bool `json:"streamRequests,omitempty"`
+	// NoRehearsal is set if gateways send a new revision no requests of their own, and NoRescue if proxies do not repeat
+	// the requests that it fails.
+	NoRehearsal bool `json:"noRehearsal,omitempty"`
+	NoRescue    bool `json:"noRescue,omitempty"`
 	// Application is the application in which the service is deployed, if any. Only a deployed template sets it.
 	Application string `json:"application,omitempty"`
 	// Claimant is set if the name went to whoever asked first, because the service is not deployed and lists no sources.

@@ -54,7 +54,7 @@ func (x *exchange) isAnonymousGet() bool {
 
 // needsRehearsal reports whether s's route gives the revision on trial its first traffic at this gateway.
 func (s *service) needsRehearsal(previous *service) bool {
-	if s.trial == nil || previous == nil {
+	if s.trial == nil || previous == nil || s.attributes().NoRehearsal {
 		return false
 	}
 	served := func(split int) bool {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // stage is a service whose first revision serves, and whose second one has two instances that get no traffic yet.
@@ -20,9 +21,9 @@ type stage struct {
 	seen []string // by the second revision
 }
 
-func newStage(t *testing.T, next http.Handler) *stage {
+func newStage(t *testing.T, next http.Handler, change ...func(*gateway.Config)) *stage {
 	s := &stage{rehearsed: make(chan struct{}, 1)}
-	s.fixture = newFixture(t, func(cfg *gateway.Config) { cfg.OnRehearsed = func() { s.rehearsed <- struct{}{} } })
+	s.fixture = newFixture(t, append(change, func(cfg *gateway.Config) { cfg.OnRehearsed = func() { s.rehearsed <- struct{}{} } })...)
 	h := s.host("h1")
 	h.offer(instance{ID: "old", Service: "hello", Revision: revision("hello", 1), Address: s.backend(&side{name: "old"})}, 4)
 	for _, id := range []string{"a", "b"} {
@@ -96,6 +97,15 @@ func TestRehearsal_KeepsClientsOnTheBaselineUntilTheRevisionAnswers(t *testing.T
 		t.Errorf("afterwards, a client got %q, and the revision has had %q", got, s.requests())
 	}
 	s.awaitOutcomes(2, 0)
+}
+
+func TestRehearsal_AndRescueCanBeTurnedOff(t *testing.T) {
+	t.Parallel()
+	s := newStage(t, &side{name: "new"}, withAttributes(view.Attributes{NoRehearsal: true, NoRescue: true}))
+	s.tables.publish(2, trialRoute())
+	if got := <-s.inBackground("GET", "/?new=500", ""); got != "500 new" || len(s.requests()) != 1 {
+		t.Errorf("a client got %q, and the revision has had %q", got, s.requests())
+	}
 }
 
 func TestRehearsal_ConvictsABrokenRevisionBeforeAnyClientMeetsIt(t *testing.T) {

@@ -200,6 +200,9 @@ func (x *triedRequest) Target() (method, path string) { return x.r.Method, x.r.U
 // isSafe reports whether both revisions may get the request. That is stricter than the retry after a lost connection:
 // a PUT or DELETE that the revision has answered may have had an effect that the baseline does not expect.
 func (x *exchange) isSafe() bool {
+	if x.purpose == forClient && x.svc.attributes().NoRescue {
+		return false
+	}
 	if x.svc.limits.Idempotent || x.rule().Retry != nil {
 		return true
 	}

@@ -5409,8 +5409,12 @@ type ServicePolicy struct {
 	Compression bool `protobuf:"varint,10,opt,name=compression,proto3" json:"compression,omitempty"`
 	// Proxies forward request bodies as they arrive, instead of receiving them first.
 	StreamRequests bool `protobuf:"varint,11,opt,name=stream_requests,json=streamRequests,proto3" json:"stream_requests,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Gateways send a new revision no requests of their own.
+	NoRehearsal bool `protobuf:"varint,12,opt,name=no_rehearsal,json=noRehearsal,proto3" json:"no_rehearsal,omitempty"`
+	// Proxies do not send a request that a new revision fails, or stalls on, to its baseline.
+	NoRescue      bool `protobuf:"varint,13,opt,name=no_rescue,json=noRescue,proto3" json:"no_rescue,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServicePolicy) Reset() {
@@ -5537,6 +5541,20 @@ func (x *ServicePolicy) GetCompression() bool {
 func (x *ServicePolicy) GetStreamRequests() bool {
 	if x != nil {
 		return x.StreamRequests
+	}
+	return false
+}
+
+func (x *ServicePolicy) GetNoRehearsal() bool {
+	if x != nil {
+		return x.NoRehearsal
+	}
+	return false
+}
+
+func (x *ServicePolicy) GetNoRescue() bool {
+	if x != nil {
+		return x.NoRescue
 	}
 	return false
 }
@@ -6564,7 +6582,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x12also_under_current\x18\x06 \x01(\bR\x10alsoUnderCurrent\">\n" +
 	"\x0eStaticEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xec\x04\n" +
+	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xac\x05\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
@@ -6581,7 +6599,9 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x10session_affinity\x18\t \x01(\bR\x0fsessionAffinity\x12 \n" +
 	"\vcompression\x18\n" +
 	" \x01(\bR\vcompression\x12'\n" +
-	"\x0fstream_requests\x18\v \x01(\bR\x0estreamRequests\x1a9\n" +
+	"\x0fstream_requests\x18\v \x01(\bR\x0estreamRequests\x12!\n" +
+	"\fno_rehearsal\x18\f \x01(\bR\vnoRehearsal\x12\x1b\n" +
+	"\tno_rescue\x18\r \x01(\bR\bnoRescue\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +

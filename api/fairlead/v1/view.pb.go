@@ -3462,8 +3462,11 @@ type ViewAttributes struct {
 	Compression bool `protobuf:"varint,33,opt,name=compression,proto3" json:"compression,omitempty"`
 	// Set if proxies forward request bodies as they arrive.
 	StreamRequests bool `protobuf:"varint,34,opt,name=stream_requests,json=streamRequests,proto3" json:"stream_requests,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// See ServicePolicy.
+	NoRehearsal   bool `protobuf:"varint,35,opt,name=no_rehearsal,json=noRehearsal,proto3" json:"no_rehearsal,omitempty"`
+	NoRescue      bool `protobuf:"varint,36,opt,name=no_rescue,json=noRescue,proto3" json:"no_rescue,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ViewAttributes) Reset() {
@@ -3730,6 +3733,20 @@ func (x *ViewAttributes) GetCompression() bool {
 func (x *ViewAttributes) GetStreamRequests() bool {
 	if x != nil {
 		return x.StreamRequests
+	}
+	return false
+}
+
+func (x *ViewAttributes) GetNoRehearsal() bool {
+	if x != nil {
+		return x.NoRehearsal
+	}
+	return false
+}
+
+func (x *ViewAttributes) GetNoRescue() bool {
+	if x != nil {
+		return x.NoRescue
 	}
 	return false
 }
@@ -5396,8 +5413,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xe5\n" +
-	"\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xa5\v\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -5437,7 +5453,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\rfurther_ports\x18\x1f \x03(\rR\ffurtherPorts\x12\x1b\n" +
 	"\tall_ports\x18  \x01(\bR\ballPorts\x12 \n" +
 	"\vcompression\x18! \x01(\bR\vcompression\x12'\n" +
-	"\x0fstream_requests\x18\" \x01(\bR\x0estreamRequests\x1a9\n" +
+	"\x0fstream_requests\x18\" \x01(\bR\x0estreamRequests\x12!\n" +
+	"\fno_rehearsal\x18# \x01(\bR\vnoRehearsal\x12\x1b\n" +
+	"\tno_rescue\x18$ \x01(\bR\bnoRescue\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +

@@ -64,6 +64,10 @@ type Policy struct {
 	Compression bool `json:"compression,omitempty"`
 	// StreamRequests makes proxies forward request bodies as they arrive.
 	StreamRequests bool `json:"streamRequests,omitempty"`
+	// NoRehearsal keeps gateways from sending a new revision requests of their own.
+	NoRehearsal bool `json:"noRehearsal,omitempty"`
+	// NoRescue keeps proxies from sending a request that a new revision fails, or stalls on, to its baseline.
+	NoRescue bool `json:"noRescue,omitempty"`
 	// Ports, Aliases and ConsulTags are fields of the service itself, which are stored with its policy.
 	Ports      []view.Port `json:"ports,omitempty"`
 	Aliases    []string    `json:"aliases,omitempty"` // sorted
@@ -108,7 +112,7 @@ func (p Policy) Attributes() view.Attributes {
 	return view.Attributes{
 		Protocol: p.Protocol, Owner: p.Owner, Labels: p.Labels, Callers: p.AllowedCallers, AnyZone: p.Zones == AnyZone,
 		Ports: p.Ports, Aliases: p.Aliases, ConsulTags: p.ConsulTags, DrainSeconds: p.DrainSeconds, SessionAffinity: p.SessionAffinity,
-		Compression: p.Compression, StreamRequests: p.StreamRequests,
+		Compression: p.Compression, StreamRequests: p.StreamRequests, NoRehearsal: p.NoRehearsal, NoRescue: p.NoRescue,
 	}
 }
 

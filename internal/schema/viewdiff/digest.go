@@ -135,6 +135,7 @@ func attributesDigest(a *view.Attributes) Digest {
 	m = m.Int(23, int64(a.ServicePort)).Int(24, int64(a.Concurrency)).Int(25, int64(a.TimeoutMillis)).Bool(26, a.Idempotent)
 	m = m.Text(27, a.Rules).Bool(28, a.SessionAffinity).Text(29, a.Application).Text(30, a.Claimant)
 	m = m.Packed(31, a.FurtherPorts).Bool(32, a.AllPorts).Bool(33, a.Compression).Bool(34, a.StreamRequests)
+	m = m.Bool(35, a.NoRehearsal).Bool(36, a.NoRescue)
 	return Hash(m.Raw(a.Unrecognized))
 }
 

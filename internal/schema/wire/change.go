@@ -39,6 +39,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Concurrency: clampUint32(a.Concurrency), TimeoutMillis: clampUint32(a.TimeoutMillis), Idempotent: a.Idempotent,
 			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application, Claimant: a.Claimant,
 			FurtherPorts: a.FurtherPorts, AllPorts: a.AllPorts, Compression: a.Compression, StreamRequests: a.StreamRequests,
+			NoRehearsal: a.NoRehearsal, NoRescue: a.NoRescue,
 		})
 	}
 	return p
@@ -75,6 +76,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			ServicePort: int(a.ServicePort), Concurrency: int(a.Concurrency), TimeoutMillis: int(a.TimeoutMillis), Idempotent: a.Idempotent,
 			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application, Claimant: a.Claimant,
 			FurtherPorts: a.FurtherPorts, AllPorts: a.AllPorts, Compression: a.Compression, StreamRequests: a.StreamRequests,
+			NoRehearsal: a.NoRehearsal, NoRescue: a.NoRescue,
 			Directory: MapSlice(a.Directory, decodeDirectoryEntry), Unrecognized: unknownFields(a),
 		}
 	}
