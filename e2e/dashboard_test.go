@@ -83,18 +83,24 @@ func hasPlottableSeries(t *testing.T, prometheus, query, legend string) bool {
 	})
 }
 
-func TestDashboard_EveryQueryHasData(t *testing.T) {
-	t.Parallel()
-	queries := dashboardQueries(t)
-	w, dir, web := newFixture(t), t.TempDir(), porttest.Free(t)
-	w.up("--min-ready", "200ms")
+// startPrometheus starts a server that scrapes the fixture every second.
+func (w *fixture) startPrometheus(address string) {
+	dir := w.t.TempDir()
 	config := filepath.Join(dir, "prometheus.yml")
 	scrape := `scrape_configs: [{job_name: fairlead, scrape_interval: 1s, static_configs: [{targets: ["` + w.ops + `"]}]}]`
 	if err := os.WriteFile(config, []byte(scrape), 0o600); err != nil {
-		t.Fatal(err)
+		w.t.Fatal(err)
 	}
-	w.startCommand(exec.Command("prometheus", "--config.file", config, "--storage.tsdb.path", filepath.Join(dir, "data"), "--web.listen-address", web)).
+	w.startCommand(exec.Command("prometheus", "--config.file", config, "--storage.tsdb.path", filepath.Join(dir, "data"), "--web.listen-address", address)).
 		waitFor("Server is ready")
+}
+
+func TestDashboard_EveryQueryHasData(t *testing.T) {
+	t.Parallel()
+	queries := dashboardQueries(t)
+	w, web := newFixture(t), porttest.Free(t)
+	w.up("--min-ready", "200ms")
+	w.startPrometheus(web)
 	eventually(t, "Prometheus scrapes", func() bool { return hasPlottableSeries(t, web, "up == 1", "") })
 
 	// Some panels are empty in a healthy cluster, so this one has a failed deploy and a failing service.

@@ -184,6 +184,8 @@ func checkMoveStrategy(s service.Strategy, sources policy.Sources) error {
 	switch {
 	case s.SlowStart || s.MaxSurge != "":
 		return errcode.New(errcode.Invalid, "use canary steps instead", "a move between sources has no slow start or surge limit")
+	case len(s.Gates) > 0:
+		return errcode.New(errcode.Invalid, "remove the gates, or pause at a step with pauseAt", "a move between sources has no gates")
 	case !s.IsZero() && !sources.Weighted:
 		return errcode.New(errcode.Invalid, "give the sources weights, or remove sourceRollout", "sourceRollout applies only to weighted sources")
 	}

@@ -10,6 +10,9 @@ import (
 type releaseFlags struct {
 	Release        *string        `placeholder:"COMMAND" help:"Command to run once with each new revision before it gets instances, such as a migration. If it fails, so does the deploy. With an image, the arguments of its entrypoint. It runs with sh -c if it has shell syntax other than quotes. An empty value removes it."`
 	ReleaseTimeout *time.Duration `placeholder:"DURATION" help:"Maximum time for the release command. Default: 1h."`
+
+	SmokeTest        *string        `placeholder:"COMMAND" help:"Command to run in a ready instance of each new revision before it gets traffic. If it fails, so does the deploy. It runs with sh -c if it has shell syntax other than quotes. An empty value removes it."`
+	SmokeTestTimeout *time.Duration `placeholder:"DURATION" help:"Maximum time for the smoke test. Default: 5m."`
 }
 
 func (f releaseFlags) apply(t *workload.Template) {
@@ -19,6 +22,12 @@ func (f releaseFlags) apply(t *workload.Template) {
 		}
 	}
 	setIfGiven(&t.ReleaseTimeout, f.ReleaseTimeout)
+	if f.SmokeTest != nil {
+		if t.SmokeTest = splitCommand(*f.SmokeTest); len(t.SmokeTest) == 0 {
+			t.SmokeTestTimeout = 0
+		}
+	}
+	setIfGiven(&t.SmokeTestTimeout, f.SmokeTestTimeout)
 }
 
 // splitCommand splits line into words as a shell would. If line needs a shell for more than that, it returns the

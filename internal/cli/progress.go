@@ -114,7 +114,7 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 }
 
 // openEndedSteps may take long, and have limits of their own. They do not count toward the default --wait.
-var openEndedSteps = []string{service.StepDepends, service.StepRelease}
+var openEndedSteps = []string{service.StepDepends, service.StepRelease, service.StepSmokeTest}
 
 // waitClock ends a wait when its timer fires.
 type waitClock struct {

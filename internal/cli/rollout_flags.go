@@ -18,6 +18,7 @@ type strategyFlags struct {
 	MinRequests    *int32         `placeholder:"N" help:"Requests that each revision must serve for a canary step to pass. Default: 100."`
 	StepTimeout    *time.Duration `placeholder:"DURATION" help:"Time until a canary step without a result is inconclusive. Default: five step durations."`
 	OnInconclusive string         `placeholder:"ACTION" help:"Action for an inconclusive canary step: pause, promote or rollback. Default: pause."`
+	Gate           []string       `placeholder:"'QUERY < N'" sep:"none" help:"Condition that each canary step must meet, besides those in the manifest: a Prometheus query, a comparison and a number. The query can use $$service, $$revision and $$baseline. Repeatable."`
 	SlowStart      bool           `help:"Move traffic to the new revision in the steps of the service's slow start."`
 	NoCanary       bool           `help:"Ignore the canary and slow start in the service's manifest."`
 	MaxSurge       *string        `placeholder:"25%|N" help:"Limit on extra instances during the rollout. Default: both revisions run at full size."`
@@ -45,7 +46,7 @@ func (f strategyFlags) override() (s service.Strategy, err error) {
 		return s, naming.Invalidf("choose one", "cannot combine --no-canary with --canary or --slow-start")
 	}
 	s = service.Strategy{
-		OnInconclusive: service.InconclusivePolicy(f.OnInconclusive), SlowStart: f.SlowStart,
+		OnInconclusive: service.InconclusivePolicy(f.OnInconclusive), SlowStart: f.SlowStart, Gates: f.Gate,
 		AutoRollback: f.AutoRollback, RollbackOnLatency: f.RollbackOnLatency, Immediate: f.NoCanary,
 	}
 	setIfGiven(&s.StepDuration, f.StepDuration)

@@ -40,6 +40,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/promquery"
 	"github.com/fairlead-platform/fairlead/internal/deploy/secret"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/drill"
@@ -195,8 +196,10 @@ func (c *controlRole) wireComponents() {
 		SetGateways: c.hosts.SetGateways,
 		Requests:    c.discovery,
 		Analyzer:    c.discovery, RecompileRoute: api.RecompileRoute,
-		Tracer:     controller.NewTracer(c.p.traces.Tracer),
-		Federation: &c.federation, HasSink: sinkManager.HasSink,
+		RunSmokeTest: c.hosts.RunSmokeTest,
+		QueryGate:    promquery.Client{URL: c.opts.PrometheusURL, TokenFile: c.opts.PrometheusTokenFile, Log: c.p.log.With("component", "gates")}.Query,
+		Tracer:       controller.NewTracer(c.p.traces.Tracer),
+		Federation:   &c.federation, HasSink: sinkManager.HasSink,
 		IsVolumeReturning: restoredVolumesDir(c.p.Data).Has,
 		MinReady:          c.opts.MinReady, RollbackWindow: c.opts.RollbackWindow, Logger: c.p.log.With("component", "control"), Metrics: c.p.ops.Registry(),
 	})

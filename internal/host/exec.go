@@ -33,9 +33,17 @@ func (sv *supervisor) exec(ctx context.Context, start *pb.SessionStart, stream *
 			return 0, err
 		}
 	}
-	result, err := inst.proc.Exec(ctx, driver.Command{
-		Args: cmd.GetArguments(), Env: cmd.GetEnv(), Container: cmd.GetContainer(), Streams: commandStreams(ctx, cmd, stream),
-	})
+	streams, summary := commandStreams(ctx, cmd, stream), &outputSummary{}
+	if start.GetSummarize() {
+		streams.Out, streams.Err = summary, summary
+	}
+	result, err := inst.proc.Exec(ctx, driver.Command{Args: cmd.GetArguments(), Env: cmd.GetEnv(), Container: cmd.GetContainer(), Streams: streams})
+	sv.table.mu.Lock()
+	lines := inst.redactor.RedactLines(summary.lastLines())
+	sv.table.mu.Unlock()
+	for _, line := range lines {
+		stream.notify(line)
+	}
 	if result.Code == 128+int(syscall.SIGKILL) {
 		sv.table.mu.Lock()
 		stopped := inst.stopping || !inst.running()

@@ -63,7 +63,7 @@ func (c *secretCache) Redactor(t workload.Template) (r redactor) {
 				r.add(value)
 			}
 		}
-		for _, value := range workload.CredentialsIn(slices.Concat(container.Command, container.Container.Args, container.ReleaseCommand)) {
+		for _, value := range workload.CredentialsIn(slices.Concat(container.Command, container.Container.Args, container.ReleaseCommand, container.SmokeTest)) {
 			r.add(value)
 		}
 		for _, probe := range []fleet.Probe{container.Probes.Startup, container.Probes.Readiness, container.Probes.Liveness} {

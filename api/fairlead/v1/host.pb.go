@@ -3122,8 +3122,10 @@ type SessionStart struct {
 	NewInstance *AssignCommand `protobuf:"bytes,5,opt,name=new_instance,json=newInstance,proto3" json:"new_instance,omitempty"`
 	// Set if the user who runs a command in an existing instance is not an administrator.
 	NeedsIsolation bool `protobuf:"varint,6,opt,name=needs_isolation,json=needsIsolation,proto3" json:"needs_isolation,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// For a command in an existing instance: sends only the last lines of its output, as notices and without secrets.
+	Summarize     bool `protobuf:"varint,7,opt,name=summarize,proto3" json:"summarize,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SessionStart) Reset() {
@@ -3205,6 +3207,13 @@ func (x *SessionStart) GetNewInstance() *AssignCommand {
 func (x *SessionStart) GetNeedsIsolation() bool {
 	if x != nil {
 		return x.NeedsIsolation
+	}
+	return false
+}
+
+func (x *SessionStart) GetSummarize() bool {
+	if x != nil {
+		return x.Summarize
 	}
 	return false
 }
@@ -3879,14 +3888,15 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
 	"\x04task\x18- \x01(\x05R\x04task\x12\x18\n" +
 	"\aattempt\x18. \x01(\x05R\aattempt\"\x11\n" +
-	"\x0fSendLogResponse\"\x8e\x02\n" +
+	"\x0fSendLogResponse\"\xac\x02\n" +
 	"\fSessionStart\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
 	"\x04exec\x18\x02 \x01(\v2\x18.fairlead.v1.ExecCommandH\x00R\x04exec\x124\n" +
 	"\x06volume\x18\x03 \x01(\v2\x1a.fairlead.v1.VolumeCommandH\x00R\x06volume\x12\x16\n" +
 	"\x06cancel\x18\x04 \x01(\bR\x06cancel\x12=\n" +
 	"\fnew_instance\x18\x05 \x01(\v2\x1a.fairlead.v1.AssignCommandR\vnewInstance\x12'\n" +
-	"\x0fneeds_isolation\x18\x06 \x01(\bR\x0eneedsIsolationB\b\n" +
+	"\x0fneeds_isolation\x18\x06 \x01(\bR\x0eneedsIsolation\x12\x1c\n" +
+	"\tsummarize\x18\a \x01(\bR\tsummarizeB\b\n" +
 	"\x06action\"\xaa\x01\n" +
 	"\rVolumeCommand\x12\x1f\n" +
 	"\vlimit_bytes\x18( \x01(\x03R\n" +

@@ -53,7 +53,10 @@ type RolloutStrategy struct {
 	// Also rolls back a revision that is slower outside a canary step. Otherwise that only raises an alert.
 	RollbackOnLatency *bool `protobuf:"varint,11,opt,name=rollback_on_latency,json=rollbackOnLatency,proto3,oneof" json:"rollback_on_latency,omitempty"`
 	// How long latency is not judged after the revision gets more traffic or new instances. Unset means 30s.
-	WarmUp        *durationpb.Duration `protobuf:"bytes,12,opt,name=warm_up,json=warmUp,proto3" json:"warm_up,omitempty"`
+	WarmUp *durationpb.Duration `protobuf:"bytes,12,opt,name=warm_up,json=warmUp,proto3" json:"warm_up,omitempty"`
+	// Conditions that each canary step must meet: a Prometheus query, a comparison and a number. Those of an override
+	// are added to the service's.
+	Gates         []string `protobuf:"bytes,13,rep,name=gates,proto3" json:"gates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -172,6 +175,13 @@ func (x *RolloutStrategy) GetWarmUp() *durationpb.Duration {
 	return nil
 }
 
+func (x *RolloutStrategy) GetGates() []string {
+	if x != nil {
+		return x.Gates
+	}
+	return nil
+}
+
 // Rollout is the progress of a revision, from the end of its deploy until it is verified or rolled back.
 // That is the latest revision, unless an earlier one that still has traffic shows signs of a regression.
 type Rollout struct {
@@ -183,11 +193,12 @@ type Rollout struct {
 	// possible), Confirming (the baseline gets a small share to check a suspected regression), RollingBack,
 	// and the final phases RolledBack, Complete and Canceled.
 	Phase string `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"`
-	// A stable code. While progressing: Analyzing, Shifting, AwaitingPromotion, Paused, Inconclusive or
-	// BothRevisionsFailing. For a rollback: ErrorRateRegression, LatencyRegression, Unresponsive, CrashLoop,
-	// NotReady, CannotStart, Inconclusive or Aborted. While watching: Watching, NoTraffic, Slower,
-	// DependencyUnavailable, RegressionSuspected or BothRevisionsFailing. When complete: Verified, Inconclusive
-	// (too few requests so far), RegressionSuspected, BothRevisionsFailing or NotVerified (not watched).
+	// A stable code. While progressing: Analyzing, Shifting, AwaitingPromotion, Paused, Inconclusive,
+	// GateUnavailable or BothRevisionsFailing. For a rollback: ErrorRateRegression, LatencyRegression, Unresponsive,
+	// CrashLoop, NotReady, CannotStart, GateFailed, BreaksCaller, Inconclusive or Aborted. While watching: Watching,
+	// NoTraffic, Slower, DependencyUnavailable, RegressionSuspected or BothRevisionsFailing. In both phases:
+	// TestingCaller or BreaksCaller. When complete: Verified, Inconclusive (too few requests so far),
+	// RegressionSuspected, BothRevisionsFailing or NotVerified (not watched).
 	ReasonCode string `protobuf:"bytes,4,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
 	// For display only.
 	Message string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
@@ -850,7 +861,7 @@ var File_fairlead_v1_rollout_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/rollout.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa5\x04\n" +
+	"\x19fairlead/v1/rollout.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xbb\x04\n" +
 	"\x0fRolloutStrategy\x12\x16\n" +
 	"\x06canary\x18\x01 \x03(\x05R\x06canary\x12\x19\n" +
 	"\bpause_at\x18\x02 \x03(\x05R\apauseAt\x12>\n" +
@@ -865,7 +876,8 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\timmediate\x18\n" +
 	" \x01(\bR\timmediate\x123\n" +
 	"\x13rollback_on_latency\x18\v \x01(\bH\x01R\x11rollbackOnLatency\x88\x01\x01\x122\n" +
-	"\awarm_up\x18\f \x01(\v2\x19.google.protobuf.DurationR\x06warmUpB\x10\n" +
+	"\awarm_up\x18\f \x01(\v2\x19.google.protobuf.DurationR\x06warmUp\x12\x14\n" +
+	"\x05gates\x18\r \x03(\tR\x05gatesB\x10\n" +
 	"\x0e_auto_rollbackB\x16\n" +
 	"\x14_rollback_on_latency\"\xd5\x04\n" +
 	"\aRollout\x12\x1a\n" +

@@ -76,9 +76,12 @@ type Template struct {
 	// If set, only these of the application's workloads can use all_ports. Sorted.
 	AllPortsCallers []string `protobuf:"bytes,40,rep,name=all_ports_callers,json=allPortsCallers,proto3" json:"all_ports_callers,omitempty"`
 	// What the instances may reach on their host's behalf: "loopback", "metadata" or both.
-	HostAccess    []string `protobuf:"bytes,41,rep,name=host_access,json=hostAccess,proto3" json:"host_access,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	HostAccess []string `protobuf:"bytes,41,rep,name=host_access,json=hostAccess,proto3" json:"host_access,omitempty"`
+	// A program and its arguments. It runs in a ready instance of a new revision, and must succeed before that gets traffic.
+	SmokeTest        []string             `protobuf:"bytes,42,rep,name=smoke_test,json=smokeTest,proto3" json:"smoke_test,omitempty"`
+	SmokeTestTimeout *durationpb.Duration `protobuf:"bytes,43,opt,name=smoke_test_timeout,json=smokeTestTimeout,proto3" json:"smoke_test_timeout,omitempty"` // Unset means five minutes.
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Template) Reset() {
@@ -394,6 +397,20 @@ func (x *Template) GetAllPortsCallers() []string {
 func (x *Template) GetHostAccess() []string {
 	if x != nil {
 		return x.HostAccess
+	}
+	return nil
+}
+
+func (x *Template) GetSmokeTest() []string {
+	if x != nil {
+		return x.SmokeTest
+	}
+	return nil
+}
+
+func (x *Template) GetSmokeTestTimeout() *durationpb.Duration {
+	if x != nil {
+		return x.SmokeTestTimeout
 	}
 	return nil
 }
@@ -1503,7 +1520,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xae\x0f\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x96\x10\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
@@ -1551,7 +1568,10 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\tall_ports\x18' \x01(\bR\ballPorts\x12*\n" +
 	"\x11all_ports_callers\x18( \x03(\tR\x0fallPortsCallers\x12\x1f\n" +
 	"\vhost_access\x18) \x03(\tR\n" +
-	"hostAccess\x1a6\n" +
+	"hostAccess\x12\x1d\n" +
+	"\n" +
+	"smoke_test\x18* \x03(\tR\tsmokeTest\x12G\n" +
+	"\x12smoke_test_timeout\x18+ \x01(\v2\x19.google.protobuf.DurationR\x10smokeTestTimeout\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
@@ -1740,29 +1760,30 @@ var file_fairlead_v1_template_proto_depIdxs = []int32{
 	4,  // 15: fairlead.v1.Template.sidecars:type_name -> fairlead.v1.Sidecar
 	15, // 16: fairlead.v1.Template.host_selector:type_name -> fairlead.v1.Template.HostSelectorEntry
 	1,  // 17: fairlead.v1.Template.kubernetes:type_name -> fairlead.v1.KubernetesSettings
-	2,  // 18: fairlead.v1.KubernetesSettings.tolerations:type_name -> fairlead.v1.Toleration
-	16, // 19: fairlead.v1.KubernetesSettings.extended_resources:type_name -> fairlead.v1.KubernetesSettings.ExtendedResourcesEntry
-	17, // 20: fairlead.v1.Sidecar.env:type_name -> fairlead.v1.Sidecar.EnvEntry
-	6,  // 21: fairlead.v1.Sidecar.container:type_name -> fairlead.v1.Container
-	9,  // 22: fairlead.v1.Sidecar.resources:type_name -> fairlead.v1.Resources
-	11, // 23: fairlead.v1.Sidecar.startup_probe:type_name -> fairlead.v1.Probe
-	11, // 24: fairlead.v1.Sidecar.liveness_probe:type_name -> fairlead.v1.Probe
-	12, // 25: fairlead.v1.Sidecar.secrets:type_name -> fairlead.v1.SecretRef
-	8,  // 26: fairlead.v1.Sidecar.volumes:type_name -> fairlead.v1.VolumeMount
-	18, // 27: fairlead.v1.RevisionMetadata.labels:type_name -> fairlead.v1.RevisionMetadata.LabelsEntry
-	19, // 28: fairlead.v1.RevisionMetadata.annotations:type_name -> fairlead.v1.RevisionMetadata.AnnotationsEntry
-	20, // 29: fairlead.v1.Container.empty_dir_names:type_name -> fairlead.v1.Container.EmptyDirNamesEntry
-	7,  // 30: fairlead.v1.Container.tmpfs:type_name -> fairlead.v1.Tmpfs
-	21, // 31: fairlead.v1.Probe.headers:type_name -> fairlead.v1.Probe.HeadersEntry
-	22, // 32: fairlead.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
-	22, // 33: fairlead.v1.Probe.period:type_name -> google.protobuf.Duration
-	22, // 34: fairlead.v1.Probe.timeout:type_name -> google.protobuf.Duration
-	22, // 35: fairlead.v1.Probe.start_interval:type_name -> google.protobuf.Duration
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	22, // 18: fairlead.v1.Template.smoke_test_timeout:type_name -> google.protobuf.Duration
+	2,  // 19: fairlead.v1.KubernetesSettings.tolerations:type_name -> fairlead.v1.Toleration
+	16, // 20: fairlead.v1.KubernetesSettings.extended_resources:type_name -> fairlead.v1.KubernetesSettings.ExtendedResourcesEntry
+	17, // 21: fairlead.v1.Sidecar.env:type_name -> fairlead.v1.Sidecar.EnvEntry
+	6,  // 22: fairlead.v1.Sidecar.container:type_name -> fairlead.v1.Container
+	9,  // 23: fairlead.v1.Sidecar.resources:type_name -> fairlead.v1.Resources
+	11, // 24: fairlead.v1.Sidecar.startup_probe:type_name -> fairlead.v1.Probe
+	11, // 25: fairlead.v1.Sidecar.liveness_probe:type_name -> fairlead.v1.Probe
+	12, // 26: fairlead.v1.Sidecar.secrets:type_name -> fairlead.v1.SecretRef
+	8,  // 27: fairlead.v1.Sidecar.volumes:type_name -> fairlead.v1.VolumeMount
+	18, // 28: fairlead.v1.RevisionMetadata.labels:type_name -> fairlead.v1.RevisionMetadata.LabelsEntry
+	19, // 29: fairlead.v1.RevisionMetadata.annotations:type_name -> fairlead.v1.RevisionMetadata.AnnotationsEntry
+	20, // 30: fairlead.v1.Container.empty_dir_names:type_name -> fairlead.v1.Container.EmptyDirNamesEntry
+	7,  // 31: fairlead.v1.Container.tmpfs:type_name -> fairlead.v1.Tmpfs
+	21, // 32: fairlead.v1.Probe.headers:type_name -> fairlead.v1.Probe.HeadersEntry
+	22, // 33: fairlead.v1.Probe.initial_delay:type_name -> google.protobuf.Duration
+	22, // 34: fairlead.v1.Probe.period:type_name -> google.protobuf.Duration
+	22, // 35: fairlead.v1.Probe.timeout:type_name -> google.protobuf.Duration
+	22, // 36: fairlead.v1.Probe.start_interval:type_name -> google.protobuf.Duration
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_template_proto_init() }

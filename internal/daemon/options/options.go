@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net/netip"
+	"net/url"
 	"path/filepath"
 	"runtime"
 	"time"
@@ -62,6 +63,9 @@ type ControlPlane struct {
 	MinReady       time.Duration `placeholder:"3s" default:"3s" help:"How long an instance must stay ready to count. Lower values miss early crashes."`
 	RollbackWindow time.Duration `placeholder:"10m" default:"10m" help:"How long a replaced revision keeps running while the new one is watched."`
 
+	PrometheusURL       string `name:"prometheus-url" env:"FAIRLEAD_PROMETHEUS_URL" placeholder:"URL" help:"Prometheus server that evaluates the gates of rollouts. Anyone who may deploy can read the value of any query on it."`
+	PrometheusTokenFile string `placeholder:"FILE" help:"File with the bearer token for --prometheus-url."`
+
 	MaxArtifacts uint32 `placeholder:"MIB" default:"10240" help:"Artifact limit in MiB, or 0 for none. Above it, the oldest unreferenced ones are deleted."`
 
 	Registries
@@ -86,13 +90,23 @@ type ControlPlane struct {
 	WithHosts bool `kong:"-"`
 }
 
-// Validate rejects durations that are not positive.
+// Validate rejects durations that are not positive, and a Prometheus server that could never be queried.
 func (o ControlPlane) Validate() error {
 	if o.MinReady <= 0 {
 		return errors.New("--min-ready must be positive")
 	}
 	if o.RollbackWindow <= 0 {
 		return errors.New("--rollback-window must be positive")
+	}
+	return o.checkPrometheus()
+}
+
+func (o ControlPlane) checkPrometheus() error {
+	if o.PrometheusURL == "" && o.PrometheusTokenFile == "" {
+		return nil
+	}
+	if u, err := url.Parse(o.PrometheusURL); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+		return errors.New("--prometheus-url must be an http:// or https:// URL")
 	}
 	return nil
 }

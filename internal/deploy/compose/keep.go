@@ -44,6 +44,7 @@ func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 		}
 		keep("hostAccess", func() { t.HostAccess = old.HostAccess })
 		keep("release", func() { t.ReleaseCommand, t.ReleaseTimeout = old.ReleaseCommand, old.ReleaseTimeout })
+		keep("smokeTest", func() { t.SmokeTest, t.SmokeTestTimeout = old.SmokeTest, old.SmokeTestTimeout })
 		keep("mtls", func() { t.MTLS = t.MTLS || old.MTLS })
 		keep("drain", func() { t.Drain = old.Drain })
 		if t.Queue = old.Queue; t.EffectiveProtocol() != old.EffectiveProtocol() {

@@ -22,6 +22,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -39,6 +40,10 @@ type Config struct {
 	Requests Requests
 	// Analyzer compares revisions during rollouts.
 	Analyzer Analyzer
+	// RunSmokeTest runs a command in an instance, and QueryGate evaluates a Prometheus query. They are called only for
+	// workloads that have a smoke test or a gate. Their errors are shown to anyone who may view the workload.
+	RunSmokeTest func(ctx context.Context, instance fleet.Instance, command []string) (workload.SmokeTestResult, error)
+	QueryGate    func(ctx context.Context, query string) ([]float64, error)
 	// IsVolumeReturning, if set, reports whether a volume's data is waiting to be imported from a backup.
 	IsVolumeReturning func(volume string) bool
 	// Backlog returns the number of unfinished tasks in a queue, by which worker pools scale. It must not

@@ -29,6 +29,7 @@ func (ds *deploySaga) definition() saga.Definition {
 			(&releaser{ds.actions}).deployStep(),
 			{Name: "instances", Do: ds.startInstances, Verify: ds.verifyInstances, NoUndoReason: "undoing install stops the instances"},
 			{Name: "ready", Do: ds.awaitReady, Verify: ds.verifyReady, NoUndoReason: "read-only"},
+			ds.smokeTestStep(),
 			{Name: "routes", Do: ds.publishRoutes, Verify: ds.verifyRoutes, Undo: ds.restorePreviousRoutes},
 			{Name: "finalize", Do: ds.finalize, NoUndoReason: "single atomic commit"},
 		},

@@ -29,6 +29,7 @@ type Analyzer interface {
 // rolloutObserver implements rollout.Observer for one leadership term.
 type rolloutObserver struct {
 	Analyzer
+	*gateReader // nil for moves, which have no gates
 	watchPeriod time.Duration
 
 	mu     sync.Mutex

@@ -49,6 +49,7 @@ type rolloutHealth struct {
 	bypassed    bool   // discovery has taken the revision's traffic away
 	dissenter   string
 	undecided   bool // the comparison shows signs of a regression
+	checks      teamChecks
 }
 
 func (h rolloutHealth) fails(revision string) bool { return strings.Contains(h.bad, revision) }
@@ -72,7 +73,9 @@ func withRollout(t *testing.T, n int, edit func(*service.Desired), f func(r *rol
 }
 
 func (r *rolloutFixture) startLeader() {
-	r.leader = r.start(options{warm: watchPeriod, edit: func(c *controller.Config) { c.Analyzer, c.Requests = r, noDemand{} }})
+	r.leader = r.start(options{warm: watchPeriod, edit: func(c *controller.Config) {
+		c.Analyzer, c.Requests, c.RunSmokeTest, c.QueryGate = r, noDemand{}, r.runSmokeTest, r.queryGate
+	}})
 }
 
 // noDemand reports that no requests are in flight, so autoscaled revisions shrink to their minimum.

@@ -69,7 +69,10 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 	sh.cluster = &cluster{
 		shared: sh, commands: make(commandWindow, maxCommandsInFlight), placing: semaphore.NewWeighted(1),
 		idle: idleClocks{clocks: map[string]idleClock{}}, waits: waitPacer{waits: map[string]int{}},
-		rollouts: &rolloutObserver{Analyzer: sh.pools, watchPeriod: cfg.RollbackWindow, stages: map[rolloutTimer]rolloutStage{}},
+		rollouts: &rolloutObserver{
+			Analyzer: sh.pools, watchPeriod: cfg.RollbackWindow, stages: map[rolloutTimer]rolloutStage{},
+			gateReader: &gateReader{query: cfg.QueryGate, gates: map[gateKey]*gateReadings{}},
+		},
 	}
 	sh.cluster.tracker = newHostTracker(cfg.Hosts, sh.cluster)
 	newAlertSet := func() *alertSet { return &alertSet{log: cfg.Logger, done: leadership.Done()} }
@@ -98,6 +101,7 @@ func (t *leaderTerm) run(ctx context.Context) {
 	t.running.Go(func() { t.cluster.watchFailures(ctx) })
 	t.running.Go(func() { t.cluster.watchSpread(ctx) })
 	t.running.Go(func() { t.kills.run(ctx) })
+	t.running.Go(func() { t.cluster.rollouts.gateReader.run(ctx) })
 	t.running.Go(func() { t.reconciler.run(ctx) })
 	t.running.Go(func() { t.autoscaler.run(ctx) })
 	t.running.Go(func() { t.storeJobHolds(ctx) })

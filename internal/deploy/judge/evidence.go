@@ -36,6 +36,7 @@ type Evidence struct {
 	Errors       Errors
 	Checks       Checks
 	Tasks        Tasks
+	Gates        []Gate
 }
 
 // Baseline describes what a rollback would return to.

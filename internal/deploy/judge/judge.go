@@ -35,9 +35,9 @@ var abstain Verdict
 // rules lists the rules of each stage in order of precedence. The last one never abstains.
 var rules = map[Stage][]rule{
 	Canary: {
-		convicted, crashing, regressed,
+		convicted, crashing, regressed, gateViolated,
 		sharedCrashes, awaitingInstances, stepRunning, sharedErrors, stepNotReady,
-		stepInDoubt, stepLacksRequests, stepHadExit, stepPassed,
+		gateNotMet, stepInDoubt, stepLacksRequests, stepHadExit, stepPassed,
 	},
 	Ramp:          {convicted, crashing, regressed, stepRunning, stepPassed},
 	UnguardedRamp: {stepRunning, stepPassed},

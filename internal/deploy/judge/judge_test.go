@@ -2,6 +2,7 @@ package judge
 
 import (
 	"fmt"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -84,6 +85,19 @@ func baselineFailedTasks(failed, attempts uint64) fact {
 	return func(e *Evidence) { e.Tasks.Baseline = canary.Summary{Requests: attempts, Errors: failed} }
 }
 
+// gate adds the condition "errors < 1", with its readings.
+func gate(readings ...Reading) fact {
+	return func(e *Evidence) {
+		e.Gates = []Gate{{service.Gate{Query: "errors", Comparison: "<", Limit: 1}, readings}}
+	}
+}
+
+var (
+	low, high, mixed    = Reading{Values: []float64{0}}, Reading{Values: []float64{1}}, Reading{Values: []float64{0, math.NaN(), 2}}
+	notANumber          = Reading{Values: []float64{0, math.NaN()}}
+	noData, unreachable = Reading{}, Reading{Error: "cannot reach Prometheus"}
+)
+
 var (
 	stepOver, timedOut = after(time.Minute), after(5 * time.Minute)
 	idle, fewRequests  = fails(0, 0), fails(0, 99)
@@ -148,6 +162,17 @@ var specification = map[Stage][]struct {
 		{"no policy acts on one caller's word", facts{timedOut, oneCallerObjects, rollBack}, "unknown Inconclusive: ask operator"},
 		{"no policy judges more 4xx", facts{timedOut, answers4xx, promote}, "unknown Inconclusive: ask operator"},
 		{"no policy judges a new endpoint", facts{timedOut, newEndpointFails, rollBack}, "unknown Inconclusive: ask operator"},
+
+		{"a gate is met", facts{stepOver, gate(low, high, low)}, "pass Shifting: advance"},
+		{"it is violated twice", facts{timedOut, gate(low, high, high), promote}, "wait Analyzing: hold"},
+		{"and a third time", facts{gate(high, high, high)}, "fail GateFailed: roll back"},
+		{"by one series of several", facts{gate(mixed, mixed, mixed)}, "fail GateFailed: roll back"},
+		{"but not in a row", facts{stepOver, gate(high, unreachable, high)}, "wait Analyzing: hold"},
+		{"it has not been read", facts{stepOver, gate()}, "wait GateUnavailable: hold"},
+		{"it was met, but is unreachable now", facts{stepOver, gate(low, unreachable)}, "wait GateUnavailable: hold"},
+		{"it divides by zero", facts{stepOver, gate(notANumber, notANumber, notANumber)}, "wait GateUnavailable: hold"},
+		{"no policy passes a gate without data", facts{timedOut, gate(noData), idle, promote}, "unknown GateUnavailable: ask operator"},
+		{"nor fails it", facts{timedOut, gate(unreachable), rollBack}, "unknown GateUnavailable: ask operator"},
 	},
 	Ramp: {
 		{"the step has just begun", nil, "wait Analyzing: hold"},

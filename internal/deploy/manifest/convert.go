@@ -284,6 +284,8 @@ func (c converter) extensions() {
 	t.ReadyTimeout = cmp.Or(in.ReadyTimeout, t.ReadyTimeout)
 	t.ReleaseCommand, t.ReleaseTimeout = in.Release.Command, in.Release.Timeout
 	c.checkPart("fairlead.release", workload.Template{ReleaseCommand: t.ReleaseCommand, ReleaseTimeout: t.ReleaseTimeout})
+	t.SmokeTest, t.SmokeTestTimeout = in.SmokeTest.Command, in.SmokeTest.Timeout
+	c.checkPart("fairlead.smokeTest", workload.Template{SmokeTest: t.SmokeTest, SmokeTestTimeout: t.SmokeTestTimeout})
 	if n := in.Instances; n != nil {
 		c.out.Instances, c.out.zeroInstances = *n, *n == 0
 	}

@@ -193,6 +193,8 @@ func Fields(s *fairleadv1.Service) [][2]string {
 		{"ready timeout", textIfSet(t.ReadyTimeout)},
 		{"release command", workload.ShellQuote(t.ReleaseCommand)},
 		{"release timeout", textIfSet(t.ReleaseTimeout)},
+		{"smoke test", workload.ShellQuote(t.SmokeTest)},
+		{"smoke timeout", textIfSet(t.SmokeTestTimeout)},
 		{"revision name", t.Metadata.Name},
 	},
 		sidecarFields(t), strategyFields(workloadpb.StrategyFromProto(s.GetStrategy())),

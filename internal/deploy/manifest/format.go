@@ -397,6 +397,7 @@ type fairleadSpec struct {
 	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Volumes that several instances and workloads may write at once. Others allow one writer."`
 	Idempotent    bool          `yaml:"idempotent" doc:"Lets the gateway retry requests of any method."`
 	Release       releaseSpec   `yaml:"release" doc:"A command that runs once with each new revision, before the revision gets instances."`
+	SmokeTest     smokeTestSpec `yaml:"smokeTest" doc:"A command that runs in a ready instance of each new revision, and must succeed before the revision takes over."`
 	Rollout       rolloutSpec   `yaml:"rollout" doc:"How a new revision takes over the traffic. Changing it creates no revision."`
 
 	SessionAffinity bool `yaml:"sessionAffinity" doc:"A cookie keeps the requests of a session on one instance."`
@@ -409,6 +410,11 @@ type fairleadSpec struct {
 type releaseSpec struct {
 	Command []string      `yaml:"command" doc:"In a container, the arguments of the image's entrypoint, unless the container's command replaces that."`
 	Timeout time.Duration `yaml:"timeout" doc:"Default: 1h."`
+}
+
+type smokeTestSpec struct {
+	Command []string      `yaml:"command" doc:"A program and its arguments. An image's entrypoint is not used."`
+	Timeout time.Duration `yaml:"timeout" doc:"Default: 5m."`
 }
 
 // dataDocument is a Kubernetes Secret or ConfigMap.

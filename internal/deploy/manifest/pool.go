@@ -47,6 +47,7 @@ type poolExtensions struct {
 	MaxProcesses  int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
 	ShmSize       string        `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
 	Release       releaseSpec   `yaml:"release" doc:"A command that runs once with each new revision, before the revision gets instances."`
+	SmokeTest     smokeTestSpec `yaml:"smokeTest" doc:"A command that runs in a ready instance of each new revision, and must succeed before the revision takes over."`
 	ReadyTimeout  time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
 	Handover      string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
 	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Volumes that several instances and workloads may write at once. Others allow one writer."`
@@ -93,6 +94,7 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 			applicationSpec: ext.applicationSpec, runtimeSpec: ext.runtimeSpec,
 			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize,
 			Release:      ext.Release,
+			SmokeTest:    ext.SmokeTest,
 			ReadyTimeout: ext.ReadyTimeout, Handover: ext.Handover, SharedVolumes: ext.SharedVolumes,
 		},
 	})
@@ -223,6 +225,7 @@ func exportPool(w io.Writer, s *fairleadv1.Service, t workload.Template) error {
 			localImageSpec{},
 			t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes),
 			releaseSpec{t.ReleaseCommand, t.ReleaseTimeout},
+			smokeTestSpec{t.SmokeTest, t.SmokeTestTimeout},
 			t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t),
 			exportContainerSettings(t.Container),
 			applicationSpec{t.Application, s.GetDependsOn(), t.ServiceAliases},

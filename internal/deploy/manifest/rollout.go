@@ -14,6 +14,8 @@ type rolloutSpec struct {
 	Canary  []int `yaml:"canary" doc:"Ascending percentages of the traffic, from 1 to 99, at which a new revision is compared with the previous one."`
 	PauseAt []int `yaml:"pauseAt" doc:"The canary steps that wait for a promotion after they have passed."`
 
+	Gates []string `yaml:"gates" doc:"Conditions that each canary step must meet: a Prometheus query, a comparison and a number."`
+
 	StepDuration time.Duration `yaml:"stepDuration" doc:"The minimum time at each canary step. Default: 1m."`
 	MinRequests  int           `yaml:"minRequests" doc:"The requests that each revision must serve for a canary step to pass. Default: 100."`
 	StepTimeout  time.Duration `yaml:"stepTimeout" doc:"When onInconclusive applies to a step. Default: five times stepDuration."`
@@ -38,6 +40,7 @@ func (c converter) rollout() {
 	}{
 		{"canary", func() { s.Canary = in.Canary }},
 		{"pauseAt", func() { s.PauseAt = in.PauseAt }},
+		{"gates", func() { s.Gates = in.Gates }},
 		{"stepDuration", func() { s.StepDuration = in.StepDuration }},
 		{"stepTimeout", func() { s.StepTimeout = in.StepTimeout }},
 		{"minRequests", func() { s.MinRequests = in.MinRequests }},
@@ -57,7 +60,7 @@ func (c converter) rollout() {
 
 func exportRollout(s service.Strategy) rolloutSpec {
 	return rolloutSpec{
-		Canary: s.Canary, PauseAt: s.PauseAt, StepDuration: s.StepDuration, MinRequests: s.MinRequests,
+		Canary: s.Canary, PauseAt: s.PauseAt, Gates: s.Gates, StepDuration: s.StepDuration, MinRequests: s.MinRequests,
 		StepTimeout: s.StepTimeout, OnInconclusive: string(s.OnInconclusive), SlowStart: s.SlowStart,
 		MaxSurge: string(s.MaxSurge), AutoRollback: s.AutoRollback, RollbackOnLatency: s.RollbackOnLatency, WarmUp: s.WarmUp,
 	}
@@ -73,6 +76,7 @@ func strategyFields(s service.Strategy) [][2]string {
 	return [][2]string{
 		{"canary", percentsText(s.Canary)},
 		{"pause at", percentsText(s.PauseAt)},
+		{"gates", strings.Join(s.Gates, "; ")},
 		{"step duration", textIfSet(s.StepDuration)},
 		{"step timeout", textIfSet(s.StepTimeout)},
 		{"min requests", textIfSet(s.MinRequests)},

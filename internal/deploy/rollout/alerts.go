@@ -22,7 +22,7 @@ func (d Decision) Alerts(s *service.Snapshot) condition.Alerts {
 		raised = condition.BothRevisionsFailing
 	case d.Reason == service.ReasonSuspected, d.Phase == service.PhaseConfirming, d.Reason == service.ReasonSlower:
 		raised = condition.RegressionSuspected
-	case d.Waiting && d.Reason == service.ReasonInconclusive:
+	case d.Waiting && (d.Reason == service.ReasonInconclusive || d.Reason == service.ReasonGateUnavailable):
 		raised, commands = condition.CanaryInconclusive, []string{"promote", "abort"}
 	default:
 		return nil

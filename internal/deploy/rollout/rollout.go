@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/judge"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
@@ -27,6 +28,9 @@ type Observer interface {
 	// Since returns how long ago the service's named condition last held, given whether it does now. ok is false if
 	// it never has.
 	Since(service, condition string, holds bool) (ago time.Duration, ok bool)
+	// Readings returns the latest answers to a gate's query, which is evaluated regularly for as long as this is
+	// called. A new round discards the earlier ones.
+	Readings(service, round, query string) []judge.Reading
 	// WatchPeriod returns how long a revision is watched. It is not positive if none is.
 	WatchPeriod() time.Duration
 }

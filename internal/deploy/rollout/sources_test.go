@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/judge"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -55,6 +56,8 @@ func (w *moveWorld) Since(_, condition string, holds bool) (time.Duration, bool)
 	stage, seen := w.stages[condition]
 	return w.now - stage.since, seen
 }
+
+func (w *moveWorld) Readings(_, _, _ string) []judge.Reading { return nil }
 
 func (w *moveWorld) WatchPeriod() time.Duration { return 10 * time.Minute }
 

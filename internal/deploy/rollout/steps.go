@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
@@ -91,7 +92,24 @@ func (r *release) stepEvidence() judge.Evidence {
 	r.Analysis = e.Requests
 	// The step begins again after a failure of both revisions, and after a pause of the runtime.
 	e.Elapsed, e.StepRequests = r.stageCounter(e.Requests.Compared, r.Step, r.Baseline, e.Requests.BothFailing, r.runtimePause() != "")
+	e.Gates = r.gates(e)
 	return e
+}
+
+func (r *release) gates(e judge.Evidence) (gates []judge.Gate) {
+	round := fmt.Sprint(r.revision(r.Revision).UID, " ", e.Share)
+	for _, text := range r.Strategy.Gates {
+		gate, err := service.ParseGate(text)
+		g := judge.Gate{Gate: gate.For(r.service, r.Revision, r.Baseline)}
+		switch {
+		case err != nil:
+			g.Readings = []judge.Reading{{Error: err.Error()}}
+		case e.Elapsed >= judge.GatesBegin(r.Strategy):
+			g.Readings = r.observer.Readings(r.service, round, g.Query)
+		}
+		gates = append(gates, g)
+	}
+	return gates
 }
 
 // advance raises the revision's share, as soon as nothing else is changing its instances.

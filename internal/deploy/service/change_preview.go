@@ -50,6 +50,9 @@ func (s *Snapshot) previewDeploy(cs *ClusterState) (ops alert.List) {
 		}
 	}
 	ops = append(ops, r.Place(next.IncomingGoal(r, count, cs), cs).operations()...)
+	if d.NeedsSmokeTest() {
+		ops.Add("RunSmokeTest", "run its smoke test")
+	}
 	return append(ops, next.previewTraffic(r.Name)...)
 }
 

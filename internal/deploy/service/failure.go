@@ -20,6 +20,7 @@ const (
 	FailureReleaseCommand saga.Code = "ReleaseCommandFailed"
 	// FailureRehearsal means that the revision failed the requests that a gateway tried before giving it traffic.
 	FailureRehearsal saga.Code = "RehearsalFailed"
+	FailureSmokeTest saga.Code = "SmokeTestFailed" // or it timed out
 
 	// FailureHandoverUndone means that a platform failure undid an exclusive handover. The release is not to blame, but
 	// is treated alike, because each attempt is an outage.
@@ -31,6 +32,7 @@ const (
 
 	// The remaining codes are those of rollbacks.
 	FailureTasks        saga.Code = "TaskFailures" // of a pool
+	FailureGate         saga.Code = "GateFailed"
 	FailureErrorRate              = saga.Code(canary.ErrorRate)
 	FailureLatency                = saga.Code(canary.Latency)
 	FailureUnresponsive           = saga.Code(canary.Unresponsive)
@@ -46,6 +48,8 @@ const (
 	FailureVolumeInUse     saga.Code = "VolumeInUse"        // a host reports another writer of a volume
 	FailureTrafficConflict saga.Code = "TrafficConflict"    // traffic targets another revision, which cannot run
 	FailureVolumeMoved     saga.Code = "VolumeMoved"        // starting the revision would reverse a [VolumeMove]
+
+	FailureGateUnavailable = saga.Code(ReasonGateUnavailable) // the smoke test could not run
 )
 
 // IsReleaseFailure reports whether code blames the program or its settings, not the platform.
@@ -53,6 +57,8 @@ func IsReleaseFailure(code saga.Code) bool {
 	switch code {
 	case FailureReleaseCommand, FailureRehearsal, FailureCannotStart, FailureCrashLoop,
 		FailureNotReady, FailureErrorRate, FailureLatency, FailureUnresponsive, FailureInconclusive:
+		return true
+	case FailureSmokeTest, FailureGate:
 		return true
 	case FailureTasks, FailureDependency, FailureRelease, FailureHandoverUndone:
 		return true

@@ -28,6 +28,7 @@ const (
 	ReasonAwaitingPromotion     alert.Reason = "AwaitingPromotion"
 	ReasonRolloutPaused         alert.Reason = "Paused"
 	ReasonInconclusive          alert.Reason = "Inconclusive"
+	ReasonGateUnavailable       alert.Reason = "GateUnavailable"
 	ReasonBothFailing           alert.Reason = "BothRevisionsFailing"
 	ReasonWatching              alert.Reason = "Watching"
 	ReasonSuspected             alert.Reason = "RegressionSuspected" // but it cannot be confirmed

@@ -24,6 +24,8 @@ type Strategy struct {
 	MinRequests    int                `json:"minRequests,omitempty"`
 	StepTimeout    time.Duration      `json:"stepTimeout,omitempty"`
 	OnInconclusive InconclusivePolicy `json:"onInconclusive,omitempty"`
+	// Gates lists the conditions that each canary step must meet; see [ParseGate].
+	Gates []string `json:"gates,omitempty"`
 	// SlowStart raises the revision's share in the steps of the service's slow start.
 	SlowStart bool  `json:"slowStart,omitempty"`
 	MaxSurge  Surge `json:"maxSurge,omitempty"`
@@ -63,18 +65,30 @@ func (s Strategy) IsZero() bool { return s.Equal(Strategy{}) }
 
 // Equal reports whether s and o have the same settings.
 func (s Strategy) Equal(o Strategy) bool {
-	same := slices.Equal(s.Canary, o.Canary) && slices.Equal(s.PauseAt, o.PauseAt)
-	s.Canary, s.PauseAt, o.Canary, o.PauseAt = nil, nil, nil, nil
+	same := slices.Equal(s.Canary, o.Canary) && slices.Equal(s.PauseAt, o.PauseAt) && slices.Equal(s.Gates, o.Gates)
+	s.Canary, s.PauseAt, s.Gates = nil, nil, nil
+	o.Canary, o.PauseAt, o.Gates = nil, nil, nil
 	return same && reflect.DeepEqual(s, o)
 }
 
-// With returns s with the fields that are set in override replaced.
+// With returns s with the fields that are set in override replaced. It adds the gates of override, and drops those of
+// s only for an immediate rollout.
 func (s Strategy) With(override Strategy) Strategy {
+	gates := slices.Clone(s.Gates)
+	if override.Immediate {
+		gates = nil
+	}
+	for _, gate := range override.Gates {
+		if !slices.Contains(gates, gate) {
+			gates = append(gates, gate)
+		}
+	}
 	if override.Immediate || override.SlowStart {
 		surge := s.MaxSurge
 		s = s.WithoutSteps()
 		s.MaxSurge = surge
 	}
+	s.Gates = gates
 	if len(override.Canary) > 0 {
 		s.Canary, s.PauseAt, s.SlowStart = override.Canary, nil, false
 	}
@@ -159,7 +173,7 @@ func (s Strategy) Validate() error {
 	case !slices.Contains([]InconclusivePolicy{InconclusivePause, InconclusivePromote, InconclusiveRollback}, full.OnInconclusive):
 		return naming.Invalidf("use pause, promote or rollback", "unknown policy %q for inconclusive canary steps", s.OnInconclusive)
 	}
-	return s.MaxSurge.validate()
+	return cmp.Or(s.checkGates(), s.MaxSurge.validate())
 }
 
 // Surge limits the extra instances during a rollout. It is a count such as "2", a percentage of the

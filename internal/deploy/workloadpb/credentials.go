@@ -12,6 +12,7 @@ import (
 // stored records share them.
 func HideCredentials(t *pb.Template) {
 	t.Env, t.Command, t.ReleaseCommand = hiddenValues(t.GetEnv()), workload.HideCredentials(t.GetCommand()), workload.HideCredentials(t.GetReleaseCommand())
+	t.SmokeTest = workload.HideCredentials(t.GetSmokeTest())
 	containers := []*pb.Container{t.GetContainer()}
 	probes := []*pb.Probe{t.GetStartupProbe(), t.GetReadinessProbe(), t.GetLivenessProbe()}
 	for _, s := range t.GetSidecars() {

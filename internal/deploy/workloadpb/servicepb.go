@@ -33,7 +33,7 @@ func StrategyProto(s service.Strategy) *pb.RolloutStrategy {
 		StepDuration: wire.DurationProto(s.StepDuration), StepTimeout: wire.DurationProto(s.StepTimeout),
 		MinRequests: wire.ClampInt32(s.MinRequests), OnInconclusive: string(s.OnInconclusive),
 		SlowStart: s.SlowStart, MaxSurge: string(s.MaxSurge), AutoRollback: s.AutoRollback, Immediate: s.Immediate,
-		RollbackOnLatency: s.RollbackOnLatency, WarmUp: wire.DurationProto(s.WarmUp),
+		RollbackOnLatency: s.RollbackOnLatency, WarmUp: wire.DurationProto(s.WarmUp), Gates: s.Gates,
 	})
 }
 
@@ -49,6 +49,6 @@ func StrategyFromProto(p *pb.RolloutStrategy) service.Strategy {
 		StepDuration: p.GetStepDuration().AsDuration(), StepTimeout: p.GetStepTimeout().AsDuration(),
 		MinRequests: int(p.GetMinRequests()), OnInconclusive: service.InconclusivePolicy(p.GetOnInconclusive()),
 		SlowStart: p.GetSlowStart(), MaxSurge: service.Surge(p.GetMaxSurge()), AutoRollback: p.AutoRollback,
-		Immediate: p.GetImmediate(), RollbackOnLatency: p.RollbackOnLatency, WarmUp: p.GetWarmUp().AsDuration(),
+		Immediate: p.GetImmediate(), RollbackOnLatency: p.RollbackOnLatency, WarmUp: p.GetWarmUp().AsDuration(), Gates: p.GetGates(),
 	}
 }

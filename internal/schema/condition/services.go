@@ -101,7 +101,7 @@ var (
 	})
 	CanaryInconclusive = services.declare(declaration{
 		Reason: "CanaryInconclusive", Severity: Warning, Subjects: "revision", Runbook: "release-problem",
-		Text:    "A canary step timed out without enough evidence, and waits.",
+		Text:    "A canary step timed out without enough evidence, or with a gate that cannot be evaluated, and waits.",
 		Details: "`revision`, `baseline`, `cause`",
 		Advice:  "Run `fairlead promote` or `fairlead abort`.",
 	})

@@ -52,6 +52,8 @@ func appendTemplate(m canonical.Message, v *Template) canonical.Message {
 	m = m.Bool(39, v.AllPorts)
 	m = m.List(40, v.AllPortsCallers)
 	m = m.List(41, v.HostAccess)
+	m = m.List(42, v.SmokeTest)
+	m = m.Duration(43, v.SmokeTestTimeout)
 	return m
 }
 

@@ -21,6 +21,7 @@ func (t Template) OneOff(command []string) Template {
 		t.Command, t.Container.Args, t.Artifact = command, nil, ""
 	}
 	t.Kind, t.Queue, t.Probes, t.ReleaseCommand, t.ReleaseTimeout = JobWorkload, "", Probes{}, nil, 0
+	t.SmokeTest, t.SmokeTestTimeout = nil, 0
 	t.Protocol, t.MTLS, t.ServicePort, t.Container.Port, t.SessionAffinity = "", false, 0, 0, false
 	t.FurtherPorts, t.AllPorts, t.AllPortsCallers = nil, false, nil
 	if _, own := t.Env["PORT"]; own { // only a service without a main port can set it

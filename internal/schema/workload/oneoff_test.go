@@ -22,7 +22,7 @@ func TestOneOff(t *testing.T) {
 			Template{Command: []string{"app", "up"}, Artifact: digest},
 		},
 		"a file in the source directory": {
-			Template{Command: []string{"./serve"}, Source: digest, ReleaseCommand: []string{"x"}, Handover: HandoverExclusive},
+			Template{Command: []string{"./serve"}, Source: digest, ReleaseCommand: []string{"x"}, SmokeTest: []string{"x"}, Handover: HandoverExclusive},
 			Template{Command: []string{"./app", "up"}, Source: digest},
 		},
 	} {

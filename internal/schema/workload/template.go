@@ -83,8 +83,12 @@ type Template struct {
 	// gets instances.
 	ReleaseCommand []string      `json:"releaseCommand,omitempty"`
 	ReleaseTimeout time.Duration `json:"releaseTimeout,omitempty"`
-	Volumes        []VolumeMount `json:"volumes,omitempty"`
-	Sidecars       []Sidecar     `json:"sidecars,omitempty"` // in the order in which they start
+	// SmokeTest is a program and its arguments. It runs in a ready instance of a new revision, and must succeed before
+	// the revision gets traffic.
+	SmokeTest        []string      `json:"smokeTest,omitempty"`
+	SmokeTestTimeout time.Duration `json:"smokeTestTimeout,omitempty"`
+	Volumes          []VolumeMount `json:"volumes,omitempty"`
+	Sidecars         []Sidecar     `json:"sidecars,omitempty"` // in the order in which they start
 	// HostAccess lists what the instances may reach besides the network: [AccessLoopback] and [AccessMetadata].
 	HostAccess []string `json:"hostAccess,omitempty"`
 	// HostSelector lists the labels that a host must have to run the instances.
@@ -385,7 +389,7 @@ func (t Template) Validate() error {
 		t.checkKind(), t.CheckRuntime(), t.checkCommand(), t.checkEnv(), t.checkSource(), t.checkSecrets(), t.checkProtocol(),
 		t.Resources.validate(), t.checkHostSelector(), t.checkPathsAndUser(), t.CheckConcurrencyAndTimeouts(),
 		t.checkHandoverAndGroup(), t.checkSidecars(), t.checkServiceAliases(), t.checkRelease(), t.checkReleaseProgram(),
-		t.checkPorts(), t.checkHostAccess(),
+		t.checkPorts(), t.checkHostAccess(), t.checkSmokeTest(),
 	)
 }
 

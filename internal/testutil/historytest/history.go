@@ -151,6 +151,8 @@ func (h *history) checkStepDone(e alert.Event, operation, step string) error {
 	switch {
 	case operation == "deploy" && step == service.StepRelease: // optional, so it counts as a repeat of the step before
 		return h.recordDeployStep(e, slices.Index(deploySteps[:], "install"))
+	case operation == "deploy" && step == service.StepSmokeTest:
+		return h.recordDeployStep(e, slices.Index(deploySteps[:], "ready"))
 	case operation == "deploy" && step == service.StepDepends:
 		return h.recordDeployStep(e, slices.Index(deploySteps[:], "queue"))
 	case operation == "deploy":

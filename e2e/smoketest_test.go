@@ -1,0 +1,29 @@
+package e2e
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestSmokeTest_KeepsABadReleaseFromUsers(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "200ms")
+	test := `echo "using $DB_PASSWORD"; test "$(` + testapp + ` -get http://127.0.0.1:$PORT/label)" = good`
+	w.must("deploy", "web", "--env", "LABEL=good", "--env", "DB_PASSWORD=correct-horse", "--smoke-test", test, "--", testapp)
+
+	load := w.startLoad("web", "/", 2)
+	r := w.run("deploy", "web", "--env", "LABEL=bad")
+	if r.code != 1 || !strings.Contains(r.all(), "exited with 1") || !strings.Contains(r.all(), "using [") {
+		t.Errorf("exit %d, want 1 with the test's result and output:\n%s", r.code, r.all())
+	}
+	if all := r.all() + w.run("explain", "web").all(); strings.Contains(all, "correct-horse") {
+		t.Errorf("the output has the password:\n%s", all)
+	}
+	if seen := load.finish(); seen["web-00002"] > 0 {
+		t.Errorf("the bad release served users: %v", seen)
+	}
+
+	w.must("deploy", "web", "--env", "LABEL=bad", "--smoke-test", "")
+	w.checkHistory("web")
+}

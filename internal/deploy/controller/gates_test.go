@@ -1,0 +1,155 @@
+package controller_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+)
+
+// teamChecks are the answers of the fixture's smoke test and Prometheus server.
+type teamChecks struct {
+	exitCode    int
+	value       float64
+	unavailable bool
+	hangs       bool
+}
+
+var errUnavailable = errors.New("unavailable")
+
+func (r *rolloutFixture) runSmokeTest(ctx context.Context, i fleet.Instance, _ []string) (workload.SmokeTestResult, error) {
+	if i.Revision != rev2 || r.share(rev2) > 0 {
+		r.t.Errorf("the smoke test runs in %s, while the new revision has %d%%", i.Revision, r.share(rev2))
+	}
+	h, _ := r.observe()
+	return workload.SmokeTestResult{ExitCode: h.checks.exitCode, LastLines: []string{"output"}}, h.checks.obstacle(ctx)
+}
+
+func (r *rolloutFixture) queryGate(ctx context.Context, query string) ([]float64, error) {
+	if want := "errors{of='hello hello-00002 hello-00001'}"; query != want {
+		r.t.Errorf("query = %s, want %s", query, want)
+	}
+	h, _ := r.observe()
+	return []float64{h.checks.value}, h.checks.obstacle(ctx)
+}
+
+func (c teamChecks) obstacle(ctx context.Context) error {
+	switch {
+	case c.hangs:
+		<-ctx.Done()
+		return ctx.Err()
+	case c.unavailable:
+		return errUnavailable
+	}
+	return nil
+}
+
+func (r *rolloutFixture) releaseWithSmokeTest(checks teamChecks) {
+	r.t.Helper()
+	r.set(rolloutHealth{checks: checks})
+	err := r.tryRelease("two", func(e *service.DeployEdit) {
+		e.Template.SmokeTest, e.Template.SmokeTestTimeout = []string{"check"}, time.Minute
+	})
+	if err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// awaitNoTraffic checks that the second revision gets no traffic for the given time.
+func (r *rolloutFixture) awaitNoTraffic(d time.Duration) {
+	r.t.Helper()
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(500 * time.Millisecond) {
+		r.awaitShare(0, rev1, 100)
+	}
+}
+
+func TestSmokeTest_DecidesBeforeAnyTraffic(t *testing.T) {
+	for name, tc := range map[string]struct {
+		checks  teamChecks
+		want    saga.Code
+		retried bool
+	}{
+		"it fails":      {teamChecks{exitCode: 3}, service.FailureSmokeTest, false},
+		"it hangs":      {teamChecks{hangs: true}, service.FailureSmokeTest, false},
+		"it cannot run": {teamChecks{unavailable: true}, service.FailureGateUnavailable, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 2, nil, func(r *rolloutFixture) {
+				r.releaseWithSmokeTest(tc.checks)
+				r.awaitNoTraffic(80 * time.Second)
+				if got := r.deploySaga("hello"); got.Code != tc.want || tc.checks.exitCode != 0 && !slices.Contains(got.LastLines, "output") {
+					t.Errorf("the deploy is %+v, want the code %s", got, tc.want)
+				}
+				if r.set(rolloutHealth{}); tc.retried {
+					r.awaitShare(5*time.Minute, rev2, 100)
+				} else {
+					r.awaitNoTraffic(2 * time.Minute)
+				}
+			})
+		})
+	}
+}
+
+func TestSmokeTest_IsRepeatedByANewLeader(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.releaseWithSmokeTest(teamChecks{hangs: true})
+		r.awaitNoTraffic(20 * time.Second)
+		r.leader.stop()
+		r.set(rolloutHealth{checks: teamChecks{exitCode: 1}})
+		r.startLeader()
+		r.awaitNoTraffic(30 * time.Second)
+		if got := r.deploySaga("hello").Code; got != service.FailureSmokeTest {
+			t.Errorf("code = %q", got)
+		}
+	})
+}
+
+func TestSmokeTest_EndsWithAnAbort(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.releaseWithSmokeTest(teamChecks{hangs: true})
+		r.awaitNoTraffic(10 * time.Second)
+		if err := r.abort("hello"); err != nil {
+			t.Fatal(err)
+		}
+		r.within(30*time.Second, "the revision stops", func() bool { return len(r.live(rev2)) == 0 })
+	})
+}
+
+func gatedCanary() service.Strategy {
+	s := canaryAt(10, 50)
+	s.OnInconclusive, s.Gates = service.InconclusivePromote, []string{"errors{of='$service $revision $baseline'} < 1"}
+	return s
+}
+
+func TestGate_RollsBackAtAnyStep(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.release("two", gatedCanary())
+		r.awaitShare(time.Minute, rev2, 50)
+		r.set(rolloutHealth{checks: teamChecks{value: 1}})
+		r.awaitRollback(30*time.Second, alert.Reason(service.FailureGate), 1)
+	})
+}
+
+func TestGate_HoldsWhileItCannotBeEvaluated(t *testing.T) {
+	for name, checks := range map[string]teamChecks{"an error": {unavailable: true}, "no answer": {hangs: true}} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, nil, func(r *rolloutFixture) {
+				r.set(rolloutHealth{checks: checks})
+				r.release("two", gatedCanary())
+				time.Sleep(5 * time.Minute)
+				r.awaitShare(0, rev2, 10)
+				r.awaitStatus(0, service.PhaseProgressing, service.ReasonGateUnavailable)
+				r.wantAlert("CanaryInconclusive", true)
+				r.set(rolloutHealth{})
+				r.awaitShare(time.Minute, rev2, 100)
+			})
+		})
+	}
+}
