@@ -39,10 +39,8 @@ func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 		}
 		namespace := t.Kubernetes.Namespace
 		t.Kubernetes = old.Kubernetes
-		if _, given := ext.Settings["kubernetesNamespace"]; given {
-			t.Kubernetes.Namespace = namespace
-		}
-		keep("hostAccess", func() { t.HostAccess = old.HostAccess })
+		t.Kubernetes.Namespace = namespace
+		manifest.KeepOmitted(t, old, ext.Settings)
 		keep("release", func() { t.ReleaseCommand, t.ReleaseTimeout = old.ReleaseCommand, old.ReleaseTimeout })
 		keep("smokeTest", func() { t.SmokeTest, t.SmokeTestTimeout = old.SmokeTest, old.SmokeTestTimeout })
 		keep("mtls", func() { t.MTLS = t.MTLS || old.MTLS })

@@ -63,7 +63,7 @@ func convert(r *report, doc serviceDocument) Service {
 	c.limits()
 	c.probes()
 	c.extensions()
-	c.containerSettings()
+	c.workloadSettings()
 	c.application()
 	c.runtime()
 	c.rollout()

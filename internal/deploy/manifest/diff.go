@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -205,7 +206,7 @@ func Fields(s *fairleadv1.Service) [][2]string {
 
 func programFields(t workload.Template) [][2]string {
 	c, r, k := t.Container, t.Resources, t.Kubernetes
-	return [][2]string{
+	fields := [][2]string{
 		{"image", c.Image},
 		{"image digest", c.Digest},
 		{"pull secret", c.PullSecret},
@@ -218,10 +219,8 @@ func programFields(t workload.Template) [][2]string {
 		{"empty dirs", workload.ShellQuote(c.EmptyDirs)},
 		{"read-only dirs", workload.ShellQuote(c.ReadOnlyDirs)},
 		{"shared dirs", sharedDirsText(c.EmptyDirNames)},
-		{"tmpfs", selectorText(c.Tmpfs)},
-		{"ignored volumes", workload.ShellQuote(c.IgnoredVolumes)},
-		{"hostname", c.Hostname},
-		{"stop signal", c.StopSignal},
+	}
+	fields = slices.Concat(fields, labeledFields(c), [][2]string{
 		{"shm size", formatMemory(c.ShmBytes)},
 		{"user", t.User},
 		{"non-root", textIfSet(c.RunAsNonRoot)},
@@ -232,15 +231,36 @@ func programFields(t workload.Template) [][2]string {
 		{"cpu", formatCPU(r.MilliCPU)},
 		{"cpu request", formatCPU(r.MilliCPURequest)},
 		{"runtime", t.KubernetesRuntime()},
-		{"pod namespace", k.Namespace},
-		{"service account", k.ServiceAccount},
+	})
+	fields = slices.Concat(fields, labeledFields(k), [][2]string{
 		{"tolerations", strings.Join(wire.MapSlice(k.Tolerations, tolerationText), ", ")},
 		{"extended limits", selectorText(exportExtended(t))},
-		{"host selector", selectorText(t.HostSelector)},
-		{"host access", strings.Join(t.HostAccess, " ")},
+	})
+	return slices.Concat(fields, labeledFields(t), [][2]string{
 		{"max processes", textIfSet(r.MaxProcesses)},
 		{"env", envText(t.Env)},
 		{"service aliases", envText(t.ServiceAliases)},
+	})
+}
+
+// labeledFields returns the fields of a part of a template that have a label tag.
+func labeledFields(part any) (fields [][2]string) {
+	for field, value := range reflect.ValueOf(part).Fields() {
+		if label := field.Tag.Get("label"); label != "" {
+			fields = append(fields, [2]string{label, valueText(value)})
+		}
+	}
+	return fields
+}
+
+func valueText(value reflect.Value) string {
+	switch v := value.Interface().(type) {
+	case []string:
+		return workload.ShellQuote(v)
+	case map[string]string:
+		return selectorText(v)
+	default:
+		return emptyIf(fmt.Sprint(v), value.IsZero())
 	}
 }
 
@@ -259,8 +279,10 @@ func secretFields(refs []workload.SecretRef) [][2]string {
 func volumeFields(volumes []workload.VolumeMount) (fields [][2]string) {
 	for _, v := range volumes {
 		fields = append(fields, [2]string{"volume " + v.Path, v.Source()})
-		if v.BackupCommand != "" {
-			fields = append(fields, [2]string{"backup command of " + v.Path, v.BackupCommand})
+		for _, f := range labeledFields(v) {
+			if f[1] != "" {
+				fields = append(fields, [2]string{f[0] + " of " + v.Path, f[1]})
+			}
 		}
 	}
 	return fields

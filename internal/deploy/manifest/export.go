@@ -29,24 +29,19 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 	doc := serviceDocument{
 		APIVersion: nativeAPIVersion, Kind: "Service", Metadata: exportMetadata(s),
 		Fairlead: fairleadSpec{
-			Source: t.Source, Artifact: t.Artifact, Instances: new(int(s.GetInstances())), HostNames: s.GetHostNames(),
-			Protocol: string(t.Protocol), User: t.User, MaxProcesses: int(t.Resources.MaxProcesses),
-			ShmSize: formatMemory(t.Container.ShmBytes),
-			Drain:   t.Drain, ReadyTimeout: t.ReadyTimeout, SessionAffinity: t.SessionAffinity, Release: releaseSpec{t.ReleaseCommand, t.ReleaseTimeout},
+			workloadSpec: exportWorkload(t, s.GetDependsOn()),
+			Instances:    new(int(s.GetInstances())), HostNames: s.GetHostNames(), Protocol: string(t.Protocol),
+			Drain: t.Drain, ReadyTimeout: t.ReadyTimeout, SessionAffinity: t.SessionAffinity, Release: releaseSpec{t.ReleaseCommand, t.ReleaseTimeout},
 			SmokeTest:    smokeTestSpec{t.SmokeTest, t.SmokeTestTimeout},
 			RequestGroup: t.Group, Handover: t.Handover, Idempotent: t.Idempotent, MTLS: t.MTLS, ServicePort: t.ServicePort,
 			Rollout: exportRollout(workloadpb.StrategyFromProto(s.GetStrategy())), settingsSpec: exportSettings(settings),
 		},
 	}
-	doc.Fairlead.applicationSpec = applicationSpec{t.Application, s.GetDependsOn(), t.ServiceAliases}
-	doc.Fairlead.containerSpec = exportContainerSettings(t.Container)
-	doc.Fairlead.runtimeSpec = exportRuntime(t)
 	exportPorts(t, &doc.Fairlead)
 	doc.Spec.Template = revisionTemplate{
 		Metadata: objectMeta{Name: t.Metadata.Name, Labels: t.Metadata.Labels, Annotations: exportAnnotations(t)},
 		Spec:     exportRevision(t),
 	}
-	doc.Fairlead.SharedVolumes = doc.Spec.Template.Spec.sharedVolumes(t)
 	if a := workloadpb.AutoscalingFromProto(s.GetAutoscaling()); a.Enabled() {
 		doc.Fairlead.Instances = nil
 		doc.Spec.Template.Metadata.Annotations = withScalingAnnotations(exportAnnotations(t), a)

@@ -373,37 +373,28 @@ type capabilities struct {
 func (capabilities) foreign() foreignFields { return foreignFields{ignored: "add"} }
 
 type fairleadSpec struct {
-	localImageSpec
-	Source    string   `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
-	Artifact  string   `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
+	workloadSpec
 	Instances *int     `yaml:"instances" doc:"A fixed count, overriding the autoscaling annotations. 0 stops the service. With neither, nothing changes."`
 	HostNames []string `yaml:"hostNames" doc:"Host names in addition to NAME.localhost. With a path, such as shop.example.com/api, only the requests below it."`
 	Protocol  string   `yaml:"protocol" enum:"http http2 grpc tcp"`
 	MTLS      bool     `yaml:"mtls" doc:"Encrypt and authenticate all connections to the instances. The program does not change. Default: the deployed setting, or false."`
 
-	ServicePort  int    `yaml:"servicePort" doc:"The port on which programs call the service by name. The default is the container's port."`
-	User         string `yaml:"user" doc:"The user that runs the instances."`
-	MaxProcesses int    `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
-	ShmSize      string `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
+	ServicePort int `yaml:"servicePort" doc:"The port on which programs call the service by name. The default is the container's port."`
 
 	FurtherPorts    []int    `yaml:"furtherPorts" doc:"Other TCP ports on which the instances listen, and programs call the service by name."`
 	AllPorts        bool     `yaml:"allPorts" doc:"Lets the application's workloads, and the callers that the policy lists, connect to any TCP port."`
 	AllPortsCallers []string `yaml:"allPortsCallers" doc:"If set, only these of the application's workloads may use allPorts."`
 
-	Drain         time.Duration `yaml:"drain" doc:"Time for requests to finish on the old revision. Default: 30s."`
-	ReadyTimeout  time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
-	RequestGroup  string        `yaml:"requestGroup" doc:"A queue that revisions share. One serves it at a time."`
-	Handover      string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
-	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Volumes that several instances and workloads may write at once. Others allow one writer."`
-	Idempotent    bool          `yaml:"idempotent" doc:"Lets the gateway retry requests of any method."`
-	Release       releaseSpec   `yaml:"release" doc:"A command that runs once with each new revision, before the revision gets instances."`
-	SmokeTest     smokeTestSpec `yaml:"smokeTest" doc:"A command that runs in a ready instance of each new revision, and must succeed before the revision takes over."`
-	Rollout       rolloutSpec   `yaml:"rollout" doc:"How a new revision takes over the traffic. Changing it creates no revision."`
+	Drain        time.Duration `yaml:"drain" doc:"Time for requests to finish on the old revision. Default: 30s."`
+	ReadyTimeout time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
+	RequestGroup string        `yaml:"requestGroup" doc:"A queue that revisions share. One serves it at a time."`
+	Handover     string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
+	Idempotent   bool          `yaml:"idempotent" doc:"Lets the gateway retry requests of any method."`
+	Release      releaseSpec   `yaml:"release" doc:"A command that runs once with each new revision, before the revision gets instances."`
+	SmokeTest    smokeTestSpec `yaml:"smokeTest" doc:"A command that runs in a ready instance of each new revision, and must succeed before the revision takes over."`
+	Rollout      rolloutSpec   `yaml:"rollout" doc:"How a new revision takes over the traffic. Changing it creates no revision."`
 
 	SessionAffinity bool `yaml:"sessionAffinity" doc:"A cookie keeps the requests of a session on one instance."`
-	applicationSpec
-	containerSpec
-	runtimeSpec
 	settingsSpec
 }
 

@@ -174,11 +174,7 @@ func convertTask(r *report, doc jobDocument) Service {
 			ImagePullSecrets: task.ImagePullSecrets, SecurityContext: task.SecurityContext, ServiceAccount: task.ServiceAccount,
 			NodeSelector: task.NodeSelector, Tolerations: task.Tolerations,
 		}}},
-		Fairlead: fairleadSpec{
-			localImageSpec: ext.localImageSpec, containerSpec: ext.containerSpec,
-			applicationSpec: ext.applicationSpec, runtimeSpec: ext.runtimeSpec,
-			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize, SharedVolumes: ext.SharedVolumes,
-		},
+		Fairlead: fairleadSpec{workloadSpec: ext.workloadSpec},
 	})
 	for _, p := range inner.problems {
 		p.Path = strings.Replace(p.Path, podPath, taskPath, 1)
@@ -246,14 +242,7 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 			Metadata: objectMeta{Labels: t.Metadata.Labels, Annotations: exportAnnotations(t)},
 			Spec:     executionSpec{int(spec.GetTasks()), int(spec.GetParallelism()), taskTemplate{task}},
 		}},
-		Fairlead: taskExtensions{
-			localImageSpec{},
-			t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes),
-			pod.sharedVolumes(t),
-			exportContainerSettings(t.Container),
-			applicationSpec{t.Application, spec.GetDependsOn(), t.ServiceAliases},
-			exportRuntime(t), spec.GetRunOnDeploy(),
-		},
+		Fairlead: taskExtensions{workloadSpec: exportWorkload(t, spec.GetDependsOn()), RunOnDeploy: spec.GetRunOnDeploy()},
 	})
 }
 

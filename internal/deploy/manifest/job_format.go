@@ -58,17 +58,8 @@ type taskSpec struct {
 func (taskSpec) foreign() foreignFields { return revisionSpec{}.foreign() }
 
 type taskExtensions struct {
-	localImageSpec
-	Source        string   `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
-	Artifact      string   `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
-	User          string   `yaml:"user" doc:"The user that runs the tasks."`
-	MaxProcesses  int      `yaml:"maxProcesses" doc:"The limit on processes and threads per task."`
-	ShmSize       string   `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
-	SharedVolumes []string `yaml:"sharedVolumes" doc:"Volumes that several instances and workloads may write at once. Others allow one writer."`
+	workloadSpec
 
-	containerSpec
-	applicationSpec
-	runtimeSpec
 	RunOnDeploy bool `yaml:"runOnDeploy" doc:"Starts one run whenever the template changes. Workloads that depend on the job wait for its success."`
 }
 

@@ -40,21 +40,11 @@ type instanceSplit struct {
 }
 
 type poolExtensions struct {
-	localImageSpec
-	Source        string        `yaml:"source" doc:"A directory to upload, relative to the manifest, or the digest of an uploaded one."`
-	Artifact      string        `yaml:"artifact" doc:"The digest of an uploaded executable. A command with a slash replaces it."`
-	User          string        `yaml:"user" doc:"The user that runs the instances."`
-	MaxProcesses  int           `yaml:"maxProcesses" doc:"The limit on processes and threads per instance."`
-	ShmSize       string        `yaml:"shmSize" doc:"The size of the main container's /dev/shm. Default: 64Mi."`
-	Release       releaseSpec   `yaml:"release" doc:"A command that runs once with each new revision, before the revision gets instances."`
-	SmokeTest     smokeTestSpec `yaml:"smokeTest" doc:"A command that runs in a ready instance of each new revision, and must succeed before the revision takes over."`
-	ReadyTimeout  time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
-	Handover      string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
-	SharedVolumes []string      `yaml:"sharedVolumes" doc:"Volumes that several instances and workloads may write at once. Others allow one writer."`
-
-	containerSpec
-	applicationSpec
-	runtimeSpec
+	workloadSpec
+	Release      releaseSpec   `yaml:"release" doc:"A command that runs once with each new revision, before the revision gets instances."`
+	SmokeTest    smokeTestSpec `yaml:"smokeTest" doc:"A command that runs in a ready instance of each new revision, and must succeed before the revision takes over."`
+	ReadyTimeout time.Duration `yaml:"readyTimeout" doc:"Time for a new revision to become ready. Default: 60s."`
+	Handover     string        `yaml:"handover" enum:"exclusive" doc:"Stops the old revision before the new one starts."`
 }
 
 func (poolExtensions) foreign() foreignFields { return foreignFields{unsupported: "rollout"} }
@@ -90,12 +80,8 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 	s := convert(r, serviceDocument{
 		APIVersion: nativeAPIVersion, Metadata: doc.Metadata, Spec: serviceSpec{Template: doc.Spec.Template},
 		Fairlead: fairleadSpec{
-			localImageSpec: ext.localImageSpec, containerSpec: ext.containerSpec,
-			applicationSpec: ext.applicationSpec, runtimeSpec: ext.runtimeSpec,
-			Source: ext.Source, Artifact: ext.Artifact, User: ext.User, MaxProcesses: ext.MaxProcesses, ShmSize: ext.ShmSize,
-			Release:      ext.Release,
-			SmokeTest:    ext.SmokeTest,
-			ReadyTimeout: ext.ReadyTimeout, Handover: ext.Handover, SharedVolumes: ext.SharedVolumes,
+			workloadSpec: ext.workloadSpec,
+			Release:      ext.Release, SmokeTest: ext.SmokeTest, ReadyTimeout: ext.ReadyTimeout, Handover: ext.Handover,
 		},
 	})
 	s.template.Kind, s.template.Queue, s.template.Container.Port = workload.PoolWorkload, queue, 0
@@ -222,14 +208,9 @@ func exportPool(w io.Writer, s *fairleadv1.Service, t workload.Template) error {
 			Spec:     exportRevision(t),
 		}},
 		Fairlead: poolExtensions{
-			localImageSpec{},
-			t.Source, t.Artifact, t.User, int(t.Resources.MaxProcesses), formatMemory(t.Container.ShmBytes),
-			releaseSpec{t.ReleaseCommand, t.ReleaseTimeout},
-			smokeTestSpec{t.SmokeTest, t.SmokeTestTimeout},
-			t.ReadyTimeout, t.Handover, exportRevision(t).sharedVolumes(t),
-			exportContainerSettings(t.Container),
-			applicationSpec{t.Application, s.GetDependsOn(), t.ServiceAliases},
-			exportRuntime(t),
+			workloadSpec: exportWorkload(t, s.GetDependsOn()),
+			Release:      releaseSpec{t.ReleaseCommand, t.ReleaseTimeout}, ReadyTimeout: t.ReadyTimeout, Handover: t.Handover,
+			SmokeTest: smokeTestSpec{t.SmokeTest, t.SmokeTestTimeout},
 		},
 	})
 }

@@ -8,14 +8,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
-// runtimeSpec has the fields that say where a service, pool or job runs.
-type runtimeSpec struct {
-	Runtime   string `yaml:"runtime" doc:"Either hosts, or the name of a Kubernetes runtime. Default: the current one, or else the region's."`
-	Namespace string `yaml:"kubernetesNamespace" doc:"The namespace of the pods on a Kubernetes runtime. Default: the runtime's first."`
-
-	HostAccess []string `yaml:"hostAccess" doc:"What the instances may reach on a host: loopback, for the servers on its loopback addresses, and metadata, for a cloud's metadata service."`
-}
-
 type toleration struct {
 	Key      string `yaml:"key"`
 	Operator string `yaml:"operator" enum:"Equal Exists"`
@@ -38,8 +30,6 @@ func (c converter) runtime() {
 	}
 	k.Tolerations = wire.MapSlice(c.pod.Tolerations, func(t toleration) workload.Toleration { return workload.Toleration(t) })
 	c.check(podPath+".tolerations", workload.KubernetesSettings{Tolerations: k.Tolerations}.Validate())
-	c.t.HostAccess = workload.NormalizeHostAccess(c.doc.Fairlead.HostAccess)
-	c.checkPart("fairlead.hostAccess", workload.Template{HostAccess: c.t.HostAccess})
 	k.Namespace = c.doc.Fairlead.Namespace
 	c.check("fairlead.kubernetesNamespace", workload.KubernetesSettings{Namespace: k.Namespace}.Validate())
 }
@@ -69,10 +59,6 @@ func exportExtended(t workload.Template) map[string]string {
 		amounts[name] = strconv.FormatInt(n, 10)
 	}
 	return amounts
-}
-
-func exportRuntime(t workload.Template) runtimeSpec {
-	return runtimeSpec{t.KubernetesRuntime(), t.Kubernetes.Namespace, t.HostAccess}
 }
 
 // CheckRuntime returns an error if the runtime that s has been given cannot run it.

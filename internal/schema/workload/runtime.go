@@ -16,8 +16,8 @@ const RuntimeHosts = "hosts"
 // KubernetesSettings applies only on a Kubernetes runtime, whose operator must allow each value. There,
 // [Template.HostSelector] selects nodes.
 type KubernetesSettings struct {
-	Namespace      string       `json:"namespace,omitempty"` // empty selects the runtime's first
-	ServiceAccount string       `json:"serviceAccount,omitempty"`
+	Namespace      string       `json:"namespace,omitempty" label:"pod namespace"` // empty selects the runtime's first
+	ServiceAccount string       `json:"serviceAccount,omitempty" label:"service account"`
 	Tolerations    []Toleration `json:"tolerations,omitempty"`
 	// ExtendedResources has the main container's amounts, by names such as nvidia.com/gpu.
 	ExtendedResources map[string]int64 `json:"extendedResources,omitempty"`

@@ -23,6 +23,9 @@ import (
 
 // Template specifies how a revision's instances run. It excludes the instance count, host names, tags
 // and traffic, so changing those does not create a revision.
+//
+// `make generate` writes its codecs. A field with the tag label:"TEXT", here or in [Container], [KubernetesSettings] or
+// [VolumeMount], appears under that text in `get`, in diffs and in the history. CONTRIBUTING.md shows how to add one.
 type Template struct {
 	// Kind is the same for all revisions of a workload.
 	Kind WorkloadKind `json:"kind,omitempty"`
@@ -89,10 +92,10 @@ type Template struct {
 	SmokeTestTimeout time.Duration `json:"smokeTestTimeout,omitempty"`
 	Volumes          []VolumeMount `json:"volumes,omitempty"`
 	Sidecars         []Sidecar     `json:"sidecars,omitempty"` // in the order in which they start
-	// HostAccess lists what the instances may reach besides the network: [AccessLoopback] and [AccessMetadata].
-	HostAccess []string `json:"hostAccess,omitempty"`
 	// HostSelector lists the labels that a host must have to run the instances.
-	HostSelector map[string]string `json:"hostSelector,omitempty"`
+	HostSelector map[string]string `json:"hostSelector,omitempty" label:"host selector"`
+	// HostAccess lists what the instances may reach besides the network: [AccessLoopback] and [AccessMetadata].
+	HostAccess []string `json:"hostAccess,omitempty" label:"host access"`
 	// Runtime is [RuntimeHosts], or the name of a Kubernetes runtime. A stored template has "" for the former. In a
 	// request, that keeps the current runtime.
 	Runtime    string             `json:"runtime,omitempty"`
@@ -161,11 +164,11 @@ type Container struct {
 	ImageUser   string `json:"imageUser,omitempty"`
 	ExposedPort int    `json:"exposedPort,omitempty"`
 	// Tmpfs keeps some of EmptyDirs in memory, by path. Each value has the options that [CheckTmpfsOptions] accepts.
-	Tmpfs map[string]string `json:"tmpfs,omitempty"`
+	Tmpfs map[string]string `json:"tmpfs,omitempty" label:"tmpfs"`
 	// IgnoredVolumes lists the image's VOLUME paths whose files may be lost.
-	IgnoredVolumes []string `json:"ignoredVolumes,omitempty"`
-	Hostname       string   `json:"hostname,omitempty"`   // empty means the instance's ID
-	StopSignal     string   `json:"stopSignal,omitempty"` // replaces the image's STOPSIGNAL
+	IgnoredVolumes []string `json:"ignoredVolumes,omitempty" label:"ignored volumes"`
+	Hostname       string   `json:"hostname,omitempty" label:"hostname"`      // empty means the instance's ID
+	StopSignal     string   `json:"stopSignal,omitempty" label:"stop signal"` // replaces the image's STOPSIGNAL
 }
 
 // SecretRef delivers a secret to instances: as a file if Path is set, and otherwise as an environment

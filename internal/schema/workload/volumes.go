@@ -31,7 +31,7 @@ type VolumeMount struct {
 	NoCopy bool `json:"noCopy,omitempty"`
 	// BackupCommand is a shell command that writes a consistent tar archive of the volume to standard output. If it is
 	// set, a backup runs it in the instance, instead of copying the files.
-	BackupCommand string `json:"backupCommand,omitempty"`
+	BackupCommand string `json:"backupCommand,omitempty" label:"backup command"`
 }
 
 // SingleWriter reports whether nothing else may write to what v mounts.
