@@ -71,3 +71,40 @@ func TestAbort_RestartIsNotRetried(t *testing.T) {
 		stop()
 	})
 }
+
+// An abort leaves the slot one process, even if the leader is lost before it has stopped the other. That is the replacement
+// if it is ready by then, because clients may already have been told to leave the original.
+func TestAbort_RestartKeepsOneProcessAcrossLeaders(t *testing.T) {
+	for name, tc := range map[string]struct {
+		replacement   hosttest.Behaviour
+		keepsOriginal bool
+	}{
+		"the replacement never becomes ready":     {hosttest.Behaviour{NeverListens: true}, true},
+		"the replacement becomes ready meanwhile": {hosttest.Behaviour{ReadyAfter: 5 * time.Second}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, 1, func(r *fixture) {
+				leader := r.start(options{})
+				r.deploy("hello", "one")
+				r.awaitServing(10*time.Second, "hello", rev1)
+				stop := r.forbidOutage("hello", "g1")
+				original := r.live(rev1)[0].ID
+				r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return tc.replacement })
+				r.write("hello", func(d *service.Desired) { d.RestartGeneration++ })
+				r.within(5*time.Second, "the replacement starts", func() bool { return len(r.hosts.Running()) == 2 })
+				leader.stop()
+				if err := r.abort("hello"); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(20 * time.Second)
+				r.start(options{})
+				r.within(time.Minute, "one process is left", func() bool { return len(r.hosts.Running()) == 1 })
+				time.Sleep(2 * time.Minute)
+				if live := r.live(rev1); len(r.hosts.Running()) != 1 || len(live) != 1 || (live[0].ID == original) != tc.keepsOriginal {
+					t.Errorf("live instances = %+v; want one, and that it is the original %s = %t", live, original, tc.keepsOriginal)
+				}
+				stop()
+			})
+		})
+	}
+}

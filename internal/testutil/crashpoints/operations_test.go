@@ -153,6 +153,14 @@ func operations() []operation {
 			request: func(w *cluster) { restart(w); time.Sleep(2 * time.Second); w.restartIfCrashed(); restart(w) },
 		},
 		{
+			name: "restart aborted", prepare: deployOne, want: allTrafficTo("one", 1, 1), discovery: true,
+			request: func(w *cluster) {
+				restart(w)
+				time.Sleep(time.Second) // the replacement runs, but has yet to be ready
+				abort(w)
+			},
+		},
+		{
 			name: "deploy that is never ready", prepare: func(w *cluster) { deployOne(w); breakReleaseTwo(w) }, request: deployFailing, want: failed,
 			followUp: abort, wantFinal: allTrafficTo("one", 1, 2),
 		},
