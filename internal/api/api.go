@@ -339,7 +339,7 @@ func newDeps(c Config) *deps {
 		},
 	}
 	d.writer = &desired.Writer{Store: c.Store, State: d.state, Artifacts: d.artifacts, MinReady: c.MinReady, Secrets: c.Secrets, Registry: c.ImageRegistry}
-	d.writer.Diff = settingsDiff
+	d.writer.Diff, d.writer.BeforeCommit = settingsDiff, auditChange
 	d.health = &healthReader{state: d.state, leader: c.Leader, discovery: c.Discovery, tables: c.Store, sources: c.Sources}
 	d.access = &accessReader{state: d.state, gateways: c.Gateways}
 	d.settings = &settingsStore{Records: c.Store, Bucket: c.Bucket}
@@ -399,7 +399,7 @@ func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(&adminAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(&discoveryAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(a.Overrides, opts...))
-	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(&auditAPI{d.AuditLog}, opts...))
+	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(&auditAPI{d.AuditLog, d.state}, opts...))
 	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(alerting.API{Manager: d.Alerts, CheckService: d.health.checkServiceExists}, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(&ResolveAPI{deps: d}, opts...))

@@ -11,11 +11,16 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/auditlog"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // auditAPI implements AuditAPIService.
-type auditAPI struct{ log *auditlog.Log }
+type auditAPI struct {
+	log   *auditlog.Log
+	state *state.Reader
+}
 
 // ListAuditRecords returns one page of the records that the caller may read.
 func (a *auditAPI) ListAuditRecords(ctx context.Context, req *fairleadv1.ListAuditRecordsRequest) (*fairleadv1.ListAuditRecordsResponse, error) {
@@ -31,11 +36,12 @@ func (a *auditAPI) ListAuditRecords(ctx context.Context, req *fairleadv1.ListAud
 	if len(page.Problems) > 0 {
 		out.Problem = wire.ConditionProto(page.Problems[0])
 	}
+	changes := auditedChanges{state: a.state, logs: map[string]service.ChangeLog{}}
 	for _, r := range page.Records {
 		out.Records = append(out.Records, &fairleadv1.AuditRecord{
 			Id: r.ID, Time: timestamppb.New(r.Time), Actor: r.Actor, Credential: r.Credential, Address: r.Address,
 			Action: r.Action, Service: r.Service, Object: r.Object, Request: string(r.Request),
-			Result: r.Result, Reason: r.Reason, Committed: r.Committed, Count: int32(r.Count),
+			Result: r.Result, Reason: r.Reason, Committed: r.Committed, Count: int32(r.Count), Change: changes.proto(ctx, r),
 		})
 	}
 	return out, err

@@ -128,7 +128,7 @@ func (b *batch) commit(ctx context.Context, txn *table.Txn) error {
 // change an audit record if it writes anything, and says in an error what it concerns.
 func (b *batch) change(subject, procedure string, request proto.Message, describe func(*audit.Record), stage func() error) error {
 	rule, _ := rpcauth.RuleFor(procedure)
-	commits := b.Store.Staged(b.ctx)
+	commits, before := b.Store.Staged(b.ctx), b.desiredState(request)
 	err := b.user.authorize(b.ctx, rule, request)
 	if err == nil {
 		err = stage()
@@ -144,9 +144,20 @@ func (b *batch) change(subject, procedure string, request proto.Message, describ
 		ctx, end := b.auditor.Recorder.Begin(b.Store.At(b.ctx, nil), audit.NewRecord(identity.PeerFromContext(b.ctx), path.Base(procedure)), false)
 		b.auditor.describeRequest(ctx, rule, request)
 		audit.Annotate(ctx, describe)
+		if after := b.desiredState(request); after.Generation != before.Generation {
+			auditChange(ctx, after)
+		}
 		b.audited, b.ends = append(b.audited, ctx), append(b.ends, end)
 	}
 	return nil
+}
+
+// desiredState returns the staged desired state of the service or pool that request names, or else the zero value.
+func (b *batch) desiredState(request proto.Message) (d service.Desired) {
+	if named, ok := request.(interface{ GetService() string }); ok {
+		d, _, _, _ = records.Get(b.ctx, b.Store, service.KindDesired, named.GetService()) // the request itself reports a failure
+	}
+	return d
 }
 
 // changeResource is like change for a resource.

@@ -20,6 +20,7 @@ type auditListCmd struct {
 	Actor   string    `placeholder:"NAME" help:"Only records of this actor: NAME or ROLE/NAME."`
 	Since   sinceFlag `placeholder:"TIME" help:"Only records since this time: a duration such as 24h, or an RFC 3339 time."`
 	Limit   int       `placeholder:"N" default:"100" help:"Maximum number of records; 0 for all."`
+	Changes bool      `help:"Below the records, show what they changed in services and pools, as rollout history does."`
 }
 
 func (cmd *auditListCmd) Run(c *invocation, cl *client) error {
@@ -42,6 +43,11 @@ func (cmd *auditListCmd) Run(c *invocation, cl *client) error {
 	}
 	err := printMessage(c.out, all, func(m *fairleadv1.ListAuditRecordsResponse) {
 		printAuditRecords(c.out, m.GetRecords())
+		for _, r := range m.GetRecords() {
+			if cmd.Changes && r.GetChange() != nil {
+				printChange(c.out, r.GetService()+", ", r.GetChange())
+			}
+		}
 		if m.GetNextPageToken() != "" {
 			fmt.Fprintf(c.env.Stderr, "Showing the newest %d records. For more, raise --limit.\n", len(m.GetRecords()))
 		}

@@ -106,19 +106,22 @@ func (cmd *rolloutHistoryCmd) Run(c *invocation, cl *client) error {
 	return callAndPrint(c, cl.ListRevisions, req, func(m *fairleadv1.ListRevisionsResponse) {
 		printRevisions(c.out, m.GetRevisions())
 		for _, change := range m.GetChanges() {
-			printChange(c.out, change)
+			printChange(c.out, "", change)
 		}
 	})
 }
 
 // printChange prints who changed what, and how that ended.
-func printChange(p *printer, c *fairleadv1.ServiceChange) {
+func printChange(p *printer, prefix string, c *fairleadv1.ServiceChange) {
 	p.line("")
-	p.line("generation %d, %s, by %s: %s", c.GetGeneration(), formatTime(c.GetAt()), sanitize(orDash(c.GetBy())), sanitize(cmp.Or(c.GetSummary(), c.GetKind())))
+	p.line("%sgeneration %d, %s, by %s: %s", sanitize(prefix), c.GetGeneration(), formatTime(c.GetAt()),
+		sanitize(orDash(c.GetBy())), sanitize(cmp.Or(c.GetSummary(), c.GetKind())))
 	for _, d := range c.GetDiff() {
 		printSettingChange(p, d.GetField(), d.GetBefore(), d.GetAfter())
 	}
-	p.line("  %s%s%s", c.GetState(), formatIfSet(" (%s)", c.GetRevision()), formatIfSet(": %s", sanitize(c.GetReason())))
+	if c.GetState() != "" {
+		p.line("  %s%s%s", c.GetState(), formatIfSet(" (%s)", c.GetRevision()), formatIfSet(": %s", sanitize(c.GetReason())))
+	}
 }
 
 type retryCmd struct {

@@ -60,7 +60,7 @@ var procedures = strings.Fields(`
 	OverrideAPIService/AddOverride OverrideAPIService/ListOverrides OverrideAPIService/RemoveOverride
 	PeeringAPIService/ListPeers ResourceService/GetResource ResourceService/ListResources
 	ServiceAPIService/AbortService ServiceAPIService/ExplainService ServiceAPIService/GetService ServiceAPIService/GetStatus
-	ServiceAPIService/ListEvents ServiceAPIService/ListServices
+	ServiceAPIService/ListEvents ServiceAPIService/ListRevisions ServiceAPIService/ListServices
 	ServiceAPIService/PromoteService ServiceAPIService/RetryService ServiceAPIService/RollbackService
 	ServiceAPIService/ScaleService ServiceAPIService/StreamLogs
 	UserAPIService/WhoAmI VolumeAPIService/ListVolumes`)

@@ -24,20 +24,23 @@ const (
 
 // AuditRecord describes one call, or several similar calls in one minute.
 type AuditRecord struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Time          *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
-	Actor         string                 `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`           // ROLE/NAME, "anonymous", or "*" for several actors.
-	Credential    string                 `protobuf:"bytes,4,opt,name=credential,proto3" json:"credential,omitempty"` // Identifies the token or certificate. It is not secret.
-	Address       string                 `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`       // The client's address, or "local" for the Unix socket.
-	Action        string                 `protobuf:"bytes,6,opt,name=action,proto3" json:"action,omitempty"`         // The name of the RPC, or "*" for several.
-	Service       string                 `protobuf:"bytes,7,opt,name=service,proto3" json:"service,omitempty"`       // The service, job, queue or secret. Empty for the cluster as a whole.
-	Object        string                 `protobuf:"bytes,8,opt,name=object,proto3" json:"object,omitempty"`         // Another object that the call names, such as a host or an instance.
-	Request       string                 `protobuf:"bytes,9,opt,name=request,proto3" json:"request,omitempty"`       // JSON, shortened and without sensitive values.
-	Result        string                 `protobuf:"bytes,10,opt,name=result,proto3" json:"result,omitempty"`        // "ok" or an error code.
-	Reason        string                 `protobuf:"bytes,11,opt,name=reason,proto3" json:"reason,omitempty"`        // The error's reason code, if it has one.
-	Committed     bool                   `protobuf:"varint,12,opt,name=committed,proto3" json:"committed,omitempty"` // The record was stored in the same commit as a change.
-	Count         int32                  `protobuf:"varint,13,opt,name=count,proto3" json:"count,omitempty"`         // The number of calls, if they were aggregated. Otherwise zero.
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Id         string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Time       *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
+	Actor      string                 `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`           // ROLE/NAME, "anonymous", or "*" for several actors.
+	Credential string                 `protobuf:"bytes,4,opt,name=credential,proto3" json:"credential,omitempty"` // Identifies the token or certificate. It is not secret.
+	Address    string                 `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`       // The client's address, or "local" for the Unix socket.
+	Action     string                 `protobuf:"bytes,6,opt,name=action,proto3" json:"action,omitempty"`         // The name of the RPC, or "*" for several.
+	Service    string                 `protobuf:"bytes,7,opt,name=service,proto3" json:"service,omitempty"`       // The service, job, queue or secret. Empty for the cluster as a whole.
+	Object     string                 `protobuf:"bytes,8,opt,name=object,proto3" json:"object,omitempty"`         // Another object that the call names, such as a host or an instance.
+	Request    string                 `protobuf:"bytes,9,opt,name=request,proto3" json:"request,omitempty"`       // JSON, shortened and without sensitive values.
+	Result     string                 `protobuf:"bytes,10,opt,name=result,proto3" json:"result,omitempty"`        // "ok" or an error code.
+	Reason     string                 `protobuf:"bytes,11,opt,name=reason,proto3" json:"reason,omitempty"`        // The error's reason code, if it has one.
+	Committed  bool                   `protobuf:"varint,12,opt,name=committed,proto3" json:"committed,omitempty"` // The record was stored in the same commit as a change.
+	Count      int32                  `protobuf:"varint,13,opt,name=count,proto3" json:"count,omitempty"`         // The number of calls, if they were aggregated. Otherwise zero.
+	// What the call changed in a service or pool, as in ListRevisions, but without the values of annotations and probe headers.
+	// Its state is empty once the service no longer lists the change.
+	Change        *ServiceChange `protobuf:"bytes,14,opt,name=change,proto3" json:"change,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -161,6 +164,13 @@ func (x *AuditRecord) GetCount() int32 {
 		return x.Count
 	}
 	return 0
+}
+
+func (x *AuditRecord) GetChange() *ServiceChange {
+	if x != nil {
+		return x.Change
+	}
+	return nil
 }
 
 type ListAuditRecordsRequest struct {
@@ -434,7 +444,7 @@ var File_fairlead_v1_audit_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_audit_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/audit.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xe5\x02\n" +
+	"\x17fairlead/v1/audit.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x99\x03\n" +
 	"\vAuditRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
 	"\x04time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x14\n" +
@@ -451,7 +461,8 @@ const file_fairlead_v1_audit_proto_rawDesc = "" +
 	" \x01(\tR\x06result\x12\x16\n" +
 	"\x06reason\x18\v \x01(\tR\x06reason\x12\x1c\n" +
 	"\tcommitted\x18\f \x01(\bR\tcommitted\x12\x14\n" +
-	"\x05count\x18\r \x01(\x05R\x05count\"\xb0\x01\n" +
+	"\x05count\x18\r \x01(\x05R\x05count\x122\n" +
+	"\x06change\x18\x0e \x01(\v2\x1a.fairlead.v1.ServiceChangeR\x06change\"\xb0\x01\n" +
 	"\x17ListAuditRecordsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x120\n" +
@@ -500,25 +511,27 @@ var file_fairlead_v1_audit_proto_goTypes = []any{
 	(*VerifyAuditLogRequest)(nil),    // 3: fairlead.v1.VerifyAuditLogRequest
 	(*VerifyAuditLogResponse)(nil),   // 4: fairlead.v1.VerifyAuditLogResponse
 	(*timestamppb.Timestamp)(nil),    // 5: google.protobuf.Timestamp
-	(*Condition)(nil),                // 6: fairlead.v1.Condition
+	(*ServiceChange)(nil),            // 6: fairlead.v1.ServiceChange
+	(*Condition)(nil),                // 7: fairlead.v1.Condition
 }
 var file_fairlead_v1_audit_proto_depIdxs = []int32{
-	5, // 0: fairlead.v1.AuditRecord.time:type_name -> google.protobuf.Timestamp
-	5, // 1: fairlead.v1.ListAuditRecordsRequest.since:type_name -> google.protobuf.Timestamp
-	0, // 2: fairlead.v1.ListAuditRecordsResponse.records:type_name -> fairlead.v1.AuditRecord
-	6, // 3: fairlead.v1.ListAuditRecordsResponse.problem:type_name -> fairlead.v1.Condition
-	5, // 4: fairlead.v1.VerifyAuditLogRequest.since:type_name -> google.protobuf.Timestamp
-	6, // 5: fairlead.v1.VerifyAuditLogResponse.problems:type_name -> fairlead.v1.Condition
-	6, // 6: fairlead.v1.VerifyAuditLogResponse.notes:type_name -> fairlead.v1.Condition
-	1, // 7: fairlead.v1.AuditAPIService.ListAuditRecords:input_type -> fairlead.v1.ListAuditRecordsRequest
-	3, // 8: fairlead.v1.AuditAPIService.VerifyAuditLog:input_type -> fairlead.v1.VerifyAuditLogRequest
-	2, // 9: fairlead.v1.AuditAPIService.ListAuditRecords:output_type -> fairlead.v1.ListAuditRecordsResponse
-	4, // 10: fairlead.v1.AuditAPIService.VerifyAuditLog:output_type -> fairlead.v1.VerifyAuditLogResponse
-	9, // [9:11] is the sub-list for method output_type
-	7, // [7:9] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	5,  // 0: fairlead.v1.AuditRecord.time:type_name -> google.protobuf.Timestamp
+	6,  // 1: fairlead.v1.AuditRecord.change:type_name -> fairlead.v1.ServiceChange
+	5,  // 2: fairlead.v1.ListAuditRecordsRequest.since:type_name -> google.protobuf.Timestamp
+	0,  // 3: fairlead.v1.ListAuditRecordsResponse.records:type_name -> fairlead.v1.AuditRecord
+	7,  // 4: fairlead.v1.ListAuditRecordsResponse.problem:type_name -> fairlead.v1.Condition
+	5,  // 5: fairlead.v1.VerifyAuditLogRequest.since:type_name -> google.protobuf.Timestamp
+	7,  // 6: fairlead.v1.VerifyAuditLogResponse.problems:type_name -> fairlead.v1.Condition
+	7,  // 7: fairlead.v1.VerifyAuditLogResponse.notes:type_name -> fairlead.v1.Condition
+	1,  // 8: fairlead.v1.AuditAPIService.ListAuditRecords:input_type -> fairlead.v1.ListAuditRecordsRequest
+	3,  // 9: fairlead.v1.AuditAPIService.VerifyAuditLog:input_type -> fairlead.v1.VerifyAuditLogRequest
+	2,  // 10: fairlead.v1.AuditAPIService.ListAuditRecords:output_type -> fairlead.v1.ListAuditRecordsResponse
+	4,  // 11: fairlead.v1.AuditAPIService.VerifyAuditLog:output_type -> fairlead.v1.VerifyAuditLogResponse
+	10, // [10:12] is the sub-list for method output_type
+	8,  // [8:10] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_audit_proto_init() }

@@ -106,7 +106,7 @@ async function healthyCluster(page) {
   await page.getByRole("group", { name: "Callees" }).getByRole("link", { name: "shop" }).waitFor();
   await visit(page, "services/shop/instances", "instances", "serving");
   await visit(page, "services/shop/logs", "logs", markup, "shop-00002/");
-  await visit(page, "services/shop/events", "events", "shop-00002");
+  await visit(page, "services/shop/events", "events", "shop-00002", "Outcome");
   await visit(page, "services/shop/clients", "clients", "gateway/gw", "withdrawal");
   await visit(page, "services/mailer/instances", "pool", "live");
   await visit(page, "services/billing", "static-service", "not deployed by Fairlead");
@@ -170,7 +170,8 @@ async function incident(page) {
   assert.equal((await json("status", "shop")).traffic[0].revision, "shop-00002");
   assert.equal(await act(page, "Roll back", "Roll back"), "fairlead rollback shop --to shop-00001");
   await page.getByRole("row", { name: /shop-00001.*100%/ }).waitFor();
-  await visit(page, "audit", "audit", "RollbackService", "CreateConsoleLink");
+  await visit(page, "audit", "audit", "RollbackService", "CreateConsoleLink", "done");
+  assert.match(await fairlead("cluster", "audit", "list", "--changes"), /^shop, generation \d+, .*: rollback/m);
 }
 
 async function otherActions(page) {

@@ -48,6 +48,8 @@ type Record struct {
 	Object string `json:"object,omitempty"`
 	// Request is the result of [Redact].
 	Request json.RawMessage `json:"request,omitempty"`
+	// Change describes what the call committed to Service, if that is a service or pool.
+	Change json.RawMessage `json:"change,omitempty"`
 	// Result is OK or an error code.
 	Result string `json:"result"`
 	Reason string `json:"reason,omitempty"`
@@ -106,8 +108,8 @@ func (r Record) bounded() Record {
 // write returns a write that is safe to repeat.
 func (r Record) write() store.Write {
 	body, err := json.Marshal(r.bounded())
-	if err != nil { // only Request can be malformed
-		r.Request = nil
+	if err != nil { // only Request and Change can be malformed
+		r.Request, r.Change = nil, nil
 		return r.write()
 	}
 	name := r.ID

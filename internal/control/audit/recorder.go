@@ -54,6 +54,9 @@ func (rec *Recorder) Begin(ctx context.Context, r Record, recordDenied bool) (_ 
 		c.mu.Lock()
 		r, committed, skipped, forwarded := c.record.withResult(err), c.committed, c.skipped, c.forwarded
 		c.mu.Unlock()
+		if !committed {
+			r.Change = nil
+		}
 		switch {
 		case forwarded, committed && err == nil:
 		case committed:

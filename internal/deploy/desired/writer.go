@@ -44,6 +44,8 @@ type Writer struct {
 
 	// Diff returns the settings that differ, without credentials. It may be nil.
 	Diff func(before, after service.Desired) []service.FieldChange
+	// BeforeCommit is told of each desired state that is about to be committed. It may be nil.
+	BeforeCommit func(ctx context.Context, d service.Desired)
 
 	queueUse sync.RWMutex // orders the deletion of queues and the changes that make pools use them
 }
@@ -119,6 +121,9 @@ func (w *Writer) commit(ctx context.Context, c *change) error {
 		c.newState.UserNumber.NeedsIsolation = true
 	}
 	w.describe(c)
+	if w.BeforeCommit != nil {
+		w.BeforeCommit(ctx, c.newState)
+	}
 	records.Put(&c.Tx, service.KindDesired, name, c.version, c.newState) // first, so that its conflict is the one reported
 	c.Add(allocation.Writes...)
 	if created && c.oldState == nil {

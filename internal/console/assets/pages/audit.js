@@ -3,6 +3,7 @@ import { useQuery } from "../api.js";
 import { route, setParam } from "../state.js";
 import { Badge, Card, Conditions, Empty, Page, Table, html, loaded } from "../ui.js";
 import * as fmt from "../format.js";
+import { ChangeOutcome, ChangeSummary } from "./changes.js";
 
 const objectOf = (r) => [r.service, r.object].filter(Boolean).join(" ") || null;
 
@@ -25,6 +26,7 @@ export function Audit() {
             ["Actor", (r) => html`<span title=${r.address}>${r.actor}</span>`, "wide"],
             ["Object", objectOf, "wide"],
             ["Result", (r) => html`<${Badge} state=${r.reason ?? r.result} tone=${r.result === "ok" ? "good" : "bad"} />`],
+            ["Change", (r) => r.change && html`<${ChangeSummary} change=${r.change} /><${ChangeOutcome} change=${r.change} />`, "text wide"],
             ["Request", (r) => (r.request?.length > 2 ? html`<details><summary>Show</summary><code>${r.request}</code></details>` : null), "text wide"],
           ]} />
           ${(page || nextPageToken) && html`

@@ -7,6 +7,7 @@ import { Ago, Badge, Bar, Card, Conditions, Empty, Failure, Filter, Notice, Page
 import * as fmt from "../format.js";
 import { AlertList, HealthBadge } from "./overview.js";
 import { Calls } from "./calls.js";
+import { Changes } from "./changes.js";
 import { Clients } from "./clients.js";
 import { Contract } from "./contract.js";
 import { Overrides, instanceName, isStandby } from "./instance.js";
@@ -269,6 +270,7 @@ function Events({ service, status }) {
   const changes = useQuery("DiscoveryAPIService/ListTransitions", status?.kind === "pool" ? null : { service }, { interval: 5, maxInterval: 120, timeout: 60 });
   return html`
     ${status && html`
+      <${Changes} service=${service} />
       <${Card} title="Events">
         ${loaded(events, (data) => html`
           <${Table} label="Events" rows=${data.events?.toReversed()} pageSize=${20} empty=${html`<${Empty} text="There are no events." />`} columns=${[
