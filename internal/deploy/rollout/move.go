@@ -60,7 +60,8 @@ func (m *move) decide() {
 	e := m.evidence()
 	v := judge.Judge(e)
 	m.Analysis, m.windowLeft = e.Requests, e.WindowLeft
-	if m.inCanary() && m.stored.Paused && v.Outcome != judge.Fail {
+	outranksPause := v.Outcome == judge.Fail || e.Instances.State == judge.BothFailCheck
+	if m.inCanary() && m.stored.Paused && !outranksPause {
 		m.waiting = true
 		m.explain(service.ReasonRolloutPaused, "The move to %s is paused at %d%%, and is still rolled back if it regresses. "+
 			"To continue, run `fairlead rollout resume %s`.", m.Revision, m.Percent, m.service)

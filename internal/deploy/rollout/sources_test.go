@@ -190,6 +190,15 @@ func TestMove(t *testing.T) {
 			},
 			"Watching 100, RolledBack 0", "ReleaseRolledBack",
 		},
+		"a pause does not hide a wrong check": {
+			func(w *moveWorld) {
+				w.request(100, 10)
+				w.move.Paused = true
+				w.health["vms"], w.health["pods"] = overruled, ejected
+				w.run(time.Hour)
+			},
+			"Progressing 10", "BothRevisionsFailing",
+		},
 		"a wrong check on both sides holds the canary": {
 			func(w *moveWorld) {
 				w.request(100, 10)
