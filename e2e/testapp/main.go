@@ -184,6 +184,7 @@ func newHandler() http.Handler {
 		}
 	})
 	mux.HandleFunc("/sleep", handleSleep)
+	mux.HandleFunc("/needs", handleNeeds)
 	mux.HandleFunc("POST /execute", handleExecute)
 	mux.HandleFunc("/zeros", handleZeros)
 	mux.HandleFunc("/count", handleCount)
@@ -217,6 +218,21 @@ func newHandler() http.Handler {
 		}
 		mux.ServeHTTP(w, r)
 	})
+}
+
+// handleNeeds fails unless the URL in $NEEDS answers "good".
+func handleNeeds(w http.ResponseWriter, _ *http.Request) {
+	resp, err := http.Get(os.Getenv("NEEDS"))
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	defer resp.Body.Close()
+	if body, _ := io.ReadAll(resp.Body); string(body) != "good" {
+		http.Error(w, "unexpected answer", http.StatusInternalServerError)
+		return
+	}
+	fmt.Fprintln(w, os.Getenv("FAIRLEAD_REVISION"), os.Getenv("FAIRLEAD_INSTANCE"))
 }
 
 // handleUnaryCall answers a gRPC call with the revision and instance as the server's ID.

@@ -151,7 +151,7 @@ func (f *rolloutFollower) end(r *fairleadv1.Rollout) (_ rolloutEnd, ended bool) 
 		switch {
 		case !f.op.verify || reason == service.ReasonVerified:
 			return rolloutEnd{"done", ExitOK}, true
-		case reason == service.ReasonBothFailing || reason == service.ReasonSuspected:
+		case reason == service.ReasonBothFailing, reason == service.ReasonSuspected, reason == service.ReasonBreaksCaller:
 			return rolloutEnd{"failed", ExitFailed}, true
 		}
 		return rolloutEnd{"inconclusive", ExitInconclusive}, true

@@ -88,6 +88,7 @@ func (c *Controller) AllServiceAlerts(only string) (map[string]condition.Alerts,
 		}
 		out[s.Service] = alerts
 	}
+	t.cluster.rollouts.addCallerAlerts(out, w.ClusterState)
 	return out, w.Gateways
 }
 

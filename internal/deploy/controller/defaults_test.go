@@ -88,6 +88,8 @@ func (noAnalyzer) Suspect(_, _, _ string, _ canary.Options) canary.Suspicion {
 	return canary.Suspicion{}
 }
 
+func (noAnalyzer) CallersOf(string) []string               { return nil }
+func (noAnalyzer) Recent(string) canary.Seconds            { return nil }
 func (noAnalyzer) SlowStart(string) ([]int, time.Duration) { return nil, 0 }
 
 func key(kind, name string) store.Key { return store.Key{Kind: kind, Name: name} }

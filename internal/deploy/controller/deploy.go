@@ -279,6 +279,9 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	c.Value.Instances, c.Value.Autoscaling = len(rev.Value.Slots), s.Desired.Value.Autoscaling
 	c.Value = rollout.Start(s, c.Value, rev.Value.Name, ds.op.clusterState(), ds.op.rollbackWindow, time.Now())
 	c.Value.Rollout.BaselineTasks = ds.op.pools.summary(s.Service, c.Value.Rollout.Baseline)
+	if c.Value.Rollout.Active() {
+		c.Value.Rollout.CallersBefore = ds.op.cluster.rollouts.callersBefore(s.Service)
+	}
 	if c.Value.Autoscaling.Enabled() || c.Value.Rollout.Phase == service.PhaseProgressing {
 		c.Value.Instances = s.Desired.Value.Instances
 	}

@@ -22,6 +22,9 @@ type Analyzer interface {
 	// Compare and Suspect are described in [rollout.Observer].
 	Compare(canary.Key, canary.Options) canary.Result
 	Suspect(service, revision, baseline string, o canary.Options) canary.Suspicion
+	// CallersOf returns the workloads that have called a service lately, and Recent the requests that it has served.
+	CallersOf(service string) []string
+	Recent(service string) canary.Seconds
 	// SlowStart returns the steps below 100% and the length of the service's slow start.
 	SlowStart(service string) (percents []int, total time.Duration)
 }
@@ -29,7 +32,8 @@ type Analyzer interface {
 // rolloutObserver implements rollout.Observer for one leadership term.
 type rolloutObserver struct {
 	Analyzer
-	*gateReader // nil for moves, which have no gates
+	*gateReader             // nil for moves, which have no gates
+	cache       *storeCache // nil for moves, whose callers are not judged
 	watchPeriod time.Duration
 
 	mu     sync.Mutex
@@ -104,6 +108,9 @@ func (o *rolloutObserver) status(s *service.Snapshot, cs *service.ClusterState) 
 			stored.Analysis = d.Analysis
 		}
 		d.Rollout, d.Serving, d.Waiting = stored, service.PercentOf(c.Traffic, stored.Revision), false
+		if stored.Reason != service.ReasonBreaksCaller {
+			d.BrokenCaller = ""
+		}
 	}
 	return d
 }

@@ -33,7 +33,8 @@ type rolloutFixture struct {
 	observed time.Time
 	busy     time.Duration // with requests, until observed
 	health   rolloutHealth
-	compared canary.Key // the latest comparison
+	compared canary.Key     // the latest comparison
+	caller   canary.Seconds // the requests that the service "web" has served, if it calls this one
 }
 
 type rolloutHealth struct {

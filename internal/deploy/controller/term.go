@@ -71,7 +71,7 @@ func (c *Controller) newTerm(leadership *leader.Term) *leaderTerm {
 		idle: idleClocks{clocks: map[string]idleClock{}}, waits: waitPacer{waits: map[string]int{}},
 		rollouts: &rolloutObserver{
 			Analyzer: sh.pools, watchPeriod: cfg.RollbackWindow, stages: map[rolloutTimer]rolloutStage{},
-			gateReader: &gateReader{query: cfg.QueryGate, gates: map[gateKey]*gateReadings{}},
+			cache: cache, gateReader: &gateReader{query: cfg.QueryGate, gates: map[gateKey]*gateReadings{}},
 		},
 	}
 	sh.cluster.tracker = newHostTracker(cfg.Hosts, sh.cluster)

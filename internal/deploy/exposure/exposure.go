@@ -114,6 +114,9 @@ func (ix *Index) ListsSources(name string) bool { return ix.sources[name].Exists
 // SessionAffinity reports whether a service's policy turns session affinity on.
 func (ix *Index) SessionAffinity(name string) bool { return ix.policies[name].Value.SessionAffinity }
 
+// Owner returns the owner in the service's policy, or "".
+func (ix *Index) Owner(name string) string { return ix.policies[name].Value.Owner }
+
 // Exposed returns the sorted names of the services that have an exposure.
 func (ix *Index) Exposed() []string { return slices.Sorted(maps.Keys(ix.exposures)) }
 

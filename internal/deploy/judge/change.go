@@ -19,18 +19,20 @@ const (
 
 	StartCheck       Change = "start check"
 	TryOlderBaseline Change = "try older baseline"
-	EndCheck         Change = "end check"  // the watch starts again
-	EndAllChecks     Change = "end checks" // another would be no more conclusive
-	Finish           Change = "finish"     // the window is over, whatever the result
+	EndCheck         Change = "end check"         // the watch starts again
+	EndAllChecks     Change = "end checks"        // another would be no more conclusive
+	Finish           Change = "finish"            // the window is over, whatever the result
+	RecordExperiment Change = "record experiment" // the verdict has its next state
 
 	applyPolicy Change = "apply policy" // see policies
 )
 
 var (
-	steps    = []Stage{Canary, Ramp, UnguardedRamp}
-	watch    = []Stage{Watching, Closing, Overtime}
-	check    = []Stage{Checking}
-	finished = []Stage{Closing, Overtime, Expired, PoolClosing}
+	steps      = []Stage{Canary, Ramp, UnguardedRamp}
+	watch      = []Stage{Watching, Closing, Overtime}
+	check      = []Stage{Checking}
+	experiment = []Stage{Withdrawn, Returned, WithdrawnAgain}
+	finished   = []Stage{Closing, Overtime, Expired, PoolClosing}
 )
 
 // changes is searched in order. An empty cell matches anything, and a verdict without a row holds the rollout.
@@ -41,6 +43,9 @@ var changes = []struct {
 	change  Change
 }{
 	{nil, Fail, "", RollBack},
+	{nil, Unknown, NeedsExperiment, RecordExperiment},
+	{experiment, Unknown, NeedsOperator, RecordExperiment},
+	{experiment, Pass, "", RecordExperiment},
 	{steps, Pass, "", Advance},
 	{steps, Unknown, NeedsRequests, applyPolicy},
 	{steps, Unknown, NeedsOperator, AskOperator},

@@ -36,6 +36,7 @@ type Evidence struct {
 	Errors       Errors
 	Checks       Checks
 	Tasks        Tasks
+	Callers      Callers
 	Gates        []Gate
 }
 

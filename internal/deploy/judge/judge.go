@@ -22,6 +22,11 @@ const (
 	Overtime Stage = "overtime" // it ended without a result, so the next requests still count
 	Expired  Stage = "expired"  // it is too late for a rollback
 
+	// The periods of an experiment, which interrupts a step or the watch to test whether the release breaks a caller:
+	Withdrawn      Stage = "withdrawn"
+	Returned       Stage = "returned"
+	WithdrawnAgain Stage = "withdrawn again"
+
 	// A pool has tasks instead of requests, and only one of its revisions runs.
 	PoolWatching Stage = "pool watching"
 	PoolClosing  Stage = "pool closing"
@@ -36,15 +41,15 @@ var abstain Verdict
 var rules = map[Stage][]rule{
 	Canary: {
 		convicted, crashing, regressed, gateViolated,
-		sharedCrashes, awaitingInstances, stepRunning, sharedErrors, stepNotReady,
-		gateNotMet, stepInDoubt, stepLacksRequests, stepHadExit, stepPassed,
+		sharedCrashes, awaitingInstances, breaksOthersCaller, callerFails, stepRunning, sharedErrors, stepNotReady,
+		untestableCaller, gateNotMet, stepInDoubt, stepLacksRequests, stepHadExit, stepPassed,
 	},
-	Ramp:          {convicted, crashing, regressed, stepRunning, stepPassed},
+	Ramp:          {convicted, crashing, regressed, breaksOthersCaller, callerFails, stepRunning, stepPassed},
 	UnguardedRamp: {stepRunning, stepPassed},
 	Watching: {
 		dependencyDown, convicted, noTraffic, crashing, regressed, awaitingInstances,
-		checkDue, bothFailing, uncheckable, disputed,
-		slower, windowOpen,
+		checkDue, bothFailing, uncheckable, breaksOthersCaller, callerFails, disputed,
+		untestableCaller, slower, windowOpen,
 	},
 	Checking: {
 		checkInterrupted, convicted, crashing, regressed,
@@ -53,18 +58,30 @@ var rules = map[Stage][]rule{
 	},
 	Closing: {
 		dependencyDown, convicted, noTraffic, crashing, regressed, awaitingInstances,
-		checkDue, bothFailing, uncheckable, disputed,
+		checkDue, bothFailing, uncheckable, breaksOthersCaller, disputed,
 		undecided, failingOften, unproven, verified,
 	},
 	Overtime: {
 		dependencyDown, noTraffic, crashingOnceAwake,
-		checkDue, bothFailing, uncheckable, disputed,
+		checkDue, bothFailing, uncheckable, breaksOthersCaller, disputed,
 		failingOften, unproven, verified,
 	},
 	Expired: {
 		dependencyDown, noTraffic,
-		bothFailing, uncheckable, disputed,
+		bothFailing, uncheckable, breaksOthersCaller, disputed,
 		failingOften, neverProven, verified,
+	},
+	Withdrawn: {
+		convicted, crashing, experimentImpossible, periodStarting,
+		callerRecovers, callerFailsAnyway, periodRunning, callerCleared,
+	},
+	Returned: {
+		convicted, crashing, experimentImpossible, periodStarting,
+		callerWorksAnyway, callerFailsAgain, periodRunning, callerCleared,
+	},
+	WithdrawnAgain: {
+		convicted, crashing, experimentImpossible, periodStarting,
+		callerRelapses, lastPeriodRunning, callerRecoversAgain, callerFailsAnyway, periodRunning, callerCleared,
 	},
 	PoolWatching: {dependencyDown, crashing, failsMoreTasks, tasksSuspected, poolWindowOpen},
 	PoolClosing:  {dependencyDown, crashing, failsMoreTasks, tasksUnexplained, poolVerified},

@@ -3,6 +3,7 @@ package judge
 import (
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -28,12 +29,16 @@ func healthy(stage Stage) Evidence {
 		Share:    100, RequestedShare: 100, StepRequests: 1000,
 		Requests: canary.Result{Revision: served, Compared: 1000},
 	}
+	e.Callers = Callers{All: []Caller{{Name: "shop", SameOwner: true, Usual: served}}, CanWithdraw: true}
 	switch stage {
 	case Canary, Ramp, UnguardedRamp:
 		e.Share, e.Baseline.Share, e.Requests.Baseline = 10, 90, served
 	case Checking:
 		e.Share, e.Baseline.Share, e.Requests.Baseline = 90, 10, served
 		e.Checks = Checks{Count: 1, Suspect: alert.Reason(canary.ErrorRate)}
+	case Withdrawn, Returned, WithdrawnAgain:
+		failing := canary.Summary{Requests: 300, Errors: 150}
+		e.Elapsed, e.Callers.Experiments = 18*time.Second, []service.Experiment{{Caller: "shop", Spent: 12 * time.Second, With: failing, Without: served}}
 	case PoolWatching, PoolClosing:
 		e.Requests, e.Tasks = canary.Result{}, Tasks{Release: served, Baseline: served}
 	default:
@@ -84,6 +89,25 @@ func failsTasks(failed, attempts uint64) fact {
 func baselineFailedTasks(failed, attempts uint64) fact {
 	return func(e *Evidence) { e.Tasks.Baseline = canary.Summary{Requests: attempts, Errors: failed} }
 }
+
+// callerFailed gives the caller 100 requests in each of the last seconds, with the given number of errors.
+func callerFailed(errors uint32, seconds int) fact {
+	return func(e *Evidence) {
+		e.Callers.All[0].Recent = slices.Repeat(canary.Seconds{{Requests: 100, Errors: errors}}, seconds)
+	}
+}
+
+func tested(result service.ExperimentState) fact {
+	return func(e *Evidence) {
+		e.Callers.Experiments = []service.Experiment{{Caller: "shop", State: result, With: canary.Summary{Requests: 300, Errors: 150}}}
+	}
+}
+
+var callerWorks, callerBroken = callerFailed(0, 30), callerFailed(50, 30)
+
+func callerAlwaysFailed(e *Evidence) { e.Callers.All[0].Usual.Errors = 400 }
+func otherOwner(e *Evidence)         { e.Callers.All[0].SameOwner = false }
+func cannotWithdraw(e *Evidence)     { e.Callers.CanWithdraw = false }
 
 // gate adds the condition "errors < 1", with its readings.
 func gate(readings ...Reading) fact {
@@ -173,6 +197,10 @@ var specification = map[Stage][]struct {
 		{"it divides by zero", facts{stepOver, gate(notANumber, notANumber, notANumber)}, "wait GateUnavailable: hold"},
 		{"no policy passes a gate without data", facts{timedOut, gate(noData), idle, promote}, "unknown GateUnavailable: ask operator"},
 		{"nor fails it", facts{timedOut, gate(unreachable), rollBack}, "unknown GateUnavailable: ask operator"},
+
+		{"a caller begins to fail", facts{callerBroken}, "unknown TestingCaller: record experiment"},
+		{"that cannot be tested", facts{stepOver, callerBroken, cannotWithdraw}, "wait RegressionSuspected: hold"},
+		{"it breaks another owner's caller", facts{timedOut, callerBroken, tested(service.ExperimentBlamed), promote}, "unknown BreaksCaller: ask operator"},
 	},
 	Ramp: {
 		{"the step has just begun", nil, "wait Analyzing: hold"},
@@ -209,6 +237,36 @@ var specification = map[Stage][]struct {
 		{"the next is due", facts{seemsToFail, checked(1, FoundNothing), after(time.Minute)}, "unknown ErrorRateRegression: start check"},
 		{"the checks are used up", facts{seemsToFail, checked(3, FoundBothFailing), after(time.Minute)}, "unknown BothRevisionsFailing: hold"},
 		{"the baseline lacks an endpoint", facts{seemsToFail, checked(1, FoundUnfit), after(time.Minute)}, "unknown RegressionSuspected: hold"},
+
+		{"a caller begins to fail", facts{callerBroken}, "unknown TestingCaller: record experiment"},
+		{"for only two seconds", facts{callerFailed(100, 2)}, "wait Watching: hold"},
+		{"as it did before", facts{callerBroken, callerAlwaysFailed}, "wait Watching: hold"},
+		{"long after the release", facts{callerBroken, after(2 * time.Minute)}, "wait Watching: hold"},
+		{"that cannot be tested", facts{callerBroken, cannotWithdraw}, "unknown RegressionSuspected: hold"},
+		{"the release was cleared of it", facts{callerBroken, tested(service.ExperimentCleared)}, "wait Watching: hold"},
+		{"it breaks another owner's caller", facts{callerBroken, tested(service.ExperimentBlamed)}, "unknown BreaksCaller: hold"},
+		{"that has gone quiet", facts{tested(service.ExperimentBlamed)}, "unknown BreaksCaller: hold"},
+		{"that has been fixed", facts{callerWorks, tested(service.ExperimentBlamed)}, "wait Watching: hold"},
+	},
+	Withdrawn: {
+		{"clients may not have the route yet", facts{callerWorks, after(5 * time.Second)}, "wait TestingCaller: hold"},
+		{"the caller recovers", facts{callerWorks}, "unknown TestingCaller: record experiment"},
+		{"it fails as before", facts{callerBroken}, "pass Analyzing: record experiment"},
+		{"it has no requests", nil, "wait TestingCaller: hold"},
+		{"it gets none in time", facts{after(30 * time.Second)}, "pass Analyzing: record experiment"},
+		{"the baseline stops working", facts{cannotWithdraw, after(0)}, "pass Analyzing: record experiment"},
+	},
+	Returned: {
+		{"the caller fails again", facts{callerBroken}, "unknown TestingCaller: record experiment"},
+		{"it keeps working", facts{callerWorks}, "pass Analyzing: record experiment"},
+		{"a gateway convicts the release meanwhile", facts{conviction}, "fail ErrorRateRegression: roll back"},
+	},
+	WithdrawnAgain: {
+		{"the caller recovers again", facts{callerWorks}, "fail BreaksCaller: roll back"},
+		{"but has another owner", facts{callerWorks, otherOwner}, "unknown BreaksCaller: record experiment"},
+		{"but not yet for longer than the other periods", facts{callerWorks, after(17 * time.Second)}, "wait TestingCaller: hold"},
+		{"it has a relapse", facts{callerFailed(100, 1)}, "pass Analyzing: record experiment"},
+		{"it keeps failing", facts{callerBroken}, "pass Analyzing: record experiment"},
 	},
 	Checking: {
 		{"it has just begun", nil, "wait ErrorRateRegression: hold"},

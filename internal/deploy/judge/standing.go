@@ -31,7 +31,7 @@ func StandingOf(e Evidence, v Verdict) Standing {
 		return Unchanged
 	case v.Outcome == Pass, e.Stage == PoolClosing:
 		return Fallback
-	case v.Need == NeedsCheck, v.Need == NeedsOperator, 4*own.Errors > own.Requests:
+	case v.Need == NeedsCheck, v.Need == NeedsExperiment, v.Need == NeedsOperator, 4*own.Errors > own.Requests:
 		return Distrusted
 	case e.Instances.serving() && (e.endedQuietly() || e.beatsBrokenBaseline()):
 		return Fallback

@@ -3,6 +3,7 @@ package judge
 import (
 	"fmt"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
@@ -23,6 +24,7 @@ const (
 	NeedsRequests      Need = "requests"
 	NeedsCheck         Need = "check"          // a comparison with the baseline, which has no traffic now
 	NeedsOlderBaseline Need = "older baseline" // the baseline is unverified, and may have the same fault
+	NeedsExperiment    Need = "experiment"     // or its next period, because a caller fails
 	NeedsOperator      Need = "operator"
 )
 
@@ -34,6 +36,8 @@ type Verdict struct {
 	// Message explains the verdict in sentences. Cause is set instead if the explanation depends on the change that
 	// follows. It is a clause, such as "error rate 12.0% against 0.1% on web-00001".
 	Message, Cause string
+	// Experiment is the state of the experiment that the verdict begins, continues or rests on.
+	Experiment service.Experiment
 }
 
 func pass(reason alert.Reason, format string, args ...any) Verdict {

@@ -12,6 +12,8 @@ func (d Decision) Alerts(s *service.Snapshot) condition.Alerts {
 	var raised condition.Condition
 	commands := []string{"logs"}
 	switch {
+	case d.BrokenCaller != "":
+		return condition.Alerts{d.CallerAlert(s.Service).Suggest(s.Service, "rollback")}
 	case d.Phase == service.PhaseComplete && !d.Suspected:
 		return nil
 	case awaitsAttention(s, d.Rollout), d.Phase == service.PhaseRollingBack && (d.Reason != service.ReasonAborted || d.Waiting):
@@ -35,6 +37,14 @@ func (d Decision) Alerts(s *service.Snapshot) condition.Alerts {
 		Details: map[string]string{"revision": d.Revision, "baseline": d.Baseline, "cause": string(d.Reason)},
 	})
 	return condition.Alerts{a.Suggest(s.Service, commands...)}
+}
+
+// CallerAlert returns the alert that both the named service and its BrokenCaller get.
+func (d Decision) CallerAlert(name string) condition.Alert {
+	return condition.ReleaseBreaksCaller.RaiseWith(alert.Alert{
+		Message: d.Message, Since: d.Since,
+		Details: map[string]string{"callee": name, "caller": d.BrokenCaller, "revision": d.Revision, "baseline": d.Baseline},
+	})
 }
 
 // awaitsAttention reports whether r was rolled back automatically, and no operator has reacted.

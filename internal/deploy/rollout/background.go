@@ -59,8 +59,10 @@ const (
 
 func (r *release) urgency() urgency {
 	switch {
-	case r.SetsTraffic():
+	case r.SetsTraffic(), r.Active() && r.Experiment().Running():
 		return movingTraffic
+	case r.brokenCaller != "":
+		return alerting
 	case r.Phase == service.PhaseComplete && !r.suspected:
 		return calm
 	case r.Reason == service.ReasonSuspected, r.Reason == service.ReasonBothFailing, r.Reason == service.ReasonSlower:

@@ -31,6 +31,10 @@ type Observer interface {
 	// Readings returns the latest answers to a gate's query, which is evaluated regularly for as long as this is
 	// called. A new round discards the earlier ones.
 	Readings(service, round, query string) []judge.Reading
+	// Recent returns the requests that a service has served lately.
+	Recent(service string) canary.Seconds
+	// SameOwner reports whether two services belong to one application or owner.
+	SameOwner(a, b string) bool
 	// WatchPeriod returns how long a revision is watched. It is not positive if none is.
 	WatchPeriod() time.Duration
 }
@@ -51,6 +55,8 @@ type Decision struct {
 	Retry bool
 	// Suspected is set while the revision's requests show signs of a regression.
 	Suspected bool
+	// BrokenCaller names the service of another owner that the revision is breaking, if any.
+	BrokenCaller string
 }
 
 // Unsettled reports whether the service has a revision to watch or traffic to move. If not, [Evaluate] only
@@ -67,7 +73,7 @@ func Unsettled(s *service.Snapshot) bool {
 // inOvertime reports whether the rollout's window has ended without a result, and its revision still serves.
 func inOvertime(s *service.Snapshot) bool {
 	c := &s.Catalog.Value
-	open := []alert.Reason{service.ReasonInconclusive, service.ReasonSuspected, service.ReasonBothFailing}
+	open := []alert.Reason{service.ReasonInconclusive, service.ReasonSuspected, service.ReasonBothFailing, service.ReasonBreaksCaller}
 	unresolved := c.Rollout.Phase == service.PhaseComplete && slices.Contains(open, c.Rollout.Reason)
 	return unresolved && c.Serves(c.Rollout.Revision) && s.CurrentRollout().IsCurrent() && !s.Stopped()
 }
@@ -107,7 +113,7 @@ func Moved(old, next service.Rollout) bool {
 	switch {
 	case next.Revision != old.Revision, next.Baseline != old.Baseline:
 		return true
-	case next.Phase != old.Phase, next.Step != old.Step, next.Percent != old.Percent:
+	case next.Phase != old.Phase, next.Step != old.Step, next.Percent != old.Percent, next.Experiment() != old.Experiment():
 		return true
 	}
 	return next.Phase == service.PhaseComplete && next.Reason != old.Reason
@@ -156,8 +162,9 @@ type release struct {
 	overdue    bool                  // see [Overdue]
 	counted    map[string]crashCount // by revision
 
-	suspected bool // see [Decision.Suspected]
-	retry     bool // see [Decision.Retry]
+	suspected    bool   // see [Decision.Suspected]
+	retry        bool   // see [Decision.Retry]
+	brokenCaller string // see [Decision.BrokenCaller]
 }
 
 // newRelease also makes the observations that must be repeated in every phase.
@@ -195,6 +202,8 @@ func (r *release) decide() {
 		r.startWatch()
 	case r.s.Stopped():
 		r.awaitStart()
+	case r.Experiment().Running():
+		r.experiment()
 	case r.Phase == service.PhaseProgressing:
 		r.step()
 	case r.Phase == service.PhaseConfirming:
@@ -242,7 +251,7 @@ func (r *release) decision() Decision {
 	return Decision{
 		Rollout: r.Rollout, Serving: r.share(r.Revision), Waiting: r.waiting, WatchLeft: r.windowLeft,
 		Crashes: r.crashes(r.Revision).exits, BaselineCrashes: r.crashes(r.Baseline).exits,
-		Verified: r.verified, Working: r.working, Suspected: r.suspected, Retry: r.retry,
+		Verified: r.verified, Working: r.working, Suspected: r.suspected, Retry: r.retry, BrokenCaller: r.brokenCaller,
 	}
 }
 

@@ -59,6 +59,9 @@ func (w *moveWorld) Since(_, condition string, holds bool) (time.Duration, bool)
 
 func (w *moveWorld) Readings(_, _, _ string) []judge.Reading { return nil }
 
+func (w *moveWorld) Recent(string) canary.Seconds { return nil }
+func (w *moveWorld) SameOwner(_, _ string) bool   { return false }
+
 func (w *moveWorld) WatchPeriod() time.Duration { return 10 * time.Minute }
 
 func (w *moveWorld) Progress(_, timer, stage string, requests uint64) (time.Duration, uint64) {

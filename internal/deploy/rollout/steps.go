@@ -93,6 +93,7 @@ func (r *release) stepEvidence() judge.Evidence {
 	// The step begins again after a failure of both revisions, and after a pause of the runtime.
 	e.Elapsed, e.StepRequests = r.stageCounter(e.Requests.Compared, r.Step, r.Baseline, e.Requests.BothFailing, r.runtimePause() != "")
 	e.Gates = r.gates(e)
+	r.addCallers(&e)
 	return e
 }
 

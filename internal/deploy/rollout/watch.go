@@ -13,7 +13,13 @@ const overtime = 24 * time.Hour
 
 // apply makes the change that follows the verdict v on e.
 func (r *release) apply(e judge.Evidence, v judge.Verdict) {
+	if v.Experiment.State == service.ExperimentBlamed {
+		r.brokenCaller = v.Experiment.Caller
+	}
 	switch change := judge.ChangeFor(e, v); change {
+	case judge.RecordExperiment:
+		r.recordExperiment(v.Experiment)
+		r.explain(v.Reason, "%s", v.Message)
 	case judge.RollBack:
 		r.rollBack(v.Reason, rollbackCause(v))
 	case judge.Advance:
@@ -95,6 +101,7 @@ func (r *release) watchEvidence() judge.Evidence {
 	default:
 		r.addHistory(&e, r.reference(), r.observer.Suspect(r.service, r.Revision, r.reference(), options))
 	}
+	r.addCallers(&e)
 	if r.Phase != service.PhaseComplete && !r.outage.ongoing() {
 		e.WindowLeft = r.window - elapsed
 	}

@@ -36,6 +36,7 @@ const (
 	FailureErrorRate              = saga.Code(canary.ErrorRate)
 	FailureLatency                = saga.Code(canary.Latency)
 	FailureUnresponsive           = saga.Code(canary.Unresponsive)
+	FailureBreaksCaller           = saga.Code(ReasonBreaksCaller)
 	FailureInconclusive           = saga.Code(ReasonInconclusive)
 )
 
@@ -58,7 +59,7 @@ func IsReleaseFailure(code saga.Code) bool {
 	case FailureReleaseCommand, FailureRehearsal, FailureCannotStart, FailureCrashLoop,
 		FailureNotReady, FailureErrorRate, FailureLatency, FailureUnresponsive, FailureInconclusive:
 		return true
-	case FailureSmokeTest, FailureGate:
+	case FailureSmokeTest, FailureGate, FailureBreaksCaller:
 		return true
 	case FailureTasks, FailureDependency, FailureRelease, FailureHandoverUndone:
 		return true

@@ -35,6 +35,8 @@ const (
 	ReasonSlower                alert.Reason = "Slower"              // than its baseline, which is no reason for a rollback
 	ReasonNoTraffic             alert.Reason = "NoTraffic"
 	ReasonDependencyUnavailable alert.Reason = "DependencyUnavailable" // the watch is suspended
+	ReasonTestingCaller         alert.Reason = "TestingCaller"         // an [Experiment] is running
+	ReasonBreaksCaller          alert.Reason = "BreaksCaller"
 	ReasonAborted               alert.Reason = "Aborted"
 	ReasonVerified              alert.Reason = "Verified"
 	ReasonNotVerified           alert.Reason = "NotVerified"
@@ -90,6 +92,10 @@ type Rollout struct {
 	ExitsBefore map[string]int `json:"exitsBefore,omitempty"`
 	// UnavailableBefore lists the dependencies that were already down then. They do not suspend the watch.
 	UnavailableBefore []string `json:"unavailableBefore,omitempty"`
+	// CallersBefore holds the recent requests that each service which calls this one had served by then.
+	CallersBefore map[string]canary.Summary `json:"callersBefore,omitempty"`
+	// Experiments lists the tests of callers at one share of the traffic, in order.
+	Experiments []Experiment `json:"experiments,omitempty"`
 }
 
 // Active reports whether the rollout may still change the traffic.

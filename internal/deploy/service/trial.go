@@ -10,7 +10,10 @@ import (
 
 // Trial names an unverified revision, and the baseline to which proxies send the requests that it fails. The zero
 // value is for a service without one.
-type Trial struct{ Revision, Baseline string }
+type Trial struct {
+	Revision, Baseline string
+	Withdrawn          bool // the baseline gets all of the revision's share, for an [Experiment]
+}
 
 // Trial returns the trial that applies while route is published. The route must include its [Routing.StandbySplit].
 // There is one exactly while an automatic rollback would return to a running baseline that is as secure as the revision.
@@ -22,10 +25,20 @@ func (s Routing) Trial(route routing.Route) Trial {
 		baseline := s.rollbackTarget(split.Revision)
 		isRouted := func(p routing.Split) bool { return p.Revision == baseline && (p.Percent > 0 || p.SessionsOnly) }
 		if slices.ContainsFunc(route.Splits, isRouted) && s.Revision(baseline).Value.mayAnswerFor(s.Revision(split.Revision).Value) {
-			return Trial{split.Revision, baseline}
+			r := &s.Catalog.Value.Rollout
+			return Trial{split.Revision, baseline, r.Revision == split.Revision && r.Experiment().Withdraws()}
 		}
 	}
 	return Trial{}
+}
+
+// PublishedTrial returns the trial of the published route.
+func (s Routing) PublishedTrial() Trial {
+	route := s.Routes.Value.Current
+	if standby, ok := s.StandbySplit(route); ok {
+		route.Splits = append(slices.Clip(route.Splits), standby)
+	}
+	return s.Trial(route)
 }
 
 // rollbackTarget returns the revision to which the named one would be rolled back automatically, or "".
@@ -57,10 +70,28 @@ func (t Trial) Mark(route routing.Route) routing.Route {
 		return route
 	}
 	route.Splits = slices.Clone(route.Splits)
+	if t.Withdrawn {
+		t.withdraw(route.Splits)
+	}
 	for i, split := range route.Splits {
 		if split.Revision == t.Revision && split.Percent > 0 {
 			route.Splits[i].Baseline = t.Baseline
 		}
 	}
 	return route
+}
+
+// withdraw gives the revision's share to the baseline. The revision keeps its tags and sessions.
+func (t Trial) withdraw(splits []routing.Split) {
+	to := slices.IndexFunc(splits, func(p routing.Split) bool { return p.Revision == t.Baseline && (p.Percent > 0 || p.SessionsOnly) })
+	if to < 0 {
+		return
+	}
+	splits[to].SessionsOnly = false
+	for i := range splits {
+		if from := &splits[i]; from.Revision == t.Revision {
+			splits[to].Percent += from.Percent
+			from.Percent, from.SessionsOnly = 0, from.Tag == ""
+		}
+	}
 }

@@ -37,6 +37,19 @@ func (e *Engine) Suspect(service, revision, baseline string, o canary.Options) (
 	return s
 }
 
+// CallersOf returns the workloads that have called a deployed service lately, and Recent the requests that it has
+// served. Both are empty if this replica is not the leader.
+func (e *Engine) CallersOf(service string) (names []string) {
+	e.query(service, func(sh *shard) { names = sh.services.get(service).monitor.Callers() })
+	return names
+}
+
+// Recent is described with [Engine.CallersOf].
+func (e *Engine) Recent(service string) (seconds canary.Seconds) {
+	e.query(service, func(sh *shard) { seconds = sh.services.get(service).monitor.Recent() })
+	return seconds
+}
+
 // monitorOf returns the monitor for a revision, or for the request group of a source.
 func (s *serviceState) monitorOf(revision string) *canary.Monitor {
 	if routing.SourceOfGroup(revision) != "" {

@@ -32,8 +32,9 @@ type Monitor struct {
 	// HTTP is set if the service answers with HTTP statuses, which some clients do not report in full.
 	HTTP bool
 
-	past  map[string]groups[history] // by revision
-	ticks int
+	past   map[string]groups[history] // by revision
+	ticks  int
+	recent recent
 
 	// The history that was used last. Consecutive rows of a report usually share it.
 	last         *history
@@ -51,10 +52,10 @@ type Monitor struct {
 // Add records a group's requests to a revision.
 func (m *Monitor) Add(revision string, g Group, c Counts) {
 	m.AddBreakdown(revision, g, c)
-	if c.Route != "" {
-		if m = m.routes[c.Route]; m == nil {
-			return
-		}
+	if c.Route == "" {
+		m.recent.add(c)
+	} else if m = m.routes[c.Route]; m == nil {
+		return
 	}
 	if w := m.watches[revision]; w != nil {
 		w.total.add(c)
@@ -104,6 +105,7 @@ func (m *Monitor) Active() bool { return m.comparison != nil || len(m.watches) >
 // Tick ends a second and evaluates its requests. Of slow, only Disabled and the floor apply.
 func (m *Monitor) Tick(slow view.SlowThreshold) {
 	m.ticks++
+	m.recent.tick()
 	if m.ticks-m.comparedAt > maxIdleTicks {
 		m.comparison = nil
 	}

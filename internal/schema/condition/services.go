@@ -99,6 +99,12 @@ var (
 		Details: "`revision`, `baseline`, `cause`",
 		Advice:  "Run `fairlead rollback SERVICE` if the release is at fault.",
 	})
+	ReleaseBreaksCaller = services.declare(declaration{
+		Reason: "ReleaseBreaksCaller", Severity: Warning, Pages: true, Subjects: "revision", Runbook: "release-problem",
+		Text:    "An experiment has shown that a new revision makes a service of another owner fail. It fires for both services.",
+		Details: "`callee`, `caller`, `revision`, `baseline`",
+		Advice:  "Roll the callee back, or fix the caller.",
+	})
 	CanaryInconclusive = services.declare(declaration{
 		Reason: "CanaryInconclusive", Severity: Warning, Subjects: "revision", Runbook: "release-problem",
 		Text:    "A canary step timed out without enough evidence, or with a gate that cannot be evaluated, and waits.",

@@ -46,6 +46,8 @@ func (a analyzer) Suspect(_, revision, _ string, _ canary.Options) canary.Suspic
 	return canary.Suspicion{}
 }
 
+func (analyzer) CallersOf(string) []string               { return nil }
+func (analyzer) Recent(string) canary.Seconds            { return nil }
 func (analyzer) SlowStart(string) ([]int, time.Duration) { return nil, 0 }
 
 func rolloutOperations() []operation {
