@@ -152,7 +152,7 @@ func TestBackup_OneCommandRestoresTwoLostServers(t *testing.T) {
 	}
 
 	w := newFixture(t)
-	t.Log(w.must("cluster", "restore", bucket, "--passphrase-file", key, "--confirm", "--host-wait", "1s").stdout)
+	t.Log(w.must("cluster", "restore", bucket, "--passphrase-file", key, "--confirm", "--lost-hosts", "all").stdout)
 	up = w.up("--min-ready", "200ms")
 	defer func() {
 		up.signal(syscall.SIGTERM)

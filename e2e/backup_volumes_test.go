@@ -158,7 +158,7 @@ func TestBackup_RestoreKeepsVolumesThatSurvived(t *testing.T) {
 
 	// The hosts share the data directory, and the restore must not see their volumes, which would be on other machines.
 	restored := t.TempDir()
-	c.must("cluster", "restore", b.file, "--identity-file", b.identity, "--confirm", "--host-wait", "1ms", "--data", restored)
+	c.must("cluster", "restore", b.file, "--identity-file", b.identity, "--confirm", "--data", restored)
 	for _, name := range []string{"control", "ca", "bucket"} {
 		if err := os.Rename(filepath.Join(restored, name), filepath.Join(c.data, name)); err != nil {
 			t.Fatal(err)
@@ -167,7 +167,7 @@ func TestBackup_RestoreKeepsVolumesThatSurvived(t *testing.T) {
 	c.control.start()
 	eventually(t, "only the lost volume waits", func() bool {
 		out := c.run("alerts").stdout
-		return strings.Contains(out, "Connect h2") && !strings.Contains(out, "Volume kept has yet")
+		return strings.Contains(out, "hosts retire h2") && !strings.Contains(out, "Volume kept has yet")
 	})
 	eventually(t, "the host can be retired", func() bool { return c.run("cluster", "hosts", "retire", "h2").code == 0 })
 	c.awaitNote("lost", "backed up")
@@ -195,7 +195,7 @@ func TestBackup_UsesTheWorkloadsCommand(t *testing.T) {
 		w.fails(want, backUp...)
 	}
 	setCommand(dump)
-	if out := w.must(backUp...).stdout; !strings.Contains(out, "backup command") {
+	if out := w.must(backUp...).stdout; !strings.Contains(out, "backup command of notes-00001") {
 		t.Errorf("the backup does not name its method:\n%s", out)
 	}
 	w.must("volume", "restore", "notes", "--from", b.file, "--identity-file", b.identity, "--no-undo")
@@ -213,6 +213,8 @@ func TestBackup_FailuresPage(t *testing.T) {
 	c.must("set", "backup/nightly", "schedule=@daily", "to="+repository, "passphrase=@"+key)
 	c.refused("already uses", "set", "backup/other", "schedule=@daily", "to="+repository+"/", "passphrase=@"+key)
 	c.refused("data directory", "set", "backup/nightly", "to="+filepath.Join(c.data, "backups"))
+	c.refused("no volume has that name", "set", "backup/nightly", "exclude=[nosuch]")
+	c.refused("no volume has that name", "cluster", "backup", t.TempDir(), "--passphrase-file", key, "--exclude", "nosuch")
 	c.refused("invalid schedule", "set", "backup/nightly", "schedule=often")
 
 	c.stopHost("h2")

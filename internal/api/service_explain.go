@@ -45,7 +45,7 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.Explain
 		return a.withCalls(ctx, &fairleadv1.ExplainServiceResponse{Service: name, Health: healthProto(health)}, isReleasing(s)), nil
 	}
 	release := rolloutStatus(a.Leader, name, s.Catalog.Value)
-	alerts, problems := a.alertsOf(name)
+	alerts, problems := a.alertsOf(ctx, name)
 	r := explain.Explain(explain.Input{
 		Snapshot: s, Cluster: w, Health: health, IsLeader: a.Leader.Leading(), PendingStops: a.Leader.PendingStops(name), Now: time.Now(),
 		Verdicts: byInstance(a.health, name, instanceHealth),
@@ -119,7 +119,7 @@ func (a *serviceAPI) explainExternal(ctx context.Context, name string) (*fairlea
 		return nil, err
 	}
 	health := a.health.registeredHealth(name)
-	alerts, problems := a.alertsOf(name)
+	alerts, problems := a.alertsOf(ctx, name)
 	summary := describeExternalHealth(health)
 	if len(problems) > 0 {
 		summary = problems[0]

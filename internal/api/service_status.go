@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -62,7 +63,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 		out.Routes = a.routesStatus(name, routes, routesVersion, cluster)
 	}
 	out.Health = healthProto(a.health.withOtherSources(name, a.health.deployedHealth(&d, catalog, routes, revisions, cluster)))
-	alerts, _ := a.alertsOf(name)
+	alerts, _ := a.alertsOf(ctx, name)
 	out.Alerts, out.Certificates = conditionsProto(alerts), conditionsProto(a.access.https(ctx, name).States)
 	out.Revisions = revisionsProto(revisions, catalog)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
@@ -109,12 +110,17 @@ func strandedCreditsProto(m service.StrandedCredits) *fairleadv1.StrandedCredits
 
 // alertsOf returns what `fairlead alerts` lists for a service. problems has those of them that are the
 // service's own, or about its source, and are not merely informational.
-func (a *serviceAPI) alertsOf(name string) (all, problems alert.List) {
+func (a *serviceAPI) alertsOf(ctx context.Context, name string) (all, problems alert.List) {
 	current, _ := a.Alerts.Current(name)
+	readsCluster, _ := a.authorizer.permissions(ctx).allows(ctx, rbac.ReadCluster, "") // false after an error
 	for _, s := range current {
-		all = append(all, s.Note())
+		note := s.Note()
+		if !readsCluster {
+			note = s.ScopedNote()
+		}
+		all = append(all, note)
 		if (s.Service == name || s.Details["source"] != "") && s.Severity() != condition.Info {
-			problems = append(problems, s.Note())
+			problems = append(problems, note)
 		}
 	}
 	return all, problems

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // importMessageBytes limits the data in a message to a host, so that the message fits a 32 KiB buffer.
@@ -36,6 +37,8 @@ type backupPlan struct {
 	omitted []*pb.OmittedVolume
 	// unavailable lists the volumes that have data which cannot be read, and problems the reasons.
 	unavailable, problems []string
+	// main has the revisions that may supply a backup command.
+	main []service.Revision
 }
 
 func (v Volumes) plan(ctx context.Context, include func(name string) bool) (backupPlan, error) {
@@ -43,20 +46,19 @@ func (v Volumes) plan(ctx context.Context, include func(name string) bool) (back
 	if err != nil {
 		return backupPlan{}, err
 	}
-	stored, _, err := v.api.Store.List(ctx, store.Query{Kind: service.KindVolume.Name})
+	names, err := v.names(ctx, s)
 	if err != nil {
 		return backupPlan{}, err
 	}
-	names := slices.Collect(maps.Keys(s.declared))
-	for _, d := range stored {
-		names = append(names, d.Name)
+	catalogs, err := records.ListStrict(ctx, v.api.Store, service.KindCatalog)
+	if err != nil {
+		return backupPlan{}, err
 	}
-	slices.Sort(names)
-	p := backupPlan{byHost: map[string][]string{}}
+	p := backupPlan{byHost: map[string][]string{}, main: service.MainRevisions(catalogs, s.revisions)}
 	omit := func(name string, reason pb.OmittedVolume_Reason) {
 		p.omitted = append(p.omitted, &pb.OmittedVolume{Volume: name, Reason: reason})
 	}
-	for _, name := range slices.Compact(names) {
+	for _, name := range names {
 		switch volume := s.Volume(name); {
 		case s.Hosts[volume.Host].Kubernetes:
 			omit(name, pb.OmittedVolume_REASON_KUBERNETES_CLAIM)
@@ -73,6 +75,25 @@ func (v Volumes) plan(ctx context.Context, include func(name string) bool) (back
 		}
 	}
 	return p, nil
+}
+
+// Names returns the sorted names of the volumes that exist, or that workloads mount.
+func (v Volumes) Names(ctx context.Context) ([]string, error) {
+	s, err := v.api.load(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return v.names(ctx, s)
+}
+
+func (v Volumes) names(ctx context.Context, s *volumeState) ([]string, error) {
+	stored, _, err := v.api.Store.List(ctx, store.Query{Kind: service.KindVolume.Name})
+	names := slices.AppendSeq(slices.Collect(maps.Keys(s.declared)), maps.Keys(s.users))
+	for _, d := range stored {
+		names = append(names, d.Name)
+	}
+	slices.Sort(names)
+	return slices.Compact(names), err
 }
 
 // WithData returns the sorted names of the volumes that a backup must include.
@@ -100,26 +121,54 @@ func (v Volumes) Copy(ctx context.Context, include func(name string) bool, send 
 		}
 	}
 	for _, host := range slices.Sorted(maps.Keys(p.byHost)) {
-		if err := v.copyFromHost(ctx, host, p.byHost[host], send); err != nil {
+		if err := v.copyFromHost(ctx, host, p.byHost[host], p.main, send); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// copyFromHost requires the host to send exactly the named volumes, so that it cannot supply another host's.
-func (v Volumes) copyFromHost(ctx context.Context, host string, names []string, send func(*pb.CopyVolumesResponse) error) error {
-	due := slices.Clone(names)
+// CopyFiles is like Copy for one volume, but passes on its files as they are, even if it has a backup command.
+func (v Volumes) CopyFiles(ctx context.Context, name string, send func(*pb.CopyVolumesResponse) error) error {
+	s, err := v.api.load(ctx)
+	if err != nil {
+		return err
+	}
+	if err := s.checkAvailable(name); err != nil {
+		return err
+	}
+	return v.copyFromHost(ctx, s.HostOfVolume(name), []string{name}, nil, send)
+}
+
+// copyFromHost requires the host to send exactly the named volumes, so that it cannot supply another host's. It runs
+// no backup commands but those of main.
+func (v Volumes) copyFromHost(ctx context.Context, host string, names []string, main []service.Revision, send func(*pb.CopyVolumesResponse) error) error {
+	command := &pb.VolumeCommand{Action: workload.VolumeBackUp, Volumes: names}
+	disputes := map[string]string{} // by volume
+	for _, name := range names {
+		sources, err := service.BackupCommandSources(name, main)
+		if err != nil {
+			disputes[name] = err.Error()
+		}
+		for _, r := range sources {
+			command.BackupCommands = append(command.BackupCommands, &pb.BackupCommandSource{Volume: name, RevisionUid: r.UID})
+		}
+	}
+	due, current := slices.Clone(names), ""
 	var sendErr error
-	err := v.api.perform(ctx, host, &pb.VolumeCommand{Action: workload.VolumeBackUp, Volumes: names}, nil, func(out *pb.SessionOutput) error {
+	err := v.api.perform(ctx, host, command, nil, func(out *pb.SessionOutput) error {
 		next := out.GetNextVolume()
 		switch i := slices.Index(due, next.GetVolume()); {
 		case i >= 0:
-			due = slices.Delete(due, i, i+1)
+			due, current = slices.Delete(due, i, i+1), next.GetVolume()
 			next.Host, next.Snapshot = host, ""
+			next.CommandFailure = cmp.Or(disputes[current], next.GetCommandFailure())
 			sendErr = send(&pb.CopyVolumesResponse{NextVolume: next})
-		case next != nil || len(due) == len(names):
+		case next != nil || current == "":
 			return errors.New("it sent data that was not requested")
+		case out.GetDiscardVolume():
+			due, current = append(due, current), ""
+			sendErr = send(&pb.CopyVolumesResponse{DiscardVolume: true})
 		default:
 			sendErr = send(&pb.CopyVolumesResponse{Data: out.GetData()})
 		}

@@ -54,6 +54,8 @@ type record struct {
 	ID string `json:"id"`
 	// Attempt identifies one run of a restore.
 	Attempt string `json:"attempt,omitempty"`
+	// OwnHosts is that of the [Source] that started the backup.
+	OwnHosts []string `json:"ownHosts,omitempty"`
 }
 
 // Source makes backups on any replica. It is safe for concurrent use.
@@ -64,6 +66,8 @@ type Source struct {
 	CA              *identity.CA
 	Keyring         *keyring.Keyring
 	Region, Version string
+	// OwnHosts lists the hosts that run in this process, and so are lost with it.
+	OwnHosts []string
 
 	lastSuccess atomic.Int64 // in Unix seconds, as last read from the store
 }
@@ -73,7 +77,7 @@ func (s *Source) Create(ctx context.Context, dst io.Writer, recipient age.Recipi
 	s.awaitVolumeRecords(ctx)
 	id := ulid.Make()
 	// This commit carries the call's audit record, so no key leaves the replica without one.
-	if err := put(ctx, s.Store, nameStarted, record{ID: id.String()}); err != nil {
+	if err := put(ctx, s.Store, nameStarted, record{ID: id.String(), OwnHosts: s.OwnHosts}); err != nil {
 		return fmt.Errorf("cannot record the backup in the audit log: %w", err)
 	}
 	w, err := backupfile.NewWriter(dst, backupfile.Manifest{

@@ -47,16 +47,20 @@ func (s *Source) AddToHistory(ctx context.Context, r *pb.BackupRecord, pruned []
 	if err != nil {
 		return err
 	}
-	tx := records.Tx{Transaction: store.Transaction{Essential: true}}
-	records.Overwrite(&tx, kindHistory, r.GetId(), historyEntry{r})
+	tx := records.Tx{Transaction: store.Transaction{Essential: true, Writes: historyWrites(earlier, r, pruned)}}
+	return tx.Commit(ctx, s.Store)
+}
+
+func historyWrites(earlier []*pb.BackupRecord, r *pb.BackupRecord, pruned []string) []store.Write {
+	writes := []store.Write{records.Replacement(kindHistory, r.GetId(), historyEntry{r})}
 	isFile := r.GetClusterSnapshot() == "" && !r.GetUndo()
 	for i, e := range earlier {
 		gone := slices.Contains(pruned, e.GetId()) || isFile && e.GetLocation() == r.GetLocation()
 		if e.GetId() != r.GetId() && (gone || i+1 >= maxHistory) {
-			tx.Add(records.Removal(kindHistory, e.GetId()))
+			writes = append(writes, records.Removal(kindHistory, e.GetId()))
 		}
 	}
-	return tx.Commit(ctx, s.Store)
+	return writes
 }
 
 // awaitVolumeRecords gives hosts a moment to report the volumes that they have just created, and the leader to record

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/access/carotation"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/backup/restore"
@@ -79,7 +80,10 @@ type Restore struct {
 	// Staged holds the records that tie a store to its region, CA, bucket and leader. Changes to them
 	// are restored in place of the backup's records.
 	Staged store.Store
+	// Record, if the caller sets it, is added to the list of backups. The backup's store is from before it existed.
+	Record *pb.BackupRecord
 
+	inventory inventory
 	file      *currentFormat
 	ca        *identity.ImportedCA
 	secretKey []byte
@@ -111,6 +115,7 @@ func Verify(ctx context.Context, original *backupfile.File) (*Restore, error) {
 			}
 			r.highestSecretVersion = max(r.highestSecretVersion, secret.HighestVersion(store.Document{Key: key, Body: body}))
 			r.content.Add(store.Document{Key: key, Version: d.Version, Body: body})
+			r.inventory.add(key, body)
 			if d.Kind != leader.Kind.Name {
 				return nil
 			}
@@ -132,6 +137,7 @@ func Verify(ctx context.Context, original *backupfile.File) (*Restore, error) {
 	if stored, err := peering.RecordedRegion(ctx, r.Staged); err != nil || stored != r.Region {
 		return nil, backupfile.Corrupt(errors.New("its manifest and its documents do not name the same region"))
 	}
+	r.OwnHosts, r.OtherHosts = r.inventory.started.OwnHosts, r.inventory.otherHosts()
 	if r.suspended, r.Suspended, err = r.content.Suspend(time.Now().UTC()); err != nil {
 		return nil, fmt.Errorf("cannot suspend the backup's jobs and tasks: %w", err)
 	}
@@ -294,6 +300,9 @@ func (r *Restore) amend(ctx context.Context, t Target, b bucket.Bucket) error {
 	}
 	result := r.content.Amend(survivors, restore.Options{Epoch: epoch, Confirmed: t.Confirmed, Now: time.Now().UTC()})
 	r.amended, r.Kept, r.Waiting, r.Trusted = result.Writes, result.Kept, result.Waiting, result.Trusted
+	if r.Record.GetId() == r.ID {
+		r.amended = append(r.amended, historyWrites(r.inventory.history, r.Record, nil)...)
+	}
 	if names, _ := t.Store.Names(ctx, leader.Kind.Name); len(names) > 0 {
 		return nil // it has any later rotation
 	}

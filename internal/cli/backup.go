@@ -4,14 +4,13 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
-	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
-	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
 	"github.com/fairlead-platform/fairlead/internal/backup/restic"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
@@ -34,8 +33,8 @@ func readPassphrase(path string) (string, error) {
 type restoreCmd struct {
 	From string `arg:"" name:"file|dir|url" help:"Where 'fairlead cluster backup' or a schedule wrote the backup."`
 	backupSourceFlags
-	HostWait  *time.Duration `placeholder:"DURATION" help:"How long 'fairlead up' waits for the backup's other hosts. It then retires them, and restores their volumes itself. 0 means forever. Default: 1m, or 0 with --replace."`
-	NoVolumes bool           `help:"Do not restore volumes, because their hosts have survived."`
+	LostHosts []string `xor:"volumes" placeholder:"HOST" help:"Declare these hosts lost, or 'all'. Unless they connect, they are retired, and their volumes return from the backup. Volumes wait for any other host."`
+	NoVolumes bool     `xor:"volumes" help:"Do not restore volumes, because their hosts have survived."`
 
 	DryRun        bool   `help:"Only verify and describe the backup. The control plane may be running."`
 	Replace       bool   `help:"Replace a store that is not empty. Every change since the backup is lost, except those that restrict access."`
@@ -51,10 +50,6 @@ type restoreCmd struct {
 }
 
 func (cmd *restoreCmd) Run(c *invocation) error {
-	hostWait, err := cmd.hostWait()
-	if err != nil {
-		return err
-	}
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	progress := newBackupProgress(c)
@@ -68,10 +63,6 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 		return err
 	}
 	recorded := &recordedBackup{Backup: source}
-	var volumes backupset.Backup
-	if !cmd.NoVolumes {
-		volumes = recorded
-	}
 	summary, err := c.env.Roles.Restore(c.ctx, options.Restore{
 		Process: processOptions(c, options.Process{LogLevel: "warn", LogFormat: "text"}), File: file, DryRun: cmd.DryRun, Replace: cmd.Replace,
 		Confirm: cmd.Confirm,
@@ -79,16 +70,19 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 			Store: cmd.Store, Bucket: cmd.Bucket, ReplaceBucket: cmd.ReplaceBucket, HistoryLock: cmd.HistoryLock,
 			CADir: cmd.CADir, SecretKeyFile: cmd.SecretKeyFile, Region: cmd.Region,
 		},
-		Volumes: volumes, Progress: progress.show, HostWait: hostWait,
+		Volumes: recorded, NoVolumes: cmd.NoVolumes, Progress: progress.show, LostHosts: cmd.LostHosts,
 	})
-	if err == nil && cmd.DryRun && volumes != nil {
-		_, err = volumes.Volumes(ctx, progress.show, readWhole)
+	if err == nil && cmd.DryRun && !cmd.NoVolumes {
+		_, err = recorded.Volumes(ctx, progress.show, readWhole)
 	}
 	if err != nil {
 		return wrapUnavailable(err)
 	}
 	progress.clear()
-	report := backupReport{Summary: summary, record: recorded.record, noVolumes: cmd.NoVolumes}
+	report := backupReport{Summary: summary, noVolumes: cmd.NoVolumes}
+	if !cmd.NoVolumes {
+		report.record = recorded.record
+	}
 	name := cmd.From
 	if isRepository(name) {
 		name = "backup " + summary.ID + " in " + restic.Location{Address: name}.String()
@@ -96,35 +90,36 @@ func (cmd *restoreCmd) Run(c *invocation) error {
 	if cmd.DryRun {
 		return printBackup(c, report, name+" is intact. Nothing was changed.", "")
 	}
-	return printBackup(c, report, "Restored "+name+".", afterRestore(recorded.record, hostWait))
+	return printBackup(c, report, "Restored "+name+".", afterRestore(report))
 }
 
-const defaultHostWait = time.Minute
-
-func (cmd *restoreCmd) hostWait() (time.Duration, error) {
-	switch {
-	case cmd.HostWait != nil && *cmd.HostWait < 0:
-		return 0, errcode.New(errcode.Invalid, "use 0 to wait forever", "--host-wait is negative")
-	case cmd.HostWait != nil:
-		return *cmd.HostWait, nil
-	case cmd.Replace: // this server has survived, so the others probably have
-		return 0, nil
+// afterRestore returns the user's next step, and what then happens to the hosts and their volumes.
+func afterRestore(r backupReport) string {
+	lines := []string{"Start the control plane with the same flags. A running `fairlead up` resumes by itself."}
+	if len(r.record.GetVolumes()) > 0 {
+		lines = append(lines, "Each volume then returns from the backup, unless its host still has it.")
 	}
-	return defaultHostWait, nil
-}
-
-// afterRestore returns the user's next step, and what then happens to the volumes.
-func afterRestore(record *fairleadv1.BackupRecord, hostWait time.Duration) string {
-	next := "Start the control plane with the same flags. A running `fairlead up` resumes by itself."
-	if len(record.GetVolumes()) == 0 {
-		return next
+	for _, host := range r.OtherHosts {
+		var volumes []string
+		for _, c := range r.record.GetVolumes() {
+			if c.GetHost() == host {
+				volumes = append(volumes, c.GetVolume())
+			}
+		}
+		subject := "Host " + host
+		if len(volumes) > 0 {
+			subject += ", which has " + strings.Join(volumes, " and ") + ","
+		}
+		switch {
+		case slices.Contains(r.LostHosts, host):
+			lines = append(lines, subject+" is declared lost. Unless it connects, it is retired once the restore is confirmed.")
+		case len(r.record.GetVolumes()) > 0:
+			lines = append(lines, subject+" may have newer data, so the services that need a volume wait until it connects.",
+				"If "+host+" has survived, and the control plane's address has changed, set its `control` to the new one, and restart it.",
+				"If "+host+" is lost, run `fairlead cluster hosts retire "+host+"`, and the backup's copies are used.")
+		}
 	}
-	next += "\nEach volume then returns from the backup, unless its host still has it."
-	if hostWait > 0 {
-		next += " Once the restore is confirmed, `fairlead up` retires the hosts that have not connected within " +
-			shortDuration(hostWait) + ", and takes their volumes."
-	}
-	return next
+	return strings.Join(lines, "\n")
 }
 
 // printBackup describes a backup between a heading and the next step, which may be empty.

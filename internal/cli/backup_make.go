@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -21,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/bucket/s3"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 type backupCmd struct {
@@ -71,6 +71,9 @@ func (cmd *backupCmd) Run(c *invocation) error {
 		return err
 	}
 	defer cl.close()
+	if err := cmd.resolveExclusions(c, cl); err != nil {
+		return err
+	}
 	progress := newBackupProgress(c)
 	saved, err := save(c.ctx, cl, cmd.job(cl, progress.show))
 	progress.clear()
@@ -81,9 +84,9 @@ func (cmd *backupCmd) Run(c *invocation) error {
 	if _, err := cl.backups.ConfirmBackup(c.ctx, confirmation); err != nil {
 		fmt.Fprintln(c.env.Stderr, "warning: the backup is complete, but the cluster has not recorded it: "+sanitize(apiError(err).Error()))
 	}
-	cmd.warnOfUnusedExclusions(c, saved.Record)
+	_, flaw := backupset.CommandFailures(saved.Record)
 	report := backupReport{Summary: saved.Summary, record: saved.Record, pruned: saved.pruned, noVolumes: cmd.NoVolumes}
-	return cmp.Or(printBackup(c, report, "Wrote and verified "+saved.location+".", ""), err)
+	return cmp.Or(printBackup(c, report, "Wrote and verified "+saved.location+".", ""), err, flaw)
 }
 
 // savedBackup is a backup that is complete.
@@ -161,12 +164,23 @@ func (cmd *backupCmd) job(cl *client, progress backupset.Progress) backupset.Job
 	return j
 }
 
-func (cmd *backupCmd) warnOfUnusedExclusions(c *invocation, record *pb.BackupRecord) {
-	for _, name := range cmd.Exclude {
-		if !slices.ContainsFunc(record.GetOmitted(), func(o *pb.OmittedVolume) bool { return o.GetVolume() == name }) {
-			fmt.Fprintf(c.env.Stderr, "warning: --exclude %s had no effect, because no volume with data has that name\n", sanitize(name))
-		}
+// resolveExclusions gives each excluded volume its full name, and refuses one that does not exist.
+func (cmd *backupCmd) resolveExclusions(c *invocation, cl *client) error {
+	if len(cmd.Exclude) == 0 {
+		return nil
 	}
+	for i, name := range cmd.Exclude {
+		volume := volumeArg{Name: name}
+		if err := volume.resolve(c, cl, false); err != nil {
+			return err
+		}
+		cmd.Exclude[i] = volume.Name
+	}
+	list, err := cl.volumes.ListVolumes(c.ctx, &pb.ListVolumesRequest{})
+	if err != nil {
+		return apiError(err)
+	}
+	return backupset.CheckExclusions(cmd.Exclude, wire.MapSlice(list.GetVolumes(), (*pb.VolumeStatus).GetName))
 }
 
 func (cmd *backupCmd) runSchedule(c *invocation, name string) error {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -91,7 +92,7 @@ func copyMethodText(c *pb.VolumeCopy) string {
 	paused := ", writer paused " + formatDuration(c.GetPause().AsDuration())
 	switch c.GetMethod() {
 	case pb.VolumeCopy_METHOD_COMMAND:
-		return "backup command"
+		return "backup command of " + orDash(c.GetRevision())
 	case pb.VolumeCopy_METHOD_SNAPSHOT:
 		return "file system snapshot" + paused
 	case pb.VolumeCopy_METHOD_TWO_PASSES:
@@ -113,6 +114,14 @@ func printBackupVolumes(p *printer, volumes []*pb.VolumeCopy, omitted []*pb.Omit
 		printRows(p, "VOLUME HOST SIZE METHOD", volumes, func(c *pb.VolumeCopy) []string {
 			return []string{c.GetVolume(), c.GetHost(), formatBytes(c.GetSizeBytes()), copyMethodText(c)}
 		})
+	}
+	for _, c := range volumes {
+		if c.GetCommandFailure() != "" {
+			p.line("Volume %s was copied without its backup command.", c.GetVolume())
+		}
+	}
+	if slices.ContainsFunc(volumes, func(c *pb.VolumeCopy) bool { return c.GetPause() != nil }) {
+		p.line("A copy has only what programs had written to disk. Redis and Valkey keep recent writes in memory, unless they run with --appendonly yes.")
 	}
 	for _, o := range omitted {
 		p.line("Volume %s is not in the backup: %s.", o.GetVolume(), omissionTexts[o.GetReason()])

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/backup"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
+	"github.com/fairlead-platform/fairlead/internal/backup/volumereturn"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
@@ -27,7 +28,7 @@ func endedTokensFile(dataDir string) string {
 func (c *controlRole) newBackupSource() *backup.Source {
 	source := &backup.Source{
 		Store: c.store, Scanner: c.rawStore.(store.Scanner), Bucket: c.bucket,
-		CA: c.ca, Keyring: c.keyring, Region: c.region, Version: c.p.Version,
+		CA: c.ca, Keyring: c.keyring, Region: c.region, Version: c.p.Version, OwnHosts: c.opts.OwnHosts,
 	}
 	c.p.ops.Registry().MustRegister(source.Collector())
 	return source
@@ -39,6 +40,11 @@ func (Roles) Restore(ctx context.Context, o options.Restore) (backupfile.Summary
 	if err != nil {
 		return backupfile.Summary{}, err
 	}
+	plan, err := planForHosts(r, o)
+	if err != nil {
+		return backupfile.Summary{}, err
+	}
+	r.LostHosts = plan.Lost
 	if o.DryRun {
 		return r.Summary, nil
 	}
@@ -47,7 +53,7 @@ func (Roles) Restore(ctx context.Context, o options.Restore) (backupfile.Summary
 		return backupfile.Summary{}, err
 	}
 	c := &controlRole{p: p, opts: o.ControlPlane, region: string(o.Region), store: r.Staged}
-	err = errors.Join(c.restore(ctx, r, o), c.runClosers())
+	err = errors.Join(c.restore(ctx, r, o, plan), c.runClosers())
 	if migrated := r.Migration(); err == nil && migrated != nil {
 		p.log.Warn("migrated the backup's records; the file is unchanged", "from_format", r.DataFormat, "converted", migrated.Written)
 		p.logMigrationWarnings(*migrated)
@@ -60,7 +66,7 @@ func (Roles) Restore(ctx context.Context, o options.Restore) (backupfile.Summary
 }
 
 // restore finds the store, the bucket and the keys in the same way as a replica that starts.
-func (c *controlRole) restore(ctx context.Context, r *backup.Restore, o options.Restore) error {
+func (c *controlRole) restore(ctx context.Context, r *backup.Restore, o options.Restore, plan volumereturn.Plan) error {
 	if err := checkControlData(c.p.Data, c.opts.Store); err != nil {
 		return err
 	}
@@ -96,7 +102,7 @@ func (c *controlRole) restore(ctx context.Context, r *backup.Restore, o options.
 		return err
 	}
 	c.closers = append(c.closers, lock.Close)
-	if err := c.stageVolumes(ctx, o); err != nil {
+	if r.Record, err = c.stageVolumes(ctx, o, plan); err != nil {
 		return fmt.Errorf("the store was not changed: %w", err)
 	}
 	if err := c.openDirBucket(); err != nil {

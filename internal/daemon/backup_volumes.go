@@ -1,16 +1,22 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/backup"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/backup/schedule"
 	"github.com/fairlead-platform/fairlead/internal/backup/volumereturn"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
@@ -23,7 +29,7 @@ func restoredVolumesDir(dataDir string) volumereturn.Dir {
 // wireBackups creates the components that make scheduled backups, and that bring back the volumes of a restored one.
 func (c *controlRole) wireBackups(source *backup.Source) (*schedule.Manager, *volumereturn.Returner) {
 	log, volumes := c.p.log.With("component", "backup"), c.api.Volumes()
-	returner := &volumereturn.Returner{Dir: restoredVolumesDir(c.p.Data), Cluster: volumes, Store: c.store, MayRetire: c.opts.WithHosts, Log: log}
+	returner := &volumereturn.Returner{Dir: restoredVolumesDir(c.p.Data), Cluster: volumes, Store: c.store, OwnHosts: c.opts.OwnHosts, Log: log}
 	dataDir, _ := filepath.Abs(c.p.Data) // it fails only without a working directory
 	schedules := &schedule.Manager{
 		Store: c.db, Keyring: c.keyring, Source: source, Volumes: volumes, Restoring: returner.Busy, RestoreTo: restoreToScratch,
@@ -43,14 +49,39 @@ func restoreToScratch(ctx context.Context, file *backupfile.File, dataDir string
 	log := slog.New(slog.DiscardHandler)
 	o := options.Restore{Process: options.Process{Data: dataDir}, ControlPlane: options.ControlPlane{ReplaceBucket: true}}
 	c := &controlRole{p: &process{Process: o.Process, log: log, ops: telemetry.NewOps(log)}, opts: o.ControlPlane, store: r.Staged}
-	return errors.Join(c.restore(ctx, r, o), c.runClosers())
+	return errors.Join(c.restore(ctx, r, o, volumereturn.Plan{}), c.runClosers())
 }
 
-// stageVolumes leaves a backup's volumes for the next leader, except those that a host on this machine still has.
-func (c *controlRole) stageVolumes(ctx context.Context, o options.Restore) error {
+// planForHosts decides which of a backup's hosts need not be waited for.
+func planForHosts(r *backup.Restore, o options.Restore) (plan volumereturn.Plan, _ error) {
+	if !o.Replace { // otherwise this may be the server that made the backup
+		plan.Former = r.OwnHosts
+	}
+	known := slices.Concat(r.OwnHosts, r.OtherHosts)
+	for _, host := range o.LostHosts {
+		switch {
+		case slices.Contains(known, host):
+			plan.Lost = append(plan.Lost, host)
+		case host == options.AllHosts:
+			plan.Lost = append(plan.Lost, r.OtherHosts...)
+		default:
+			return plan, errcode.New(errcode.Invalid, "its hosts are: "+cmp.Or(strings.Join(known, ", "), "none"), "the backup has no host %q", host)
+		}
+	}
+	return plan, nil
+}
+
+// stageVolumes leaves a backup's volumes for the next leader, except those that a host on this machine still has. It
+// returns the backup's record, or nil.
+func (c *controlRole) stageVolumes(ctx context.Context, o options.Restore, plan volumereturn.Plan) (*pb.BackupRecord, error) {
 	dir := restoredVolumesDir(c.p.Data)
-	if o.Volumes == nil {
-		return dir.Remove() // those of an earlier restore
+	if o.Volumes == nil { // a drill unpacks them on their hosts
+		return nil, dir.Remove()
+	}
+	if o.NoVolumes {
+		// Damage to the volumes must not prevent this restore, which only lists the record.
+		record, _ := o.Volumes.Volumes(ctx, nil, func(string, io.Reader) error { return nil })
+		return record, dir.Remove() // those of an earlier restore
 	}
 	hosts, _ := os.ReadDir(filepath.Join(c.p.Data, "host")) // a new server has none
 	isLost := func(volume string) bool {
@@ -61,5 +92,5 @@ func (c *controlRole) stageVolumes(ctx context.Context, o options.Restore) error
 		}
 		return true
 	}
-	return dir.Stage(ctx, o.Volumes, volumereturn.Plan{HostWait: o.HostWait}, isLost, o.Progress)
+	return dir.Stage(ctx, o.Volumes, plan, isLost, o.Progress)
 }

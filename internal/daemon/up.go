@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store/sqlite"
 )
 
@@ -73,7 +74,7 @@ func runLocalCluster(ctx context.Context, o options.Up, run func(*localCluster, 
 	if len(o.Zones) == 0 {
 		o.Zones = []string{"default"}
 	}
-	o.ControlPlane.WithHosts = true
+	o.ControlPlane.OwnHosts = wire.MapSlice(o.Zones, hostNameForZone)
 	lc := &localCluster{p: p, opts: o}
 	lc.opts.Isolate = cmp.Or(o.Isolate, new(isolatesByDefault(p.Data)))
 	// Validate the options before creating anything.

@@ -28,7 +28,7 @@ func (c *controlClient) perform(ctx context.Context, start *pb.SessionStart, str
 	case start.GetExec() != nil:
 		return c.supervisor.exec(ctx, start, stream)
 	case start.GetVolume().GetAction() == workload.VolumeBackUp:
-		return 0, volumeBackup{c.launcher.volumes, stream}.run(ctx, start.GetVolume().GetVolumes())
+		return 0, volumeBackup{c.launcher.volumes, stream, map[string]string{}}.run(ctx, start.GetVolume())
 	case start.GetVolume() != nil:
 		return 0, c.launcher.volumes.perform(ctx, start.GetVolume(), stream, stream.notify)
 	default:

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
@@ -65,6 +66,11 @@ func (c *secretCache) Redactor(t workload.Template) (r redactor) {
 		}
 		for _, value := range workload.CredentialsIn(slices.Concat(container.Command, container.Container.Args, container.ReleaseCommand, container.SmokeTest)) {
 			r.add(value)
+		}
+		for _, v := range container.Volumes {
+			for _, value := range workload.CredentialsIn(strings.Fields(v.BackupCommand)) {
+				r.add(value)
+			}
 		}
 		for _, probe := range []fleet.Probe{container.Probes.Startup, container.Probes.Readiness, container.Probes.Liveness} {
 			r.addProbeCredentials(probe)

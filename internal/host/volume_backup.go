@@ -2,6 +2,7 @@ package host
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,10 +36,14 @@ const (
 type volumeBackup struct {
 	*managedVolumes
 	stream *actionStream
+	// commandFailures says, by volume, why its files are copied although it has a backup command.
+	commandFailures map[string]string
 }
 
-// run backs up the named volumes, in any order.
-func (b volumeBackup) run(ctx context.Context, names []string) error {
+// run backs up the request's volumes, in any order. If a backup command fails, it copies that volume's files instead, so
+// that one workload's mistake leaves no volume without a backup.
+func (b volumeBackup) run(ctx context.Context, request *pb.VolumeCommand) error {
+	names := request.GetVolumes()
 	for _, name := range names {
 		if !b.store.Has(name) {
 			return errcode.New(errcode.NotFound, "", "the host does not have the data of volume %s", name)
@@ -46,12 +51,17 @@ func (b volumeBackup) run(ctx context.Context, names []string) error {
 	}
 	var toCopy []string
 	for _, name := range names {
-		command := b.commandFor(name)
-		if command == nil {
-			toCopy = append(toCopy, name)
-		} else if err := b.copyWithCommand(ctx, name, command); err != nil {
-			return fmt.Errorf("cannot back up volume %s: %w", name, err)
+		if command := b.commandFor(name, request.GetBackupCommands()); command != nil {
+			failure := b.copyWithCommand(ctx, name, command)
+			if failure == nil {
+				continue
+			}
+			if err := cmp.Or(ctx.Err(), b.stream.send(&pb.SessionOutput{DiscardVolume: true})); err != nil {
+				return err
+			}
+			b.commandFailures[name] = command.describe(failure)
 		}
+		toCopy = append(toCopy, name)
 	}
 	for _, group := range b.groupByWriter(toCopy) {
 		if err := b.copyGroup(ctx, group); err != nil {
@@ -218,6 +228,7 @@ func (b volumeBackup) copyWithoutRoom(ctx context.Context, names []string, cause
 }
 
 func (b volumeBackup) send(header *pb.VolumeCopy, write func(io.Writer) error) error {
+	header.CommandFailure = b.commandFailures[header.GetVolume()]
 	if err := b.stream.send(&pb.SessionOutput{NextVolume: header}); err != nil {
 		return err
 	}

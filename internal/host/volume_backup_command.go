@@ -3,8 +3,10 @@ package host
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -18,20 +20,33 @@ type backupCommand struct {
 	script    string
 }
 
-// commandFor returns nil unless a running instance declares a command for the volume. Without one, such as when the
+// commandFor returns nil unless an instance of one of the volume's sources is running. Without one, such as when the
 // workload is stopped, the volume is copied like any other.
-func (b volumeBackup) commandFor(volume string) *backupCommand {
+func (b volumeBackup) commandFor(volume string, sources []*pb.BackupCommandSource) *backupCommand {
 	b.table.mu.Lock()
 	defer b.table.mu.Unlock()
-	for _, inst := range b.table.instances {
-		if !inst.running() || inst.stopping || inst.rec.OneOff || inst.rec.Assignment.RunsTasks() {
-			continue
-		}
-		if container, script := inst.rec.Assignment.Template.BackupCommand(volume); script != "" {
-			return &backupCommand{inst, container, script}
+	for _, source := range sources {
+		for _, inst := range b.table.instances {
+			a := inst.rec.Assignment
+			isSource := source.GetVolume() == volume && source.GetRevisionUid() == a.RevisionUID
+			if !isSource || !inst.running() || inst.stopping || inst.rec.OneOff || a.RunsTasks() {
+				continue
+			}
+			if container, script := a.Template.BackupCommand(volume); script != "" {
+				return &backupCommand{inst, container, script}
+			}
 		}
 	}
 	return nil
+}
+
+// describe says whose command has failed, and why.
+func (c *backupCommand) describe(failure error) string {
+	text := "in " + c.inst.rec.Assignment.Revision + ", " + failure.Error()
+	if hint := errcode.HintOf(failure); hint != "" {
+		text += " (" + hint + ")"
+	}
+	return text
 }
 
 // copyWithCommand sends the archive that the command writes. It completes the archive only if the command succeeds.
@@ -45,8 +60,10 @@ func (b volumeBackup) copyWithCommand(ctx context.Context, volume string, c *bac
 		failure <- err
 		out.CloseWithError(err)
 	}()
-	header := &pb.VolumeCopy{Volume: volume, Method: pb.VolumeCopy_METHOD_COMMAND}
-	err := b.send(header, func(w io.Writer) error { return b.store.Repack(volume, c.mountPath(volume), output, w) })
+	header := &pb.VolumeCopy{Volume: volume, Method: pb.VolumeCopy_METHOD_COMMAND, Revision: c.inst.rec.Assignment.Revision}
+	err := b.send(header, func(w io.Writer) error {
+		return b.store.Repack(volume, c.mountPath(volume), impatientReader{output}, w)
+	})
 	select {
 	case cause := <-failure: // it explains an invalid archive
 		return cmp.Or(cause, err)
@@ -58,9 +75,24 @@ func (b volumeBackup) copyWithCommand(ctx context.Context, volume string, c *bac
 	}
 }
 
+// maxCommandSilence is how long a backup command may write nothing. The backups of all other volumes wait for it.
+const maxCommandSilence = 10 * time.Minute
+
+// impatientReader fails once a read has waited for maxCommandSilence.
+type impatientReader struct{ pipe *io.PipeReader }
+
+func (r impatientReader) Read(p []byte) (int, error) {
+	timer := time.AfterFunc(maxCommandSilence, func() { r.pipe.Close() })
+	n, err := r.pipe.Read(p)
+	if !timer.Stop() {
+		return n, fmt.Errorf("it wrote nothing for %s", maxCommandSilence)
+	}
+	return n, err
+}
+
 func (c *backupCommand) mountPath(volume string) string {
 	for _, v := range c.inst.rec.Assignment.Template.AllVolumes() {
-		if v.Name == volume {
+		if v.Name == volume && v.BackupCommand != "" {
 			return v.Path
 		}
 	}

@@ -378,6 +378,7 @@ type CopyVolumesResponse struct {
 	NextVolume    *VolumeCopy            `protobuf:"bytes,1,opt,name=next_volume,json=nextVolume,proto3" json:"next_volume,omitempty"`
 	Data          []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	Omitted       *OmittedVolume         `protobuf:"bytes,3,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	DiscardVolume bool                   `protobuf:"varint,4,opt,name=discard_volume,json=discardVolume,proto3" json:"discard_volume,omitempty"` // The current archive is incomplete. Its volume will be sent again.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -431,6 +432,13 @@ func (x *CopyVolumesResponse) GetOmitted() *OmittedVolume {
 		return x.Omitted
 	}
 	return nil
+}
+
+func (x *CopyVolumesResponse) GetDiscardVolume() bool {
+	if x != nil {
+		return x.DiscardVolume
+	}
+	return false
 }
 
 // OmittedVolume is a volume whose data is not in a backup.
@@ -1853,12 +1861,13 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"\x06pruned\x18\x03 \x03(\tR\x06pruned\"\x17\n" +
 	"\x15ConfirmBackupResponse\".\n" +
 	"\x12CopyVolumesRequest\x12\x18\n" +
-	"\aexclude\x18\x01 \x03(\tR\aexclude\"\x9e\x01\n" +
+	"\aexclude\x18\x01 \x03(\tR\aexclude\"\xc5\x01\n" +
 	"\x13CopyVolumesResponse\x128\n" +
 	"\vnext_volume\x18\x01 \x01(\v2\x17.fairlead.v1.VolumeCopyR\n" +
 	"nextVolume\x12\x17\n" +
 	"\x04data\x18\x02 \x01(\fB\x03\x80\x01\x01R\x04data\x124\n" +
-	"\aomitted\x18\x03 \x01(\v2\x1a.fairlead.v1.OmittedVolumeR\aomitted\"\xcb\x01\n" +
+	"\aomitted\x18\x03 \x01(\v2\x1a.fairlead.v1.OmittedVolumeR\aomitted\x12%\n" +
+	"\x0ediscard_volume\x18\x04 \x01(\bR\rdiscardVolume\"\xcb\x01\n" +
 	"\rOmittedVolume\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x129\n" +
 	"\x06reason\x18\x02 \x01(\x0e2!.fairlead.v1.OmittedVolume.ReasonR\x06reason\"g\n" +

@@ -355,7 +355,9 @@ type SessionOutput struct {
 	// A remark for the user, for display only.
 	Notice string `protobuf:"bytes,6,opt,name=notice,proto3" json:"notice,omitempty"`
 	// In a backup of volumes, begins the data of the next one.
-	NextVolume    *VolumeCopy `protobuf:"bytes,9,opt,name=next_volume,json=nextVolume,proto3" json:"next_volume,omitempty"`
+	NextVolume *VolumeCopy `protobuf:"bytes,9,opt,name=next_volume,json=nextVolume,proto3" json:"next_volume,omitempty"`
+	// In a backup of volumes, withdraws the data of the current one, which will be sent again.
+	DiscardVolume bool `protobuf:"varint,10,opt,name=discard_volume,json=discardVolume,proto3" json:"discard_volume,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -453,6 +455,13 @@ func (x *SessionOutput) GetNextVolume() *VolumeCopy {
 	return nil
 }
 
+func (x *SessionOutput) GetDiscardVolume() bool {
+	if x != nil {
+		return x.DiscardVolume
+	}
+	return false
+}
+
 var File_fairlead_v1_exec_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_exec_proto_rawDesc = "" +
@@ -481,7 +490,7 @@ const file_fairlead_v1_exec_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\bR\x03end\x121\n" +
 	"\x06resize\x18\x03 \x01(\v2\x19.fairlead.v1.TerminalSizeR\x06resize\x12\x16\n" +
-	"\x06signal\x18\x04 \x01(\x05R\x06signal\"\xc5\x02\n" +
+	"\x06signal\x18\x04 \x01(\x05R\x06signal\"\xec\x02\n" +
 	"\rSessionOutput\x12\x17\n" +
 	"\x04data\x18\x01 \x01(\fB\x03\x80\x01\x01R\x04data\x12\"\n" +
 	"\n" +
@@ -495,7 +504,9 @@ const file_fairlead_v1_exec_proto_rawDesc = "" +
 	"\ferror_reason\x18\b \x01(\tR\verrorReason\x12\x16\n" +
 	"\x06notice\x18\x06 \x01(\tR\x06notice\x128\n" +
 	"\vnext_volume\x18\t \x01(\v2\x17.fairlead.v1.VolumeCopyR\n" +
-	"nextVolumeB\f\n" +
+	"nextVolume\x12%\n" +
+	"\x0ediscard_volume\x18\n" +
+	" \x01(\bR\rdiscardVolumeB\f\n" +
 	"\n" +
 	"_exit_code2o\n" +
 	"\x0eExecAPIService\x12]\n" +

@@ -3247,9 +3247,11 @@ type VolumeCommand struct {
 	// Lets an import restart the instances that mount the volume.
 	Restart bool `protobuf:"varint,10,opt,name=restart,proto3" json:"restart,omitempty"`
 	// For back-up, in place of volume.
-	Volumes       []string `protobuf:"bytes,11,rep,name=volumes,proto3" json:"volumes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Volumes []string `protobuf:"bytes,11,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	// For back-up, whose backup commands to run. Other volumes are copied.
+	BackupCommands []*BackupCommandSource `protobuf:"bytes,12,rep,name=backup_commands,json=backupCommands,proto3" json:"backup_commands,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *VolumeCommand) Reset() {
@@ -3324,6 +3326,66 @@ func (x *VolumeCommand) GetVolumes() []string {
 	return nil
 }
 
+func (x *VolumeCommand) GetBackupCommands() []*BackupCommandSource {
+	if x != nil {
+		return x.BackupCommands
+	}
+	return nil
+}
+
+// BackupCommandSource is a revision whose backup command may stand for a volume's files.
+type BackupCommandSource struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	RevisionUid   string                 `protobuf:"bytes,2,opt,name=revision_uid,json=revisionUid,proto3" json:"revision_uid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupCommandSource) Reset() {
+	*x = BackupCommandSource{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupCommandSource) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupCommandSource) ProtoMessage() {}
+
+func (x *BackupCommandSource) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupCommandSource.ProtoReflect.Descriptor instead.
+func (*BackupCommandSource) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *BackupCommandSource) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *BackupCommandSource) GetRevisionUid() string {
+	if x != nil {
+		return x.RevisionUid
+	}
+	return ""
+}
+
 type SessionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Set only in the first message.
@@ -3335,7 +3397,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[36]
+	mi := &file_fairlead_v1_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3347,7 +3409,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[36]
+	mi := &file_fairlead_v1_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3360,7 +3422,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SessionRequest) GetId() string {
@@ -3386,7 +3448,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[37]
+	mi := &file_fairlead_v1_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3460,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[37]
+	mi := &file_fairlead_v1_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3473,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SessionResponse) GetInput() *SessionInput {
@@ -3434,7 +3496,7 @@ type FetchSecretRequest struct {
 
 func (x *FetchSecretRequest) Reset() {
 	*x = FetchSecretRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[38]
+	mi := &file_fairlead_v1_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3446,7 +3508,7 @@ func (x *FetchSecretRequest) String() string {
 func (*FetchSecretRequest) ProtoMessage() {}
 
 func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[38]
+	mi := &file_fairlead_v1_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3459,7 +3521,7 @@ func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FetchSecretRequest) GetName() string {
@@ -3492,7 +3554,7 @@ type FetchSecretResponse struct {
 
 func (x *FetchSecretResponse) Reset() {
 	*x = FetchSecretResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[39]
+	mi := &file_fairlead_v1_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3504,7 +3566,7 @@ func (x *FetchSecretResponse) String() string {
 func (*FetchSecretResponse) ProtoMessage() {}
 
 func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[39]
+	mi := &file_fairlead_v1_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3517,7 +3579,7 @@ func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FetchSecretResponse) GetValues() map[string][]byte {
@@ -3536,7 +3598,7 @@ type FetchArtifactRequest struct {
 
 func (x *FetchArtifactRequest) Reset() {
 	*x = FetchArtifactRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[40]
+	mi := &file_fairlead_v1_host_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3548,7 +3610,7 @@ func (x *FetchArtifactRequest) String() string {
 func (*FetchArtifactRequest) ProtoMessage() {}
 
 func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[40]
+	mi := &file_fairlead_v1_host_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3561,7 +3623,7 @@ func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactRequest.ProtoReflect.Descriptor instead.
 func (*FetchArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FetchArtifactRequest) GetDigest() string {
@@ -3580,7 +3642,7 @@ type FetchArtifactResponse struct {
 
 func (x *FetchArtifactResponse) Reset() {
 	*x = FetchArtifactResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[41]
+	mi := &file_fairlead_v1_host_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3592,7 +3654,7 @@ func (x *FetchArtifactResponse) String() string {
 func (*FetchArtifactResponse) ProtoMessage() {}
 
 func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[41]
+	mi := &file_fairlead_v1_host_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3605,7 +3667,7 @@ func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactResponse.ProtoReflect.Descriptor instead.
 func (*FetchArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FetchArtifactResponse) GetChunk() []byte {
@@ -3897,7 +3959,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\fnew_instance\x18\x05 \x01(\v2\x1a.fairlead.v1.AssignCommandR\vnewInstance\x12'\n" +
 	"\x0fneeds_isolation\x18\x06 \x01(\bR\x0eneedsIsolation\x12\x1c\n" +
 	"\tsummarize\x18\a \x01(\bR\tsummarizeB\b\n" +
-	"\x06action\"\xaa\x01\n" +
+	"\x06action\"\xf5\x01\n" +
 	"\rVolumeCommand\x12\x1f\n" +
 	"\vlimit_bytes\x18( \x01(\x03R\n" +
 	"limitBytes\x12\x16\n" +
@@ -3906,7 +3968,11 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x05force\x18\x03 \x01(\bR\x05force\x12\x18\n" +
 	"\arestart\x18\n" +
 	" \x01(\bR\arestart\x12\x18\n" +
-	"\avolumes\x18\v \x03(\tR\avolumes\"T\n" +
+	"\avolumes\x18\v \x03(\tR\avolumes\x12I\n" +
+	"\x0fbackup_commands\x18\f \x03(\v2 .fairlead.v1.BackupCommandSourceR\x0ebackupCommands\"P\n" +
+	"\x13BackupCommandSource\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12!\n" +
+	"\frevision_uid\x18\x02 \x01(\tR\vrevisionUid\"T\n" +
 	"\x0eSessionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x122\n" +
 	"\x06output\x18\x02 \x01(\v2\x1a.fairlead.v1.SessionOutputR\x06output\"B\n" +
@@ -3947,7 +4013,7 @@ func file_fairlead_v1_host_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_host_proto_rawDescData
 }
 
-var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AttachRequest)(nil),           // 0: fairlead.v1.AttachRequest
 	(*HostHello)(nil),               // 1: fairlead.v1.HostHello
@@ -3985,24 +4051,25 @@ var file_fairlead_v1_host_proto_goTypes = []any{
 	(*SendLogResponse)(nil),         // 33: fairlead.v1.SendLogResponse
 	(*SessionStart)(nil),            // 34: fairlead.v1.SessionStart
 	(*VolumeCommand)(nil),           // 35: fairlead.v1.VolumeCommand
-	(*SessionRequest)(nil),          // 36: fairlead.v1.SessionRequest
-	(*SessionResponse)(nil),         // 37: fairlead.v1.SessionResponse
-	(*FetchSecretRequest)(nil),      // 38: fairlead.v1.FetchSecretRequest
-	(*FetchSecretResponse)(nil),     // 39: fairlead.v1.FetchSecretResponse
-	(*FetchArtifactRequest)(nil),    // 40: fairlead.v1.FetchArtifactRequest
-	(*FetchArtifactResponse)(nil),   // 41: fairlead.v1.FetchArtifactResponse
-	nil,                             // 42: fairlead.v1.HostCapacity.LabelsEntry
-	nil,                             // 43: fairlead.v1.HostHeartbeat.UsageEntry
-	nil,                             // 44: fairlead.v1.FetchSecretResponse.ValuesEntry
-	(*Epoch)(nil),                   // 45: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),     // 46: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),   // 47: google.protobuf.Timestamp
-	(*Template)(nil),                // 48: fairlead.v1.Template
-	(*DisruptionBudget)(nil),        // 49: fairlead.v1.DisruptionBudget
-	(*ExecCommand)(nil),             // 50: fairlead.v1.ExecCommand
-	(*SessionOutput)(nil),           // 51: fairlead.v1.SessionOutput
-	(*SessionInput)(nil),            // 52: fairlead.v1.SessionInput
-	(*ResourceUsage)(nil),           // 53: fairlead.v1.ResourceUsage
+	(*BackupCommandSource)(nil),     // 36: fairlead.v1.BackupCommandSource
+	(*SessionRequest)(nil),          // 37: fairlead.v1.SessionRequest
+	(*SessionResponse)(nil),         // 38: fairlead.v1.SessionResponse
+	(*FetchSecretRequest)(nil),      // 39: fairlead.v1.FetchSecretRequest
+	(*FetchSecretResponse)(nil),     // 40: fairlead.v1.FetchSecretResponse
+	(*FetchArtifactRequest)(nil),    // 41: fairlead.v1.FetchArtifactRequest
+	(*FetchArtifactResponse)(nil),   // 42: fairlead.v1.FetchArtifactResponse
+	nil,                             // 43: fairlead.v1.HostCapacity.LabelsEntry
+	nil,                             // 44: fairlead.v1.HostHeartbeat.UsageEntry
+	nil,                             // 45: fairlead.v1.FetchSecretResponse.ValuesEntry
+	(*Epoch)(nil),                   // 46: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),     // 47: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),   // 48: google.protobuf.Timestamp
+	(*Template)(nil),                // 49: fairlead.v1.Template
+	(*DisruptionBudget)(nil),        // 50: fairlead.v1.DisruptionBudget
+	(*ExecCommand)(nil),             // 51: fairlead.v1.ExecCommand
+	(*SessionOutput)(nil),           // 52: fairlead.v1.SessionOutput
+	(*SessionInput)(nil),            // 53: fairlead.v1.SessionInput
+	(*ResourceUsage)(nil),           // 54: fairlead.v1.ResourceUsage
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
@@ -4010,20 +4077,20 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	12, // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
 	13, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	6,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
-	45, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
+	46, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
 	3,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
 	2,  // 7: fairlead.v1.HostHello.stored_slots:type_name -> fairlead.v1.StoredSlot
 	5,  // 8: fairlead.v1.HostCapacity.volume_writers:type_name -> fairlead.v1.VolumeWriter
-	42, // 9: fairlead.v1.HostCapacity.labels:type_name -> fairlead.v1.HostCapacity.LabelsEntry
+	43, // 9: fairlead.v1.HostCapacity.labels:type_name -> fairlead.v1.HostCapacity.LabelsEntry
 	4,  // 10: fairlead.v1.HostCapacity.problems:type_name -> fairlead.v1.HostProblem
 	8,  // 11: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
-	46, // 12: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
+	47, // 12: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
 	9,  // 13: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
 	10, // 14: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
 	11, // 15: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
 	3,  // 16: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
-	47, // 17: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
-	43, // 18: fairlead.v1.HostHeartbeat.usage:type_name -> fairlead.v1.HostHeartbeat.UsageEntry
+	48, // 17: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
+	44, // 18: fairlead.v1.HostHeartbeat.usage:type_name -> fairlead.v1.HostHeartbeat.UsageEntry
 	15, // 19: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
 	20, // 20: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
 	18, // 21: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
@@ -4031,54 +4098,55 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	13, // 23: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	17, // 24: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
 	34, // 25: fairlead.v1.AttachResponse.session:type_name -> fairlead.v1.SessionStart
-	45, // 26: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
+	46, // 26: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
 	16, // 27: fairlead.v1.HostWelcome.unreadable_pods:type_name -> fairlead.v1.UnreadablePod
 	22, // 28: fairlead.v1.UnreadablePod.assignment:type_name -> fairlead.v1.AssignCommand
 	8,  // 29: fairlead.v1.UnreadablePod.report:type_name -> fairlead.v1.InstanceReport
-	45, // 30: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
+	46, // 30: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
 	19, // 31: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
-	45, // 32: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
+	46, // 32: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
 	21, // 33: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
 	22, // 34: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
 	28, // 35: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
 	29, // 36: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
-	48, // 37: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
-	48, // 38: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	46, // 39: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
+	49, // 37: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
+	49, // 38: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
+	47, // 39: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
 	23, // 40: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
 	28, // 41: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
-	49, // 42: fairlead.v1.AssignCommand.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	46, // 43: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
-	46, // 44: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	47, // 45: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	50, // 42: fairlead.v1.AssignCommand.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	47, // 43: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	47, // 44: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	48, // 45: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
 	32, // 46: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	47, // 47: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	50, // 48: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
+	48, // 47: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	51, // 48: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
 	35, // 49: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
 	22, // 50: fairlead.v1.SessionStart.new_instance:type_name -> fairlead.v1.AssignCommand
-	51, // 51: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
-	52, // 52: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
-	44, // 53: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	53, // 54: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
-	0,  // 55: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	40, // 56: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	38, // 57: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	31, // 58: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	36, // 59: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
-	24, // 60: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	26, // 61: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	14, // 62: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	41, // 63: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	39, // 64: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	33, // 65: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	37, // 66: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
-	25, // 67: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	27, // 68: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	62, // [62:69] is the sub-list for method output_type
-	55, // [55:62] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	36, // 51: fairlead.v1.VolumeCommand.backup_commands:type_name -> fairlead.v1.BackupCommandSource
+	52, // 52: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
+	53, // 53: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
+	45, // 54: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	54, // 55: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
+	0,  // 56: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	41, // 57: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	39, // 58: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	31, // 59: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	37, // 60: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
+	24, // 61: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	26, // 62: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	14, // 63: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	42, // 64: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	40, // 65: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	33, // 66: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	38, // 67: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
+	25, // 68: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	27, // 69: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	63, // [63:70] is the sub-list for method output_type
+	56, // [56:63] is the sub-list for method input_type
+	56, // [56:56] is the sub-list for extension type_name
+	56, // [56:56] is the sub-list for extension extendee
+	0,  // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }
@@ -4124,7 +4192,7 @@ func file_fairlead_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_host_proto_rawDesc), len(file_fairlead_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   45,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

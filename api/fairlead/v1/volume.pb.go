@@ -693,9 +693,13 @@ type VolumeCopy struct {
 	// Of the archive. Before the archive is complete, it is an estimate or zero.
 	SizeBytes int64 `protobuf:"varint,5,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// The restic snapshot that holds the archive, in a repository.
-	Snapshot      string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Snapshot string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// With METHOD_COMMAND, the revision whose command it was.
+	Revision string `protobuf:"bytes,7,opt,name=revision,proto3" json:"revision,omitempty"`
+	// If set, why the files were copied although the volume has a backup command.
+	CommandFailure string `protobuf:"bytes,8,opt,name=command_failure,json=commandFailure,proto3" json:"command_failure,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *VolumeCopy) Reset() {
@@ -770,6 +774,20 @@ func (x *VolumeCopy) GetSnapshot() string {
 	return ""
 }
 
+func (x *VolumeCopy) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *VolumeCopy) GetCommandFailure() string {
+	if x != nil {
+		return x.CommandFailure
+	}
+	return ""
+}
+
 var File_fairlead_v1_volume_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_volume_proto_rawDesc = "" +
@@ -815,7 +833,7 @@ const file_fairlead_v1_volume_proto_rawDesc = "" +
 	"\arestart\x18\n" +
 	" \x01(\bR\arestart\"*\n" +
 	"\x14ImportVolumeResponse\x12\x12\n" +
-	"\x04host\x18\x01 \x01(\tR\x04host\"\xcf\x02\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\"\x94\x03\n" +
 	"\n" +
 	"VolumeCopy\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
@@ -824,7 +842,9 @@ const file_fairlead_v1_volume_proto_rawDesc = "" +
 	"\x05pause\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05pause\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x05 \x01(\x03R\tsizeBytes\x12\x1a\n" +
-	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\"q\n" +
+	"\bsnapshot\x18\x06 \x01(\tR\bsnapshot\x12\x1a\n" +
+	"\brevision\x18\a \x01(\tR\brevision\x12'\n" +
+	"\x0fcommand_failure\x18\b \x01(\tR\x0ecommandFailure\"q\n" +
 	"\x06Method\x12\x16\n" +
 	"\x12METHOD_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eMETHOD_COMMAND\x10\x01\x12\x13\n" +

@@ -99,6 +99,9 @@ type Summary struct {
 	Trusted []Trust
 	Kept    []Restriction
 	Waiting Waiting
+	// OwnHosts lists the hosts of the `fairlead up` that made the backup, and OtherHosts the other active ones.
+	OwnHosts, OtherHosts []string
+	LostHosts            []string // as the user has declared
 }
 
 // Kinds of [Trust].

@@ -36,6 +36,7 @@ type Visitor struct {
 	Keys     func(Keys) error
 	Blob     func(name string, content io.Reader) error
 	// Without Volume, a backup that has volumes is read and checked only up to them, and Record is not called.
+	// An archive that was discarded ends with an error, which is then ignored, and its volume is visited again.
 	Volume func(name string, archive io.Reader) error
 	Record func(*pb.BackupRecord)
 }

@@ -28,6 +28,12 @@ func pieceName(volume string, index int) string {
 	return fmt.Sprintf("%s%s/%08d", entryVolumes, volume, index)
 }
 
+// discardName is that of an empty entry after the pieces of an incomplete archive.
+func discardName(volume string) string { return "discarded/" + volume }
+
+// errDiscarded ends an incomplete archive. The volume's complete one comes later.
+var errDiscarded = errors.New("the archive was discarded while the backup was made")
+
 // VolumeWriter writes the second archive of a backup.
 type VolumeWriter struct {
 	compressed *zstd.Encoder
@@ -57,6 +63,15 @@ func (w *VolumeWriter) Write(p []byte) (int, error) {
 		return len(p), nil
 	}
 	return len(p), w.flush()
+}
+
+// Discard withdraws the archive of the current volume, which may then begin again.
+func (w *VolumeWriter) Discard() error {
+	w.piece = w.piece[:0]
+	if w.pieces == 0 {
+		return nil
+	}
+	return w.writeEntry(discardName(w.volume), nil)
 }
 
 func (w *VolumeWriter) flush() error {
@@ -101,13 +116,19 @@ func readVolumes(content io.Reader, v Visitor) (skipped bool, _ error) {
 			return false, fmt.Errorf("unexpected entry %.100q", pieces.entry)
 		}
 		pieces.volume, pieces.index, pieces.size = volume, 0, 0
-		if err := v.Volume(volume, pieces); err != nil {
+		if err := v.Volume(volume, pieces); err != nil && !pieces.discarded() {
 			return false, cmp.Or(pieces.err, stop(err))
 		}
-		if _, err := io.Copy(io.Discard, pieces); err != nil {
+		switch _, err := io.Copy(io.Discard, pieces); {
+		case pieces.discarded():
+			if err := pieces.next(); err != nil {
+				return false, err
+			}
+		case err != nil:
 			return false, err
+		default:
+			sizes[volume] = pieces.size
 		}
-		sizes[volume] = pieces.size
 	}
 	if pieces.entry != entryRecord {
 		return false, fmt.Errorf("expected %s, found %.100q", entryRecord, pieces.entry)
@@ -156,8 +177,13 @@ func (r *pieceReader) next() error {
 	return nil
 }
 
+func (r *pieceReader) discarded() bool { return r.entry == discardName(r.volume) }
+
 func (r *pieceReader) Read(p []byte) (n int, err error) {
 	for n == 0 && len(p) > 0 && r.err == nil {
+		if r.discarded() {
+			return 0, errDiscarded
+		}
 		if r.entry != pieceName(r.volume, r.index) {
 			return 0, io.EOF
 		}

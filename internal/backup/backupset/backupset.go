@@ -102,6 +102,8 @@ type volumeSink interface {
 	begin(*pb.VolumeCopy) (io.Writer, error)
 	// end corrects the size if what it has stored differs from what was written.
 	end(*pb.VolumeCopy) error
+	// discard takes the place of end if the archive is incomplete.
+	discard() error
 }
 
 // copyVolumes writes the volumes to sink, and adds them to record.
@@ -140,6 +142,8 @@ func (j Job) copyVolumes(ctx context.Context, record *pb.BackupRecord, sink volu
 			record.Omitted = append(record.Omitted, m.GetOmitted())
 		case m.GetNextVolume() != nil:
 			err = begin(m.GetNextVolume())
+		case m.GetDiscardVolume() && current != nil:
+			current, err = nil, sink.discard()
 		case len(m.GetData()) == 0:
 		case current == nil:
 			err = errors.New("received data before the name of a volume")

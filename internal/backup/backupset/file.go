@@ -45,6 +45,8 @@ func (s fileSink) begin(c *pb.VolumeCopy) (io.Writer, error) { return s, s.Begin
 
 func (fileSink) end(*pb.VolumeCopy) error { return nil }
 
+func (s fileSink) discard() error { return s.Discard() }
+
 // FileBackup is a [Backup] in a file.
 type FileBackup struct{ File *backupfile.File }
 

@@ -223,6 +223,12 @@ func (w *backupWriter) end(c *pb.VolumeCopy) error {
 	return err
 }
 
+// discard may leave a snapshot, which no record names, and which is pruned with the backup.
+func (w *backupWriter) discard() error {
+	w.abort()
+	return nil
+}
+
 // finish writes the record. It first checks the repository, because the new snapshots use the data of earlier ones.
 func (w *backupWriter) finish(p Progress) error {
 	p.Step(pb.BackupProgress_STEP_CHECKING)

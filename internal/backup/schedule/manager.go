@@ -36,8 +36,10 @@ const checkInterval = time.Second
 // Volumes reads and replaces the data of volumes. The api package implements it.
 type Volumes interface {
 	ClusterState() *service.ClusterState
+	Names(ctx context.Context) ([]string, error)
 	WithData(ctx context.Context) ([]string, error)
 	Copy(ctx context.Context, include func(name string) bool, send func(*pb.CopyVolumesResponse) error) error
+	CopyFiles(ctx context.Context, name string, send func(*pb.CopyVolumesResponse) error) error
 	Restore(ctx context.Context, name string, archive io.Reader, replace bool) (host string, _ error)
 	Swap(ctx context.Context, name string, archive io.Reader, send func(*pb.CopyVolumesResponse) error) (host string, _ error)
 	Rehearse(ctx context.Context, host, name string, archive io.Reader) error
@@ -91,6 +93,7 @@ func (m *Manager) Lead(t *leader.Term) {
 }
 
 func (w *worker) run(ctx context.Context) {
+	w.adoptBackups(ctx)
 	for tick := time.Tick(checkInterval); ; {
 		select {
 		case <-ctx.Done():
@@ -100,6 +103,26 @@ func (w *worker) run(ctx context.Context) {
 			close(r.done)
 		case <-tick:
 			w.runDue(ctx)
+		}
+	}
+}
+
+// adoptBackups tells each schedule of a backup that the history has, but its state lacks. The store in a backup is
+// from before that backup was complete, so this is the case after every restore.
+func (w *worker) adoptBackups(ctx context.Context) {
+	history, err := w.Source.History(ctx)
+	if err != nil {
+		w.Log.Warn("cannot read the list of backups", "error", err)
+	}
+	for _, s := range schedulesIn(w.Store.Snapshot()) {
+		i := slices.IndexFunc(history, func(r *pb.BackupRecord) bool { return r.GetSchedule() == s.name && !r.GetUndo() })
+		if i < 0 {
+			continue
+		}
+		record := history[i]
+		if began := record.GetTime().AsTime(); began.After(s.Backup.Ended) && began.After(s.specTime) {
+			s.SpecTime = s.specTime
+			_ = w.conclude(ctx, &s, &s.Backup, s.accept(record, began, began.Add(s.Backup.Took))) // the state has the result
 		}
 	}
 }
@@ -198,12 +221,13 @@ func (w *worker) backUp(ctx context.Context, s schedule, requested bool) (*pb.Ba
 	limited, cancel := context.WithTimeout(ctx, backupset.MaxDuration)
 	defer cancel()
 	record, err := w.save(limited, s, requested, progress)
+	s.Flawed = nil
 	if record != nil {
-		if s.Location != record.GetLocation() {
-			s.Drill = attempts{}
+		flaw := s.accept(record, began, time.Now())
+		if err != nil {
+			s.Flawed = nil // the failure is not confined to them
 		}
-		s.Backup.succeed(began, time.Now())
-		s.Latest, s.Location = record.GetId(), record.GetLocation()
+		err = cmp.Or(err, flaw)
 		w.Log.Info("made a backup", "backup", s.name, "id", s.Latest, "took", s.Backup.Took, "written_bytes", record.GetWrittenBytes())
 	}
 	s.SpecTime = s.specTime

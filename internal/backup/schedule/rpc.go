@@ -180,12 +180,7 @@ func (m *Manager) saveUndo(ctx context.Context, repository *backupset.Repository
 	}
 	record, err := repository.SaveUndo(ctx, backupset.Job{
 		Volumes: func(ctx context.Context, receive func(*pb.CopyVolumesResponse) error) error {
-			return m.Volumes.Copy(ctx, func(volume string) bool { return volume == name }, func(r *pb.CopyVolumesResponse) error {
-				if r.GetOmitted() != nil {
-					return nil
-				}
-				return receive(r)
-			})
+			return m.Volumes.CopyFiles(ctx, name, receive)
 		},
 		Schedule: s.name, Progress: p,
 	})

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -45,7 +46,7 @@ func invalid(hint, format string, args ...any) error {
 }
 
 // Apply implements [resource.Handler].
-func (m *Manager) Apply(_ context.Context, c *resource.Change[*pb.BackupScheduleSpec]) error {
+func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.BackupScheduleSpec]) error {
 	if err := cmp.Or(c.CheckDNSLabel(), checkSpec(c.New), m.checkLocation(c.New)); err != nil {
 		return err
 	}
@@ -59,7 +60,20 @@ func (m *Manager) Apply(_ context.Context, c *resource.Change[*pb.BackupSchedule
 			return invalid("use another directory or prefix", "backup/%s already uses %s, and would prune these backups", name, locationOf(c.New))
 		}
 	}
-	return nil
+	return m.checkExclusions(ctx, c.New.GetExclude(), c.Old.GetExclude())
+}
+
+// checkExclusions refuses a name that no volume has. One that is already stored may be that of a deleted volume.
+func (m *Manager) checkExclusions(ctx context.Context, names, stored []string) error {
+	added := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(stored, name) })
+	if len(added) == 0 {
+		return nil
+	}
+	volumes, err := m.Volumes.Names(ctx)
+	if err != nil {
+		return err
+	}
+	return backupset.CheckExclusions(added, volumes)
 }
 
 func checkSpec(spec *pb.BackupScheduleSpec) error {

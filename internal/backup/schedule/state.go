@@ -2,9 +2,11 @@ package schedule
 
 import (
 	"cmp"
+	"strings"
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
@@ -29,6 +31,8 @@ type state struct {
 	// Latest is the ID of the last backup that succeeded, and Location is where it is.
 	Latest   string `json:"latest,omitempty"`
 	Location string `json:"location,omitempty"`
+	// Flawed lists the volumes whose backup command has failed, if the last backup had no other fault.
+	Flawed []string `json:"flawed,omitempty"`
 }
 
 // attempts describes the last attempt at a backup or a drill, and the last that succeeded.
@@ -47,6 +51,17 @@ func (a *attempts) succeed(began, now time.Time) {
 func (a *attempts) fail(err error, now time.Time) {
 	a.Ended = now
 	a.Failure = &errcode.Error{Code: errcode.CodeOf(err), Message: err.Error(), Hint: errcode.HintOf(err), Reason: errcode.ReasonOf(err)}
+}
+
+// accept makes a complete backup the latest. It returns an error if backup commands have failed in it.
+func (s *state) accept(record *pb.BackupRecord, began, ended time.Time) (err error) {
+	if s.Location != record.GetLocation() {
+		s.Drill = attempts{}
+	}
+	s.Backup.succeed(began, ended)
+	s.Latest, s.Location = record.GetId(), record.GetLocation()
+	s.Flawed, err = backupset.CommandFailures(record)
+	return err
 }
 
 // schedule is a spec, without its credentials, and its state. Its methods are pure.
@@ -81,7 +96,7 @@ func (s schedule) backupDue() time.Time {
 	switch {
 	case s.untried():
 		return s.specTime
-	case s.Backup.Failure == nil:
+	case s.Backup.Failure == nil, len(s.Flawed) > 0: // the backup is complete, and another would pause every writer again
 		return s.scheduled()
 	}
 	again := s.Backup.Ended.Add(backupRetryDelay)
@@ -110,8 +125,10 @@ func (s schedule) alerts(now time.Time) (out condition.Alerts) {
 	}
 	if f := s.Backup.Failure; f != nil && !s.untried() {
 		a := withHint(condition.BackupFailed.Raise("The backup {backup} failed: {error}.", s.name, f.Message), f)
+		a = a.AppendIf(len(s.Flawed) > 0, " This affects only {volumes}.", strings.Join(s.Flawed, ", "))
 		out = append(out, a.Append(" It is retried at {next}, or run `fairlead cluster backup backup/{backup}`.", s.backupDue()))
-	} else if s.missed(now) {
+	}
+	if failing := len(out) > 0 && len(s.Flawed) == 0; !failing && s.missed(now) {
 		out.Raise(condition.BackupMissed, "The backup {backup} was due at {due}, and has not finished. Run `fairlead status backup/{backup}`.", s.name, s.scheduled())
 	}
 	if f := s.Drill.Failure; f != nil && !s.spec.GetNoDrill() {

@@ -3,6 +3,7 @@ package volumereturn
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"maps"
@@ -44,9 +45,9 @@ type Returner struct {
 	Dir     Dir
 	Cluster Cluster
 	Store   store.Reader
-	// MayRetire lets it apply [Plan.HostWait]. In a fleet, hosts that do not connect are more likely cut off than lost.
-	MayRetire bool
-	Log       *slog.Logger
+	// OwnHosts lists the hosts that run in this process, as with `fairlead up`. They are never retired.
+	OwnHosts []string
+	Log      *slog.Logger
 
 	mu      sync.Mutex
 	waiting map[string]string // why, by volume
@@ -78,9 +79,8 @@ func nextStep(cs *service.ClusterState, name string) step {
 	return importIt
 }
 
-// absentHosts returns the stored hosts that have not connected, if another one could take their volumes.
-func absentHosts(cs *service.ClusterState, stored []fleet.Host) (absent []string) {
-	replaceable := false
+// absentHosts returns the stored hosts that have not connected, and whether another one could take their volumes.
+func absentHosts(cs *service.ClusterState, stored []fleet.Host) (absent []string, replaceable bool) {
 	for _, record := range stored {
 		switch h := cs.Hosts[record.Name]; {
 		case h.Kubernetes || record.Retired || cs.IsRetired(record.Name):
@@ -90,10 +90,7 @@ func absentHosts(cs *service.ClusterState, stored []fleet.Host) (absent []string
 			absent = append(absent, record.Name)
 		}
 	}
-	if !replaceable {
-		return nil
-	}
-	return absent
+	return absent, replaceable
 }
 
 // Lead implements [leader.Component].
@@ -105,9 +102,23 @@ func (r *Returner) Lead(t *leader.Term) {
 	r.mu.Lock()
 	r.waiting = waiting
 	r.mu.Unlock()
-	if len(waiting) > 0 {
+	if _, err := os.Stat(string(r.Dir)); err == nil {
 		t.Go(r.run)
 	}
+}
+
+// lostHosts returns the hosts to retire unless they connect. No timer adds to them: a host that has survived cannot
+// connect until it is told the new address, and has newer data than the backup.
+func (r *Returner) lostHosts() []string {
+	var plan Plan
+	if err := fsutil.ReadJSON(filepath.Join(string(r.Dir), filePlan), &plan); err != nil {
+		r.Log.Warn("cannot read the plan of the restore; no host will be retired", "error", err)
+	}
+	lost := plan.Lost
+	if len(r.OwnHosts) > 0 {
+		lost = append(lost, plan.Former...)
+	}
+	return slices.DeleteFunc(lost, func(host string) bool { return slices.Contains(r.OwnHosts, host) })
 }
 
 func (r *Returner) run(ctx context.Context) {
@@ -116,16 +127,13 @@ func (r *Returner) run(ctx context.Context) {
 		defer r.mu.Unlock()
 		r.waiting = nil
 	}()
-	var plan Plan
-	if err := fsutil.ReadJSON(filepath.Join(string(r.Dir), filePlan), &plan); err != nil {
-		r.Log.Warn("cannot read the plan of the restore; no host will be retired", "error", err)
-	}
 	var backoff time.Duration
-	for r.Busy() {
+	for lost := r.lostHosts(); r.Busy() || len(lost) > 0; {
 		if !retry.Sleep(ctx, max(checkInterval, backoff)) {
 			return
 		}
-		if err := r.advance(ctx, plan); err != nil && ctx.Err() == nil {
+		var err error
+		if lost, err = r.advance(ctx, lost); err != nil && ctx.Err() == nil {
 			r.Log.Warn("cannot restore a volume; will retry", "error", err)
 			backoff = retry.Double(backoff, firstRetryDelay, maxRetryDelay)
 		} else {
@@ -137,56 +145,58 @@ func (r *Returner) run(ctx context.Context) {
 	}
 }
 
-func (r *Returner) advance(ctx context.Context, plan Plan) (failure error) {
+// advance returns those of the lost hosts that have neither connected nor been retired.
+func (r *Returner) advance(ctx context.Context, lost []string) (_ []string, failure error) {
 	cs := r.Cluster.ClusterState()
 	if cs == nil || cs.HostsArriving {
-		return nil
+		return lost, nil
 	}
-	var absent []string
-	if r.MayRetire && plan.HostWait > 0 {
-		stored, err := records.List(ctx, r.Store, service.KindHost, "")
-		if err != nil {
-			return err
+	stored, err := records.List(ctx, r.Store, service.KindHost, "")
+	if err != nil {
+		return lost, err
+	}
+	absent, replaceable := absentHosts(cs, stored)
+	lost = slices.DeleteFunc(lost, func(host string) bool { return !slices.Contains(absent, host) })
+	causes := map[string]string{} // why each absent host is not retired
+	for _, host := range absent {
+		if slices.Contains(lost, host) {
+			causes[host] = r.retire(ctx, host, replaceable)
+		} else {
+			causes[host] = awaitedHost(host)
 		}
-		absent = absentHosts(cs, stored)
 	}
 	// The writer of a lost volume waits for every host, since any may have newer data. So does its import.
 	for _, name := range r.Dir.Volumes() {
 		if len(absent) == 0 || nextStep(cs, name) == discard {
 			failure = cmp.Or(failure, r.advanceVolume(ctx, name))
+		} else {
+			r.explain(name, cmp.Or(causes[cs.HostOfVolume(name)], causes[absent[0]]))
 		}
 	}
-	if len(absent) > 0 && r.Busy() {
-		return r.giveUp(ctx, absent, plan.HostWait-cs.TermAge)
-	}
-	return failure
+	return lost, failure
 }
 
-// giveUp retires the hosts once no time is left, and the operator has confirmed the restore.
-func (r *Returner) giveUp(ctx context.Context, hosts []string, left time.Duration) error {
+func awaitedHost(host string) string {
+	return fmt.Sprintf("host %s is not connected, and may have newer data. If it has survived, set its `control` to this control plane's address, "+
+		"and restart it. If it is lost, run `fairlead cluster hosts retire %[1]s`, and the backup's copy is used", host)
+}
+
+// retire tries to retire a lost host, and says what its volumes wait for.
+func (r *Returner) retire(ctx context.Context, host string, replaceable bool) string {
 	hold, _, _, err := records.Get(ctx, r.Store, policy.KindHold, apikind.Singleton)
-	if err != nil {
-		return err
-	}
-	wait := func(why string) error {
-		for _, name := range r.Dir.Volumes() {
-			r.explain(name, why)
-		}
-		return nil
-	}
-	switch absent := "host " + hosts[0] + " has not connected, and will be retired "; {
+	switch {
+	case err != nil:
+		return err.Error()
 	case hold.AwaitsConfirmation():
-		return wait(absent + "after `fairlead cluster confirm`")
-	case left > 0:
-		return wait(absent + "in " + left.Round(time.Second).String())
+		return "host " + host + " is lost, and will be retired after `fairlead cluster confirm`"
+	case !replaceable:
+		return "host " + host + " is lost, and will be retired once another has connected"
 	}
-	for _, host := range hosts {
-		if err := r.Cluster.RetireHost(ctx, host); err != nil { // as long as its instances may be serving
-			return wait(err.Error())
-		}
-		r.Log.Warn("retired a host that has not connected since the restore; its volumes return from the backup", "host", host)
+	if err := r.Cluster.RetireHost(ctx, host); err != nil { // as long as its instances may be serving
+		return err.Error()
 	}
-	return nil
+	r.Log.Warn("retired a lost host; its volumes return from the backup", "host", host)
+	return "host " + host + " has just been retired"
 }
 
 func (r *Returner) advanceVolume(ctx context.Context, name string) error {
@@ -196,7 +206,7 @@ func (r *Returner) advanceVolume(ctx context.Context, name string) error {
 	}
 	switch host := cs.HostOfVolume(name); nextStep(cs, name) {
 	case awaitHost:
-		r.explain(name, "its host may have newer data. Connect "+host+", or run `fairlead cluster hosts retire "+host+"`")
+		r.explain(name, awaitedHost(host))
 		return nil
 	case awaitChoice:
 		r.explain(name, cs.LostDataHint(name))

@@ -12,10 +12,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/klauspost/compress/zstd"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -26,10 +26,12 @@ const (
 	archiveSuffix = ".tar.zst"
 )
 
-// Plan says what the leader does about hosts that do not connect.
+// Plan says what the leader does about hosts that do not connect. It waits for those that the plan does not name.
 type Plan struct {
-	// HostWait is how long after the leader's start they are retired. Zero means never.
-	HostWait time.Duration `json:"hostWait,omitempty"`
+	// Lost lists the hosts that the user has declared lost.
+	Lost []string `json:"lost,omitempty"`
+	// Former lists the hosts of the `fairlead up` that made the backup. They are lost if another `up` takes its place.
+	Former []string `json:"former,omitempty"`
 }
 
 // Dir is the directory in which the archives wait.
@@ -38,14 +40,14 @@ type Dir string
 func (d Dir) archive(volume string) string { return filepath.Join(string(d), volume+archiveSuffix) }
 
 // Stage replaces the directory's contents with the wanted volumes of a backup. It changes nothing unless it has read
-// all of them.
-func (d Dir) Stage(ctx context.Context, b backupset.Backup, plan Plan, wanted func(volume string) bool, p backupset.Progress) error {
+// all of them. It returns the backup's record, if it has one.
+func (d Dir) Stage(ctx context.Context, b backupset.Backup, plan Plan, wanted func(volume string) bool, p backupset.Progress) (*pb.BackupRecord, error) {
 	partial := Dir(d + ".partial")
 	if err := cmp.Or(os.RemoveAll(string(partial)), os.Mkdir(string(partial), 0o700)); err != nil {
-		return err
+		return nil, err
 	}
 	defer os.RemoveAll(string(partial))
-	_, err := b.Volumes(ctx, p, func(name string, archive io.Reader) error {
+	record, err := b.Volumes(ctx, p, func(name string, archive io.Reader) error {
 		if !workload.CanManageVolume(name) {
 			return fmt.Errorf("the backup has a volume with the invalid name %.100q", name)
 		}
@@ -58,15 +60,15 @@ func (d Dir) Stage(ctx context.Context, b backupset.Backup, plan Plan, wanted fu
 		return nil
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := fsutil.WriteJSON(filepath.Join(string(partial), filePlan), plan); err != nil {
-		return err
+		return nil, err
 	}
-	if err := d.Remove(); err != nil || len(partial.Volumes()) == 0 {
-		return err
+	if err := d.Remove(); err != nil || len(partial.Volumes())+len(plan.Lost) == 0 {
+		return record, err
 	}
-	return cmp.Or(os.Rename(string(partial), string(d)), fsutil.SyncDir(filepath.Dir(string(d))))
+	return record, cmp.Or(os.Rename(string(partial), string(d)), fsutil.SyncDir(filepath.Dir(string(d))))
 }
 
 // Remove deletes the directory.

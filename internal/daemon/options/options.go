@@ -86,8 +86,8 @@ type ControlPlane struct {
 	// Only `fairlead control` has flags for these.
 	CADir, Advertise, GatewayURL string `kong:"-"`
 	ReplaceCA                    bool   `kong:"-"`
-	// WithHosts is set by `fairlead up`.
-	WithHosts bool `kong:"-"`
+	// OwnHosts is set by `fairlead up` to the names of its hosts.
+	OwnHosts []string `kong:"-"`
 }
 
 // Validate rejects durations that are not positive, and a Prometheus server that could never be queried.

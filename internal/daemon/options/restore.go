@@ -1,11 +1,12 @@
 package options
 
 import (
-	"time"
-
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
 )
+
+// AllHosts stands for every host of a backup in [Restore.LostHosts].
+const AllHosts = "all"
 
 // Restore configures `fairlead cluster restore`. Of ControlPlane, it uses the region and the locations of the
 // store, the bucket and the keys.
@@ -13,11 +14,12 @@ type Restore struct {
 	Process
 	ControlPlane
 
-	// Volumes, unless it is nil, has the volumes of File's backup.
-	Volumes  backupset.Backup
-	Progress backupset.Progress
-	// HostWait is how long `up` waits for the backup's hosts before it retires them. Zero means forever.
-	HostWait time.Duration
+	// Volumes has the volumes and the record of File's backup.
+	Volumes   backupset.Backup
+	NoVolumes bool // restore none of them
+	Progress  backupset.Progress
+	// LostHosts lists the hosts that the user has declared lost, or is [AllHosts].
+	LostHosts []string
 
 	File    *backupfile.File
 	DryRun  bool // only verify File

@@ -54,6 +54,12 @@ func (c *Controller) ConcernsAnother(name string, a condition.Alert) bool {
 	if a.Is(condition.AddressReassigned) {
 		return a.Details["previous"] != name && a.Details["successor"] != name
 	}
+	if flawed := a.Details["volumes"]; a.Is(condition.BackupFailed) && flawed != "" {
+		return !slices.ContainsFunc(strings.Split(flawed, ", "), func(v string) bool { return slices.Contains(volumes, v) })
+	}
+	if a.Details["backup"] != "" {
+		return len(volumes) == 0
+	}
 	queue, volume := a.Details["queue"], a.Details["volume"]
 	return a.Details["job"] != "" || queue != "" && queue != s.Desired.Value.Template.Queue || volume != "" && !slices.Contains(volumes, volume)
 }

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
@@ -13,10 +15,12 @@ import (
 func HideCredentials(t *pb.Template) {
 	t.Env, t.Command, t.ReleaseCommand = hiddenValues(t.GetEnv()), workload.HideCredentials(t.GetCommand()), workload.HideCredentials(t.GetReleaseCommand())
 	t.SmokeTest = workload.HideCredentials(t.GetSmokeTest())
+	t.Volumes = hiddenBackupCommands(t.GetVolumes())
 	containers := []*pb.Container{t.GetContainer()}
 	probes := []*pb.Probe{t.GetStartupProbe(), t.GetReadinessProbe(), t.GetLivenessProbe()}
 	for _, s := range t.GetSidecars() {
 		s.Env, s.Command = hiddenValues(s.GetEnv()), workload.HideCredentials(s.GetCommand())
+		s.Volumes = hiddenBackupCommands(s.GetVolumes())
 		containers = append(containers, s.GetContainer())
 		probes = append(probes, s.GetStartupProbe(), s.GetLivenessProbe())
 	}
@@ -30,6 +34,15 @@ func HideCredentials(t *pb.Template) {
 			hideInProbe(probe)
 		}
 	}
+}
+
+func hiddenBackupCommands(mounts []*pb.VolumeMount) (out []*pb.VolumeMount) {
+	for _, m := range mounts {
+		m = proto.CloneOf(m)
+		m.BackupCommand = workload.HideCredentials([]string{m.GetBackupCommand()})[0]
+		out = append(out, m)
+	}
+	return out
 }
 
 // hideInProbe hides all arguments, because a database's check often has the password in a form such as -pVALUE.

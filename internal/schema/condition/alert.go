@@ -1,6 +1,10 @@
 package condition
 
-import "github.com/fairlead-platform/fairlead/internal/schema/alert"
+import (
+	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+)
 
 // Alert reports that a condition holds.
 type Alert struct{ note }
@@ -35,6 +39,21 @@ func (a Alert) Is(c Condition) bool { return a.Reason == c.Reason }
 
 // Note returns the alert in the form that explanations, events and API responses share.
 func (a Alert) Note() alert.Alert { return a.note }
+
+// ScopedNote is like Note, for a user who may not read the cluster.
+func (a Alert) ScopedNote() alert.Alert {
+	template := a.Condition().Scoped
+	if template == "" {
+		return a.note
+	}
+	out := alert.Alert{Reason: a.Reason, Since: a.Since, Message: template + " An administrator has the details.", Details: map[string]string{}}
+	for name, value := range a.Details {
+		if placeholder := "{" + name + "}"; strings.Contains(template, placeholder) {
+			out.Message, out.Details[name] = strings.ReplaceAll(out.Message, placeholder, value), value
+		}
+	}
+	return out
+}
 
 // Append is like [alert.Alert.Append].
 func (a Alert) Append(template string, values ...any) Alert {

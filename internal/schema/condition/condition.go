@@ -41,6 +41,9 @@ type declaration struct {
 	Runbook string
 	// Text says when the condition holds, Details what its alerts carry, and Advice what to do. They are Markdown.
 	Text, Details, Advice string
+	// Scoped, if set, replaces the message for a user who may read a service but not the cluster, because the message
+	// can name other workloads or quote their output. It may refer to details.
+	Scoped string
 }
 
 // Topic is a section of the alerts reference.

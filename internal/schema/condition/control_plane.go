@@ -75,12 +75,14 @@ var (
 		Text:    "After a restore, tokens, public services or exclusive instances [wait for a confirmation](backup.md#access-after-a-restore).",
 		Details: "`waiting`",
 		Advice:  "Repeat later restrictions, and run `fairlead cluster confirm`.",
+		Scoped:  "After a restore, public services and exclusive instances may wait for a confirmation.",
 	})
 	RestrictionKept = controlPlane.declare(declaration{
 		Reason: "RestrictionKept", Severity: Warning, Subjects: "object effect", Runbook: "store-restored",
 		Text:    "A gateway had a stricter setting than the restored store, which now has it too. The alert lasts a day.",
 		Details: "`object`, `effect`",
 		Advice:  "If that is not intended, change it back.",
+		Scoped:  "A gateway had a stricter setting than the restored store, which now has it too.",
 	})
 	AddressReassigned = controlPlane.declare(declaration{
 		Reason: "AddressReassigned", Severity: Warning, Subjects: "address successor", Runbook: "store-restored",
@@ -89,6 +91,7 @@ var (
 			"one lost it.",
 		Details: "`address`, `previous`, `successor`",
 		Advice:  "If that is not intended, add it to the previous one again. If that is refused, first remove it from the successor.",
+		Scoped:  "The restore has moved {address} between this service and another service or route.",
 	})
 	ScheduleRestored = controlPlane.declare(declaration{
 		Reason: "ScheduleRestored", Severity: Warning, Subjects: "job", Runbook: "store-restored",
@@ -125,18 +128,21 @@ var (
 		Text:    "Restored revisions are not ready yet, or an exclusive one waits for a host or its disk.",
 		Details: "`services`, `service`, optionally `host`",
 		Advice:  "Run `fairlead explain SERVICE`.",
+		Scoped:  "Some restored revisions are not ready yet.",
 	})
 	RevocationsMissing = controlPlane.declare(declaration{
 		Reason: "RevocationsMissing", Severity: Critical, Pages: true, Delay: time.Minute, Runbook: "store-restored",
 		Text:    "A peer enforces revocations that the control plane lacks.",
 		Details: "`count`, `peer`, `identities`",
 		Advice:  "Run `fairlead identity revoke --force` for each.",
+		Scoped:  "The control plane lacks some revocations, probably after a restore.",
 	})
 	BackupFailed = controlPlane.declare(declaration{
 		Reason: "BackupFailed", Severity: Warning, Pages: true, Subjects: "backup", Runbook: "backup-problem",
 		Text:    "The last attempt at a [scheduled backup](backup.md#schedule-backups) failed.",
-		Details: "`backup`, `error`, `advice`, `next`",
+		Details: "`backup`, `error`, `advice`, `next`; `volumes`, if only their backup commands failed",
 		Advice:  "Correct the cause, and run `fairlead cluster backup backup/NAME`.",
+		Scoped:  "The scheduled backup of a volume that this workload mounts has failed.",
 	})
 	BackupMissed = controlPlane.declare(declaration{
 		Reason: "BackupMissed", Severity: Warning, Pages: true, Delay: time.Minute, Subjects: "backup", Runbook: "backup-problem",
@@ -149,12 +155,14 @@ var (
 		Text:    "The latest backup could not be restored into scratch space.",
 		Details: "`backup`, `error`, `advice`",
 		Advice:  "If the repository is damaged, set another `to`.",
+		Scoped:  "The latest scheduled backup could not be restored in a drill.",
 	})
 	VolumeNotRestored = controlPlane.declare(declaration{
 		Reason: "VolumeNotRestored", Severity: Warning, Pages: true, Delay: 5 * time.Minute, Subjects: "volume", Runbook: "backup-problem",
 		Text:    "A volume of a restored backup [has yet to return](backup.md#how-volumes-return).",
 		Details: "`volume`, `cause`",
-		Advice:  "Connect or retire its host.",
+		Advice:  "Point the host that it names at this control plane, or retire that host if it is lost.",
+		Scoped:  "Volume {volume} has yet to return from the restored backup.",
 	})
 	RebuildDrillFailed = controlPlane.declare(declaration{
 		Reason: "RebuildDrillFailed", Severity: Warning, Runbook: "rebuild-drill",
