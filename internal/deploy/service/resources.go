@@ -189,7 +189,7 @@ func (f hostFilter) shortage(host string, n int) string {
 }
 
 func (cs *ClusterState) capacityOf(host string) workload.Capacity {
-	return workload.Capacity{cs.Hosts[host].MemoryBytes, cs.Hosts[host].MilliCPU}
+	return workload.Capacity{MemoryBytes: cs.Hosts[host].MemoryBytes, MilliCPU: cs.Hosts[host].MilliCPU}
 }
 
 // maxMinorPenalty is the highest penalty of a host that can run the revision, in a zone that is not evacuated.
