@@ -32,7 +32,8 @@ func loseFirstServer(t *testing.T) *twoServers {
 	up := first.up("--min-ready", "200ms")
 	s.startHost(first.api, "--token", strings.TrimSpace(first.must("token", "create", "--role", "host").stdout))
 	for name, host := range map[string]string{"db": "h2", "uploads": "host-default"} {
-		first.must("volume", "import", name, t.TempDir(), "--host", host)
+		empty := t.TempDir()
+		eventually(t, host+" has connected, and takes a volume", func() bool { return first.run("volume", "import", name, empty, "--host", host).code == 0 })
 		first.serveFiles(name)
 		first.writeNote(name, "backed up")
 	}

@@ -140,7 +140,7 @@ var recordedSettings = []struct {
 		"kind: Secret metadata: name: password", "kind: Source metadata: name: prod-2 spec: kubernetes: kubeconfig:",
 		"kind: User metadata: name: ann spec: grants: - role: operator", "kind: OIDCProvider .* clientId: fairlead",
 		"kind: OIDCGroup metadata: name: payments-team", "kind: Queue metadata: name: mail spec: maxAttempts: 3",
-		"kind: WorkerPool metadata: name: worker", `schedule: '?"?\* \* \* \* \*`, "mountPath: /media .* claimName: media fairlead: instances: 2 sharedVolumes:",
+		"kind: WorkerPool metadata: name: worker", `schedule: '?"?\* \* \* \* \*`, "mountPath: /media .* claimName: media fairlead: sharedVolumes: - volume-1 instances: 2",
 		"pay.example.com", "name: pods .* source: prod-1 .* source: prod-2", "awsRole: arn:aws:iam::123456789012:role/robot caller: robot",
 		"kind: Export metadata: name: payments spec: to: - us maxRequests: 200", "kind: Sink .* backend: payments",
 		"name: hook spec: webhook: url: .* secret:", "name: plain spec: alertmanager: urls: - http://127.0.0.1:9 owners: - shop",
