@@ -30,7 +30,7 @@ func TestDeploy_StepNames(t *testing.T) {
 	for _, s := range new(deploySaga).definition().Steps {
 		names = append(names, s.Name)
 	}
-	if !slices.Equal(names, []string{"queue", "depends", "install", "release", "instances", "ready", "routes", "finalize"}) {
+	if !slices.Equal(names, []string{"queue", "depends", "install", "release", "instances", "ready", "smoke", "routes", "finalize"}) {
 		t.Errorf("unexpected steps: %q", names)
 	}
 }
