@@ -3248,10 +3248,15 @@ type ServiceChange struct {
 	// Without credentials and the values of variables. Long lists and values are shortened.
 	Diff []*SettingChange `protobuf:"bytes,6,rep,name=diff,proto3" json:"diff,omitempty"`
 	// One of open, stalled, done, failed, blocked, aborted and superseded.
-	State         string `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
-	Revision      string `protobuf:"bytes,8,opt,name=revision,proto3" json:"revision,omitempty"` // The revision that it deployed, if any.
-	ReasonCode    string `protobuf:"bytes,9,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
-	Reason        string `protobuf:"bytes,10,opt,name=reason,proto3" json:"reason,omitempty"`
+	State      string `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
+	Revision   string `protobuf:"bytes,8,opt,name=revision,proto3" json:"revision,omitempty"` // The revision that it deployed, if any.
+	ReasonCode string `protobuf:"bytes,9,opt,name=reason_code,json=reasonCode,proto3" json:"reason_code,omitempty"`
+	Reason     string `protobuf:"bytes,10,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Set if the revision was refused or rolled back because it failed a request that its baseline served.
+	FailedRequest *FailedRequest `protobuf:"bytes,11,opt,name=failed_request,json=failedRequest,proto3" json:"failed_request,omitempty"`
+	// The last output of the failed revision, or of its failed release command or smoke test, without its secrets.
+	// Empty for a caller who may not read the service's logs.
+	LastLines     []string `protobuf:"bytes,12,rep,name=last_lines,json=lastLines,proto3" json:"last_lines,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3356,6 +3361,140 @@ func (x *ServiceChange) GetReason() string {
 	return ""
 }
 
+func (x *ServiceChange) GetFailedRequest() *FailedRequest {
+	if x != nil {
+		return x.FailedRequest
+	}
+	return nil
+}
+
+func (x *ServiceChange) GetLastLines() []string {
+	if x != nil {
+		return x.LastLines
+	}
+	return nil
+}
+
+// FailedRequest is a kind of request that a revision failed, and its baseline served.
+type FailedRequest struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Method         string                 `protobuf:"bytes,1,opt,name=method,proto3" json:"method,omitempty"` // Empty, like path, if the gateway did not tell the failing paths apart.
+	Path           string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`     // Without a query, and with * in place of identifiers.
+	Status         string                 `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"` // An HTTP or gRPC status, or "no response".
+	Baseline       string                 `protobuf:"bytes,4,opt,name=baseline,proto3" json:"baseline,omitempty"`
+	BaselineStatus string                 `protobuf:"bytes,5,opt,name=baseline_status,json=baselineStatus,proto3" json:"baseline_status,omitempty"`
+	// The comparisons in which the baseline did better, and all of them.
+	Adverse     uint32 `protobuf:"varint,6,opt,name=adverse,proto3" json:"adverse,omitempty"`
+	Comparisons uint32 `protobuf:"varint,7,opt,name=comparisons,proto3" json:"comparisons,omitempty"`
+	// Of the requests on any path that the revision failed, those that the baseline answered instead, and those whose
+	// failure reached the client. They are counted by the gateways that convicted it.
+	Rescued       uint64 `protobuf:"varint,8,opt,name=rescued,proto3" json:"rescued,omitempty"`
+	Unrescued     uint64 `protobuf:"varint,9,opt,name=unrescued,proto3" json:"unrescued,omitempty"`
+	Rehearsed     bool   `protobuf:"varint,10,opt,name=rehearsed,proto3" json:"rehearsed,omitempty"` // The gateway found this with its own requests, before the revision got traffic.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailedRequest) Reset() {
+	*x = FailedRequest{}
+	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailedRequest) ProtoMessage() {}
+
+func (x *FailedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailedRequest.ProtoReflect.Descriptor instead.
+func (*FailedRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *FailedRequest) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *FailedRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *FailedRequest) GetStatus() string {
+	if x != nil {
+		return x.Status
+	}
+	return ""
+}
+
+func (x *FailedRequest) GetBaseline() string {
+	if x != nil {
+		return x.Baseline
+	}
+	return ""
+}
+
+func (x *FailedRequest) GetBaselineStatus() string {
+	if x != nil {
+		return x.BaselineStatus
+	}
+	return ""
+}
+
+func (x *FailedRequest) GetAdverse() uint32 {
+	if x != nil {
+		return x.Adverse
+	}
+	return 0
+}
+
+func (x *FailedRequest) GetComparisons() uint32 {
+	if x != nil {
+		return x.Comparisons
+	}
+	return 0
+}
+
+func (x *FailedRequest) GetRescued() uint64 {
+	if x != nil {
+		return x.Rescued
+	}
+	return 0
+}
+
+func (x *FailedRequest) GetUnrescued() uint64 {
+	if x != nil {
+		return x.Unrescued
+	}
+	return 0
+}
+
+func (x *FailedRequest) GetRehearsed() bool {
+	if x != nil {
+		return x.Rehearsed
+	}
+	return false
+}
+
 // SettingChange is a setting before and after a change. A value is empty if the setting is unset.
 type SettingChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3368,7 +3507,7 @@ type SettingChange struct {
 
 func (x *SettingChange) Reset() {
 	*x = SettingChange{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3380,7 +3519,7 @@ func (x *SettingChange) String() string {
 func (*SettingChange) ProtoMessage() {}
 
 func (x *SettingChange) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[32]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3393,7 +3532,7 @@ func (x *SettingChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingChange.ProtoReflect.Descriptor instead.
 func (*SettingChange) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{32}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SettingChange) GetField() string {
@@ -3432,7 +3571,7 @@ type ScaleServiceRequest struct {
 
 func (x *ScaleServiceRequest) Reset() {
 	*x = ScaleServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3444,7 +3583,7 @@ func (x *ScaleServiceRequest) String() string {
 func (*ScaleServiceRequest) ProtoMessage() {}
 
 func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[33]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3457,7 +3596,7 @@ func (x *ScaleServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceRequest.ProtoReflect.Descriptor instead.
 func (*ScaleServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{33}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ScaleServiceRequest) GetService() string {
@@ -3506,7 +3645,7 @@ type Autoscaling struct {
 
 func (x *Autoscaling) Reset() {
 	*x = Autoscaling{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3518,7 +3657,7 @@ func (x *Autoscaling) String() string {
 func (*Autoscaling) ProtoMessage() {}
 
 func (x *Autoscaling) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[34]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3531,7 +3670,7 @@ func (x *Autoscaling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Autoscaling.ProtoReflect.Descriptor instead.
 func (*Autoscaling) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Autoscaling) GetMinInstances() int32 {
@@ -3578,7 +3717,7 @@ type ScaleServiceResponse struct {
 
 func (x *ScaleServiceResponse) Reset() {
 	*x = ScaleServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3590,7 +3729,7 @@ func (x *ScaleServiceResponse) String() string {
 func (*ScaleServiceResponse) ProtoMessage() {}
 
 func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[35]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3603,7 +3742,7 @@ func (x *ScaleServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScaleServiceResponse.ProtoReflect.Descriptor instead.
 func (*ScaleServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ScaleServiceResponse) GetGeneration() int32 {
@@ -3622,7 +3761,7 @@ type RestartServiceRequest struct {
 
 func (x *RestartServiceRequest) Reset() {
 	*x = RestartServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3634,7 +3773,7 @@ func (x *RestartServiceRequest) String() string {
 func (*RestartServiceRequest) ProtoMessage() {}
 
 func (x *RestartServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[36]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3647,7 +3786,7 @@ func (x *RestartServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartServiceRequest.ProtoReflect.Descriptor instead.
 func (*RestartServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RestartServiceRequest) GetService() string {
@@ -3666,7 +3805,7 @@ type RestartServiceResponse struct {
 
 func (x *RestartServiceResponse) Reset() {
 	*x = RestartServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3678,7 +3817,7 @@ func (x *RestartServiceResponse) String() string {
 func (*RestartServiceResponse) ProtoMessage() {}
 
 func (x *RestartServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[37]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3691,7 +3830,7 @@ func (x *RestartServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestartServiceResponse.ProtoReflect.Descriptor instead.
 func (*RestartServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RestartServiceResponse) GetGeneration() int32 {
@@ -3712,7 +3851,7 @@ type DeleteServiceRequest struct {
 
 func (x *DeleteServiceRequest) Reset() {
 	*x = DeleteServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3724,7 +3863,7 @@ func (x *DeleteServiceRequest) String() string {
 func (*DeleteServiceRequest) ProtoMessage() {}
 
 func (x *DeleteServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[38]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3737,7 +3876,7 @@ func (x *DeleteServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServiceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeleteServiceRequest) GetService() string {
@@ -3763,7 +3902,7 @@ type DeleteServiceResponse struct {
 
 func (x *DeleteServiceResponse) Reset() {
 	*x = DeleteServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3775,7 +3914,7 @@ func (x *DeleteServiceResponse) String() string {
 func (*DeleteServiceResponse) ProtoMessage() {}
 
 func (x *DeleteServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[39]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3788,7 +3927,7 @@ func (x *DeleteServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteServiceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DeleteServiceResponse) GetGeneration() int32 {
@@ -3818,7 +3957,7 @@ type SetTrafficRequest struct {
 
 func (x *SetTrafficRequest) Reset() {
 	*x = SetTrafficRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3830,7 +3969,7 @@ func (x *SetTrafficRequest) String() string {
 func (*SetTrafficRequest) ProtoMessage() {}
 
 func (x *SetTrafficRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[40]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3843,7 +3982,7 @@ func (x *SetTrafficRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTrafficRequest.ProtoReflect.Descriptor instead.
 func (*SetTrafficRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SetTrafficRequest) GetService() string {
@@ -3899,7 +4038,7 @@ type SetTrafficResponse struct {
 
 func (x *SetTrafficResponse) Reset() {
 	*x = SetTrafficResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3911,7 +4050,7 @@ func (x *SetTrafficResponse) String() string {
 func (*SetTrafficResponse) ProtoMessage() {}
 
 func (x *SetTrafficResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[41]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3924,7 +4063,7 @@ func (x *SetTrafficResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTrafficResponse.ProtoReflect.Descriptor instead.
 func (*SetTrafficResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetTrafficResponse) GetGeneration() int32 {
@@ -3953,7 +4092,7 @@ type RollbackServiceRequest struct {
 
 func (x *RollbackServiceRequest) Reset() {
 	*x = RollbackServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3965,7 +4104,7 @@ func (x *RollbackServiceRequest) String() string {
 func (*RollbackServiceRequest) ProtoMessage() {}
 
 func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[42]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3978,7 +4117,7 @@ func (x *RollbackServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackServiceRequest.ProtoReflect.Descriptor instead.
 func (*RollbackServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RollbackServiceRequest) GetService() string {
@@ -4044,7 +4183,7 @@ type RollbackServiceResponse struct {
 
 func (x *RollbackServiceResponse) Reset() {
 	*x = RollbackServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4056,7 +4195,7 @@ func (x *RollbackServiceResponse) String() string {
 func (*RollbackServiceResponse) ProtoMessage() {}
 
 func (x *RollbackServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[43]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4069,7 +4208,7 @@ func (x *RollbackServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackServiceResponse.ProtoReflect.Descriptor instead.
 func (*RollbackServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RollbackServiceResponse) GetGeneration() int32 {
@@ -4132,7 +4271,7 @@ type AbortServiceRequest struct {
 
 func (x *AbortServiceRequest) Reset() {
 	*x = AbortServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4144,7 +4283,7 @@ func (x *AbortServiceRequest) String() string {
 func (*AbortServiceRequest) ProtoMessage() {}
 
 func (x *AbortServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[44]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4157,7 +4296,7 @@ func (x *AbortServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortServiceRequest.ProtoReflect.Descriptor instead.
 func (*AbortServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AbortServiceRequest) GetService() string {
@@ -4183,7 +4322,7 @@ type AbortServiceResponse struct {
 
 func (x *AbortServiceResponse) Reset() {
 	*x = AbortServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4195,7 +4334,7 @@ func (x *AbortServiceResponse) String() string {
 func (*AbortServiceResponse) ProtoMessage() {}
 
 func (x *AbortServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[45]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4208,7 +4347,7 @@ func (x *AbortServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbortServiceResponse.ProtoReflect.Descriptor instead.
 func (*AbortServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AbortServiceResponse) GetGeneration() int32 {
@@ -4229,7 +4368,7 @@ type RetryServiceRequest struct {
 
 func (x *RetryServiceRequest) Reset() {
 	*x = RetryServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4241,7 +4380,7 @@ func (x *RetryServiceRequest) String() string {
 func (*RetryServiceRequest) ProtoMessage() {}
 
 func (x *RetryServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[46]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4254,7 +4393,7 @@ func (x *RetryServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryServiceRequest.ProtoReflect.Descriptor instead.
 func (*RetryServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RetryServiceRequest) GetService() string {
@@ -4280,7 +4419,7 @@ type RetryServiceResponse struct {
 
 func (x *RetryServiceResponse) Reset() {
 	*x = RetryServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4292,7 +4431,7 @@ func (x *RetryServiceResponse) String() string {
 func (*RetryServiceResponse) ProtoMessage() {}
 
 func (x *RetryServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[47]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4305,7 +4444,7 @@ func (x *RetryServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryServiceResponse.ProtoReflect.Descriptor instead.
 func (*RetryServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RetryServiceResponse) GetGeneration() int32 {
@@ -4326,7 +4465,7 @@ type PauseServiceRequest struct {
 
 func (x *PauseServiceRequest) Reset() {
 	*x = PauseServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4338,7 +4477,7 @@ func (x *PauseServiceRequest) String() string {
 func (*PauseServiceRequest) ProtoMessage() {}
 
 func (x *PauseServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[48]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4351,7 +4490,7 @@ func (x *PauseServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseServiceRequest.ProtoReflect.Descriptor instead.
 func (*PauseServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PauseServiceRequest) GetService() string {
@@ -4377,7 +4516,7 @@ type PauseServiceResponse struct {
 
 func (x *PauseServiceResponse) Reset() {
 	*x = PauseServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4389,7 +4528,7 @@ func (x *PauseServiceResponse) String() string {
 func (*PauseServiceResponse) ProtoMessage() {}
 
 func (x *PauseServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[49]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4402,7 +4541,7 @@ func (x *PauseServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseServiceResponse.ProtoReflect.Descriptor instead.
 func (*PauseServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PauseServiceResponse) GetGeneration() int32 {
@@ -4423,7 +4562,7 @@ type ResumeServiceRequest struct {
 
 func (x *ResumeServiceRequest) Reset() {
 	*x = ResumeServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4435,7 +4574,7 @@ func (x *ResumeServiceRequest) String() string {
 func (*ResumeServiceRequest) ProtoMessage() {}
 
 func (x *ResumeServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[50]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4448,7 +4587,7 @@ func (x *ResumeServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeServiceRequest.ProtoReflect.Descriptor instead.
 func (*ResumeServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ResumeServiceRequest) GetService() string {
@@ -4474,7 +4613,7 @@ type ResumeServiceResponse struct {
 
 func (x *ResumeServiceResponse) Reset() {
 	*x = ResumeServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4486,7 +4625,7 @@ func (x *ResumeServiceResponse) String() string {
 func (*ResumeServiceResponse) ProtoMessage() {}
 
 func (x *ResumeServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[51]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4499,7 +4638,7 @@ func (x *ResumeServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeServiceResponse.ProtoReflect.Descriptor instead.
 func (*ResumeServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ResumeServiceResponse) GetGeneration() int32 {
@@ -4519,7 +4658,7 @@ type DeleteRevisionRequest struct {
 
 func (x *DeleteRevisionRequest) Reset() {
 	*x = DeleteRevisionRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4531,7 +4670,7 @@ func (x *DeleteRevisionRequest) String() string {
 func (*DeleteRevisionRequest) ProtoMessage() {}
 
 func (x *DeleteRevisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[52]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4544,7 +4683,7 @@ func (x *DeleteRevisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRevisionRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRevisionRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DeleteRevisionRequest) GetService() string {
@@ -4569,7 +4708,7 @@ type DeleteRevisionResponse struct {
 
 func (x *DeleteRevisionResponse) Reset() {
 	*x = DeleteRevisionResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4581,7 +4720,7 @@ func (x *DeleteRevisionResponse) String() string {
 func (*DeleteRevisionResponse) ProtoMessage() {}
 
 func (x *DeleteRevisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[53]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4594,7 +4733,7 @@ func (x *DeleteRevisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRevisionResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRevisionResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
 }
 
 type ExplainServiceRequest struct {
@@ -4609,7 +4748,7 @@ type ExplainServiceRequest struct {
 
 func (x *ExplainServiceRequest) Reset() {
 	*x = ExplainServiceRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4621,7 +4760,7 @@ func (x *ExplainServiceRequest) String() string {
 func (*ExplainServiceRequest) ProtoMessage() {}
 
 func (x *ExplainServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[54]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4634,7 +4773,7 @@ func (x *ExplainServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainServiceRequest.ProtoReflect.Descriptor instead.
 func (*ExplainServiceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ExplainServiceRequest) GetService() string {
@@ -4668,7 +4807,7 @@ type ExplainServiceResponse struct {
 
 func (x *ExplainServiceResponse) Reset() {
 	*x = ExplainServiceResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4680,7 +4819,7 @@ func (x *ExplainServiceResponse) String() string {
 func (*ExplainServiceResponse) ProtoMessage() {}
 
 func (x *ExplainServiceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[55]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4693,7 +4832,7 @@ func (x *ExplainServiceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainServiceResponse.ProtoReflect.Descriptor instead.
 func (*ExplainServiceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ExplainServiceResponse) GetService() string {
@@ -4754,7 +4893,7 @@ type CallRate struct {
 
 func (x *CallRate) Reset() {
 	*x = CallRate{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4766,7 +4905,7 @@ func (x *CallRate) String() string {
 func (*CallRate) ProtoMessage() {}
 
 func (x *CallRate) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[56]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4779,7 +4918,7 @@ func (x *CallRate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallRate.ProtoReflect.Descriptor instead.
 func (*CallRate) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *CallRate) GetName() string {
@@ -4814,7 +4953,7 @@ type ExplainSection struct {
 
 func (x *ExplainSection) Reset() {
 	*x = ExplainSection{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4826,7 +4965,7 @@ func (x *ExplainSection) String() string {
 func (*ExplainSection) ProtoMessage() {}
 
 func (x *ExplainSection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[57]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4839,7 +4978,7 @@ func (x *ExplainSection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainSection.ProtoReflect.Descriptor instead.
 func (*ExplainSection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{57}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ExplainSection) GetTitle() string {
@@ -4866,7 +5005,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4878,7 +5017,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[58]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4891,7 +5030,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{58}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListEventsRequest) GetService() string {
@@ -4917,7 +5056,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4929,7 +5068,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[59]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4942,7 +5081,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{59}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -4969,7 +5108,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4981,7 +5120,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[60]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4994,7 +5133,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{60}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Event) GetAt() *timestamppb.Timestamp {
@@ -5068,7 +5207,7 @@ type PortForwardRequest struct {
 
 func (x *PortForwardRequest) Reset() {
 	*x = PortForwardRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5080,7 +5219,7 @@ func (x *PortForwardRequest) String() string {
 func (*PortForwardRequest) ProtoMessage() {}
 
 func (x *PortForwardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[61]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5093,7 +5232,7 @@ func (x *PortForwardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardRequest.ProtoReflect.Descriptor instead.
 func (*PortForwardRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{61}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PortForwardRequest) GetService() string {
@@ -5149,7 +5288,7 @@ type PortForwardResponse struct {
 
 func (x *PortForwardResponse) Reset() {
 	*x = PortForwardResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5161,7 +5300,7 @@ func (x *PortForwardResponse) String() string {
 func (*PortForwardResponse) ProtoMessage() {}
 
 func (x *PortForwardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[62]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5174,7 +5313,7 @@ func (x *PortForwardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PortForwardResponse.ProtoReflect.Descriptor instead.
 func (*PortForwardResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{62}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PortForwardResponse) GetData() []byte {
@@ -5212,7 +5351,7 @@ type StreamLogsRequest struct {
 
 func (x *StreamLogsRequest) Reset() {
 	*x = StreamLogsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5224,7 +5363,7 @@ func (x *StreamLogsRequest) String() string {
 func (*StreamLogsRequest) ProtoMessage() {}
 
 func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[63]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5237,7 +5376,7 @@ func (x *StreamLogsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsRequest.ProtoReflect.Descriptor instead.
 func (*StreamLogsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{63}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *StreamLogsRequest) GetService() string {
@@ -5307,7 +5446,7 @@ type StreamLogsResponse struct {
 
 func (x *StreamLogsResponse) Reset() {
 	*x = StreamLogsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5319,7 +5458,7 @@ func (x *StreamLogsResponse) String() string {
 func (*StreamLogsResponse) ProtoMessage() {}
 
 func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[64]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5332,7 +5471,7 @@ func (x *StreamLogsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamLogsResponse.ProtoReflect.Descriptor instead.
 func (*StreamLogsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{64}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *StreamLogsResponse) GetEntries() []*LogEntry {
@@ -5362,7 +5501,7 @@ type LogEntry struct {
 
 func (x *LogEntry) Reset() {
 	*x = LogEntry{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5374,7 +5513,7 @@ func (x *LogEntry) String() string {
 func (*LogEntry) ProtoMessage() {}
 
 func (x *LogEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[65]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5387,7 +5526,7 @@ func (x *LogEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEntry.ProtoReflect.Descriptor instead.
 func (*LogEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{65}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *LogEntry) GetInstance() string {
@@ -5431,7 +5570,7 @@ type UploadArtifactRequest struct {
 
 func (x *UploadArtifactRequest) Reset() {
 	*x = UploadArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5443,7 +5582,7 @@ func (x *UploadArtifactRequest) String() string {
 func (*UploadArtifactRequest) ProtoMessage() {}
 
 func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[66]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5456,7 +5595,7 @@ func (x *UploadArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactRequest.ProtoReflect.Descriptor instead.
 func (*UploadArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{66}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *UploadArtifactRequest) GetPart() isUploadArtifactRequest_Part {
@@ -5512,7 +5651,7 @@ type ArtifactHeader struct {
 
 func (x *ArtifactHeader) Reset() {
 	*x = ArtifactHeader{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5524,7 +5663,7 @@ func (x *ArtifactHeader) String() string {
 func (*ArtifactHeader) ProtoMessage() {}
 
 func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[67]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5537,7 +5676,7 @@ func (x *ArtifactHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactHeader.ProtoReflect.Descriptor instead.
 func (*ArtifactHeader) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{67}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ArtifactHeader) GetDigest() string {
@@ -5570,7 +5709,7 @@ type UploadArtifactResponse struct {
 
 func (x *UploadArtifactResponse) Reset() {
 	*x = UploadArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5582,7 +5721,7 @@ func (x *UploadArtifactResponse) String() string {
 func (*UploadArtifactResponse) ProtoMessage() {}
 
 func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[68]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5595,7 +5734,7 @@ func (x *UploadArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadArtifactResponse.ProtoReflect.Descriptor instead.
 func (*UploadArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{68}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *UploadArtifactResponse) GetDigest() string {
@@ -5616,7 +5755,7 @@ type HasArtifactRequest struct {
 
 func (x *HasArtifactRequest) Reset() {
 	*x = HasArtifactRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5628,7 +5767,7 @@ func (x *HasArtifactRequest) String() string {
 func (*HasArtifactRequest) ProtoMessage() {}
 
 func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[69]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5641,7 +5780,7 @@ func (x *HasArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactRequest.ProtoReflect.Descriptor instead.
 func (*HasArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{69}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *HasArtifactRequest) GetDigest() string {
@@ -5669,7 +5808,7 @@ type HasArtifactResponse struct {
 
 func (x *HasArtifactResponse) Reset() {
 	*x = HasArtifactResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5681,7 +5820,7 @@ func (x *HasArtifactResponse) String() string {
 func (*HasArtifactResponse) ProtoMessage() {}
 
 func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[70]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5694,7 +5833,7 @@ func (x *HasArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HasArtifactResponse.ProtoReflect.Descriptor instead.
 func (*HasArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{70}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *HasArtifactResponse) GetPresent() bool {
@@ -5724,7 +5863,7 @@ type CreateTokenRequest struct {
 
 func (x *CreateTokenRequest) Reset() {
 	*x = CreateTokenRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5736,7 +5875,7 @@ func (x *CreateTokenRequest) String() string {
 func (*CreateTokenRequest) ProtoMessage() {}
 
 func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[71]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5749,7 +5888,7 @@ func (x *CreateTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateTokenRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{71}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *CreateTokenRequest) GetRole() string {
@@ -5783,7 +5922,7 @@ type CreateTokenResponse struct {
 
 func (x *CreateTokenResponse) Reset() {
 	*x = CreateTokenResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5795,7 +5934,7 @@ func (x *CreateTokenResponse) String() string {
 func (*CreateTokenResponse) ProtoMessage() {}
 
 func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[72]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5808,7 +5947,7 @@ func (x *CreateTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateTokenResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{72}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *CreateTokenResponse) GetToken() string {
@@ -5833,7 +5972,7 @@ type ListGatewaysRequest struct {
 
 func (x *ListGatewaysRequest) Reset() {
 	*x = ListGatewaysRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5845,7 +5984,7 @@ func (x *ListGatewaysRequest) String() string {
 func (*ListGatewaysRequest) ProtoMessage() {}
 
 func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[73]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5858,7 +5997,7 @@ func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysRequest.ProtoReflect.Descriptor instead.
 func (*ListGatewaysRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{73}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
 }
 
 type ListGatewaysResponse struct {
@@ -5870,7 +6009,7 @@ type ListGatewaysResponse struct {
 
 func (x *ListGatewaysResponse) Reset() {
 	*x = ListGatewaysResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5882,7 +6021,7 @@ func (x *ListGatewaysResponse) String() string {
 func (*ListGatewaysResponse) ProtoMessage() {}
 
 func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[74]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5895,7 +6034,7 @@ func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGatewaysResponse.ProtoReflect.Descriptor instead.
 func (*ListGatewaysResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{74}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListGatewaysResponse) GetGateways() []*GatewayStatus {
@@ -5928,7 +6067,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5940,7 +6079,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[75]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5953,7 +6092,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{75}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *GatewayStatus) GetName() string {
@@ -6049,7 +6188,7 @@ type RetireGatewayRequest struct {
 
 func (x *RetireGatewayRequest) Reset() {
 	*x = RetireGatewayRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6061,7 +6200,7 @@ func (x *RetireGatewayRequest) String() string {
 func (*RetireGatewayRequest) ProtoMessage() {}
 
 func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[76]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6074,7 +6213,7 @@ func (x *RetireGatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayRequest.ProtoReflect.Descriptor instead.
 func (*RetireGatewayRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{76}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RetireGatewayRequest) GetName() string {
@@ -6095,7 +6234,7 @@ type RetireGatewayResponse struct {
 
 func (x *RetireGatewayResponse) Reset() {
 	*x = RetireGatewayResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6107,7 +6246,7 @@ func (x *RetireGatewayResponse) String() string {
 func (*RetireGatewayResponse) ProtoMessage() {}
 
 func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[77]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6120,7 +6259,7 @@ func (x *RetireGatewayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireGatewayResponse.ProtoReflect.Descriptor instead.
 func (*RetireGatewayResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{77}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RetireGatewayResponse) GetNameReusable() bool {
@@ -6139,7 +6278,7 @@ type RetireHostRequest struct {
 
 func (x *RetireHostRequest) Reset() {
 	*x = RetireHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6151,7 +6290,7 @@ func (x *RetireHostRequest) String() string {
 func (*RetireHostRequest) ProtoMessage() {}
 
 func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[78]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6164,7 +6303,7 @@ func (x *RetireHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostRequest.ProtoReflect.Descriptor instead.
 func (*RetireHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{78}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RetireHostRequest) GetName() string {
@@ -6182,7 +6321,7 @@ type RetireHostResponse struct {
 
 func (x *RetireHostResponse) Reset() {
 	*x = RetireHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6194,7 +6333,7 @@ func (x *RetireHostResponse) String() string {
 func (*RetireHostResponse) ProtoMessage() {}
 
 func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[79]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6207,7 +6346,7 @@ func (x *RetireHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireHostResponse.ProtoReflect.Descriptor instead.
 func (*RetireHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{79}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
 }
 
 type DrainHostRequest struct {
@@ -6219,7 +6358,7 @@ type DrainHostRequest struct {
 
 func (x *DrainHostRequest) Reset() {
 	*x = DrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6231,7 +6370,7 @@ func (x *DrainHostRequest) String() string {
 func (*DrainHostRequest) ProtoMessage() {}
 
 func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[80]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6244,7 +6383,7 @@ func (x *DrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostRequest.ProtoReflect.Descriptor instead.
 func (*DrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{80}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DrainHostRequest) GetName() string {
@@ -6264,7 +6403,7 @@ type DrainHostResponse struct {
 
 func (x *DrainHostResponse) Reset() {
 	*x = DrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6276,7 +6415,7 @@ func (x *DrainHostResponse) String() string {
 func (*DrainHostResponse) ProtoMessage() {}
 
 func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[81]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6289,7 +6428,7 @@ func (x *DrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainHostResponse.ProtoReflect.Descriptor instead.
 func (*DrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{81}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DrainHostResponse) GetDetail() *Condition {
@@ -6308,7 +6447,7 @@ type UndrainHostRequest struct {
 
 func (x *UndrainHostRequest) Reset() {
 	*x = UndrainHostRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6320,7 +6459,7 @@ func (x *UndrainHostRequest) String() string {
 func (*UndrainHostRequest) ProtoMessage() {}
 
 func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[82]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6333,7 +6472,7 @@ func (x *UndrainHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostRequest.ProtoReflect.Descriptor instead.
 func (*UndrainHostRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{82}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *UndrainHostRequest) GetName() string {
@@ -6351,7 +6490,7 @@ type UndrainHostResponse struct {
 
 func (x *UndrainHostResponse) Reset() {
 	*x = UndrainHostResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6363,7 +6502,7 @@ func (x *UndrainHostResponse) String() string {
 func (*UndrainHostResponse) ProtoMessage() {}
 
 func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[83]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6376,7 +6515,7 @@ func (x *UndrainHostResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainHostResponse.ProtoReflect.Descriptor instead.
 func (*UndrainHostResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{83}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{84}
 }
 
 type ListHostsRequest struct {
@@ -6387,7 +6526,7 @@ type ListHostsRequest struct {
 
 func (x *ListHostsRequest) Reset() {
 	*x = ListHostsRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6399,7 +6538,7 @@ func (x *ListHostsRequest) String() string {
 func (*ListHostsRequest) ProtoMessage() {}
 
 func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[84]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6412,7 +6551,7 @@ func (x *ListHostsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsRequest.ProtoReflect.Descriptor instead.
 func (*ListHostsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{84}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{85}
 }
 
 type ListHostsResponse struct {
@@ -6426,7 +6565,7 @@ type ListHostsResponse struct {
 
 func (x *ListHostsResponse) Reset() {
 	*x = ListHostsResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[85]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6438,7 +6577,7 @@ func (x *ListHostsResponse) String() string {
 func (*ListHostsResponse) ProtoMessage() {}
 
 func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[85]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6451,7 +6590,7 @@ func (x *ListHostsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHostsResponse.ProtoReflect.Descriptor instead.
 func (*ListHostsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{85}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListHostsResponse) GetHosts() []*HostStatus {
@@ -6498,7 +6637,7 @@ type HostStatus struct {
 
 func (x *HostStatus) Reset() {
 	*x = HostStatus{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[86]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6510,7 +6649,7 @@ func (x *HostStatus) String() string {
 func (*HostStatus) ProtoMessage() {}
 
 func (x *HostStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[86]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6523,7 +6662,7 @@ func (x *HostStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatus.ProtoReflect.Descriptor instead.
 func (*HostStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{86}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *HostStatus) GetName() string {
@@ -6646,7 +6785,7 @@ type GetInfoRequest struct {
 
 func (x *GetInfoRequest) Reset() {
 	*x = GetInfoRequest{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[87]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6658,7 +6797,7 @@ func (x *GetInfoRequest) String() string {
 func (*GetInfoRequest) ProtoMessage() {}
 
 func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[87]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6671,7 +6810,7 @@ func (x *GetInfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoRequest.ProtoReflect.Descriptor instead.
 func (*GetInfoRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{87}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{88}
 }
 
 type GetInfoResponse struct {
@@ -6691,7 +6830,7 @@ type GetInfoResponse struct {
 
 func (x *GetInfoResponse) Reset() {
 	*x = GetInfoResponse{}
-	mi := &file_fairlead_v1_operator_proto_msgTypes[88]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6703,7 +6842,7 @@ func (x *GetInfoResponse) String() string {
 func (*GetInfoResponse) ProtoMessage() {}
 
 func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_operator_proto_msgTypes[88]
+	mi := &file_fairlead_v1_operator_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6716,7 +6855,7 @@ func (x *GetInfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetInfoResponse.ProtoReflect.Descriptor instead.
 func (*GetInfoResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{88}
+	return file_fairlead_v1_operator_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *GetInfoResponse) GetVersion() string {
@@ -7128,7 +7267,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x88\x01\n" +
 	"\x15ListRevisionsResponse\x129\n" +
 	"\trevisions\x18\x01 \x03(\v2\x1b.fairlead.v1.RevisionStatusR\trevisions\x124\n" +
-	"\achanges\x18\x02 \x03(\v2\x1a.fairlead.v1.ServiceChangeR\achanges\"\xb4\x02\n" +
+	"\achanges\x18\x02 \x03(\v2\x1a.fairlead.v1.ServiceChangeR\achanges\"\x96\x03\n" +
 	"\rServiceChange\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +
@@ -7143,7 +7282,22 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\vreason_code\x18\t \x01(\tR\n" +
 	"reasonCode\x12\x16\n" +
 	"\x06reason\x18\n" +
-	" \x01(\tR\x06reason\"S\n" +
+	" \x01(\tR\x06reason\x12A\n" +
+	"\x0efailed_request\x18\v \x01(\v2\x1a.fairlead.v1.FailedRequestR\rfailedRequest\x12\x1d\n" +
+	"\n" +
+	"last_lines\x18\f \x03(\tR\tlastLines\"\xaa\x02\n" +
+	"\rFailedRequest\x12\x16\n" +
+	"\x06method\x18\x01 \x01(\tR\x06method\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x16\n" +
+	"\x06status\x18\x03 \x01(\tR\x06status\x12\x1a\n" +
+	"\bbaseline\x18\x04 \x01(\tR\bbaseline\x12'\n" +
+	"\x0fbaseline_status\x18\x05 \x01(\tR\x0ebaselineStatus\x12\x18\n" +
+	"\aadverse\x18\x06 \x01(\rR\aadverse\x12 \n" +
+	"\vcomparisons\x18\a \x01(\rR\vcomparisons\x12\x18\n" +
+	"\arescued\x18\b \x01(\x04R\arescued\x12\x1c\n" +
+	"\tunrescued\x18\t \x01(\x04R\tunrescued\x12\x1c\n" +
+	"\trehearsed\x18\n" +
+	" \x01(\bR\trehearsed\"S\n" +
 	"\rSettingChange\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x16\n" +
 	"\x06before\x18\x02 \x01(\tR\x06before\x12\x14\n" +
@@ -7495,7 +7649,7 @@ func file_fairlead_v1_operator_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_operator_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
+var file_fairlead_v1_operator_proto_msgTypes = make([]protoimpl.MessageInfo, 99)
 var file_fairlead_v1_operator_proto_goTypes = []any{
 	(HealthState)(0),                // 0: fairlead.v1.HealthState
 	(*Condition)(nil),               // 1: fairlead.v1.Condition
@@ -7530,132 +7684,133 @@ var file_fairlead_v1_operator_proto_goTypes = []any{
 	(*ListRevisionsRequest)(nil),    // 30: fairlead.v1.ListRevisionsRequest
 	(*ListRevisionsResponse)(nil),   // 31: fairlead.v1.ListRevisionsResponse
 	(*ServiceChange)(nil),           // 32: fairlead.v1.ServiceChange
-	(*SettingChange)(nil),           // 33: fairlead.v1.SettingChange
-	(*ScaleServiceRequest)(nil),     // 34: fairlead.v1.ScaleServiceRequest
-	(*Autoscaling)(nil),             // 35: fairlead.v1.Autoscaling
-	(*ScaleServiceResponse)(nil),    // 36: fairlead.v1.ScaleServiceResponse
-	(*RestartServiceRequest)(nil),   // 37: fairlead.v1.RestartServiceRequest
-	(*RestartServiceResponse)(nil),  // 38: fairlead.v1.RestartServiceResponse
-	(*DeleteServiceRequest)(nil),    // 39: fairlead.v1.DeleteServiceRequest
-	(*DeleteServiceResponse)(nil),   // 40: fairlead.v1.DeleteServiceResponse
-	(*SetTrafficRequest)(nil),       // 41: fairlead.v1.SetTrafficRequest
-	(*SetTrafficResponse)(nil),      // 42: fairlead.v1.SetTrafficResponse
-	(*RollbackServiceRequest)(nil),  // 43: fairlead.v1.RollbackServiceRequest
-	(*RollbackServiceResponse)(nil), // 44: fairlead.v1.RollbackServiceResponse
-	(*AbortServiceRequest)(nil),     // 45: fairlead.v1.AbortServiceRequest
-	(*AbortServiceResponse)(nil),    // 46: fairlead.v1.AbortServiceResponse
-	(*RetryServiceRequest)(nil),     // 47: fairlead.v1.RetryServiceRequest
-	(*RetryServiceResponse)(nil),    // 48: fairlead.v1.RetryServiceResponse
-	(*PauseServiceRequest)(nil),     // 49: fairlead.v1.PauseServiceRequest
-	(*PauseServiceResponse)(nil),    // 50: fairlead.v1.PauseServiceResponse
-	(*ResumeServiceRequest)(nil),    // 51: fairlead.v1.ResumeServiceRequest
-	(*ResumeServiceResponse)(nil),   // 52: fairlead.v1.ResumeServiceResponse
-	(*DeleteRevisionRequest)(nil),   // 53: fairlead.v1.DeleteRevisionRequest
-	(*DeleteRevisionResponse)(nil),  // 54: fairlead.v1.DeleteRevisionResponse
-	(*ExplainServiceRequest)(nil),   // 55: fairlead.v1.ExplainServiceRequest
-	(*ExplainServiceResponse)(nil),  // 56: fairlead.v1.ExplainServiceResponse
-	(*CallRate)(nil),                // 57: fairlead.v1.CallRate
-	(*ExplainSection)(nil),          // 58: fairlead.v1.ExplainSection
-	(*ListEventsRequest)(nil),       // 59: fairlead.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),      // 60: fairlead.v1.ListEventsResponse
-	(*Event)(nil),                   // 61: fairlead.v1.Event
-	(*PortForwardRequest)(nil),      // 62: fairlead.v1.PortForwardRequest
-	(*PortForwardResponse)(nil),     // 63: fairlead.v1.PortForwardResponse
-	(*StreamLogsRequest)(nil),       // 64: fairlead.v1.StreamLogsRequest
-	(*StreamLogsResponse)(nil),      // 65: fairlead.v1.StreamLogsResponse
-	(*LogEntry)(nil),                // 66: fairlead.v1.LogEntry
-	(*UploadArtifactRequest)(nil),   // 67: fairlead.v1.UploadArtifactRequest
-	(*ArtifactHeader)(nil),          // 68: fairlead.v1.ArtifactHeader
-	(*UploadArtifactResponse)(nil),  // 69: fairlead.v1.UploadArtifactResponse
-	(*HasArtifactRequest)(nil),      // 70: fairlead.v1.HasArtifactRequest
-	(*HasArtifactResponse)(nil),     // 71: fairlead.v1.HasArtifactResponse
-	(*CreateTokenRequest)(nil),      // 72: fairlead.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil),     // 73: fairlead.v1.CreateTokenResponse
-	(*ListGatewaysRequest)(nil),     // 74: fairlead.v1.ListGatewaysRequest
-	(*ListGatewaysResponse)(nil),    // 75: fairlead.v1.ListGatewaysResponse
-	(*GatewayStatus)(nil),           // 76: fairlead.v1.GatewayStatus
-	(*RetireGatewayRequest)(nil),    // 77: fairlead.v1.RetireGatewayRequest
-	(*RetireGatewayResponse)(nil),   // 78: fairlead.v1.RetireGatewayResponse
-	(*RetireHostRequest)(nil),       // 79: fairlead.v1.RetireHostRequest
-	(*RetireHostResponse)(nil),      // 80: fairlead.v1.RetireHostResponse
-	(*DrainHostRequest)(nil),        // 81: fairlead.v1.DrainHostRequest
-	(*DrainHostResponse)(nil),       // 82: fairlead.v1.DrainHostResponse
-	(*UndrainHostRequest)(nil),      // 83: fairlead.v1.UndrainHostRequest
-	(*UndrainHostResponse)(nil),     // 84: fairlead.v1.UndrainHostResponse
-	(*ListHostsRequest)(nil),        // 85: fairlead.v1.ListHostsRequest
-	(*ListHostsResponse)(nil),       // 86: fairlead.v1.ListHostsResponse
-	(*HostStatus)(nil),              // 87: fairlead.v1.HostStatus
-	(*GetInfoRequest)(nil),          // 88: fairlead.v1.GetInfoRequest
-	(*GetInfoResponse)(nil),         // 89: fairlead.v1.GetInfoResponse
-	nil,                             // 90: fairlead.v1.Condition.DetailsEntry
-	nil,                             // 91: fairlead.v1.DeployRequest.LabelsEntry
-	nil,                             // 92: fairlead.v1.DeployRequest.AnnotationsEntry
-	nil,                             // 93: fairlead.v1.ServiceSummary.LabelsEntry
-	nil,                             // 94: fairlead.v1.Service.LabelsEntry
-	nil,                             // 95: fairlead.v1.Service.AnnotationsEntry
-	nil,                             // 96: fairlead.v1.SetTrafficRequest.TagsEntry
-	nil,                             // 97: fairlead.v1.Event.DetailsEntry
-	nil,                             // 98: fairlead.v1.HostStatus.LabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 99: google.protobuf.Timestamp
-	(*Template)(nil),                // 100: fairlead.v1.Template
-	(*RolloutStrategy)(nil),         // 101: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),     // 102: google.protobuf.Duration
-	(*Rollout)(nil),                 // 103: fairlead.v1.Rollout
-	(*VolumeMount)(nil),             // 104: fairlead.v1.VolumeMount
-	(*ResourceUsage)(nil),           // 105: fairlead.v1.ResourceUsage
-	(*Resources)(nil),               // 106: fairlead.v1.Resources
-	(*SourceTraffic)(nil),           // 107: fairlead.v1.SourceTraffic
-	(*PromoteServiceRequest)(nil),   // 108: fairlead.v1.PromoteServiceRequest
-	(*GetRolloutRequest)(nil),       // 109: fairlead.v1.GetRolloutRequest
-	(*PromoteServiceResponse)(nil),  // 110: fairlead.v1.PromoteServiceResponse
-	(*GetRolloutResponse)(nil),      // 111: fairlead.v1.GetRolloutResponse
+	(*FailedRequest)(nil),           // 33: fairlead.v1.FailedRequest
+	(*SettingChange)(nil),           // 34: fairlead.v1.SettingChange
+	(*ScaleServiceRequest)(nil),     // 35: fairlead.v1.ScaleServiceRequest
+	(*Autoscaling)(nil),             // 36: fairlead.v1.Autoscaling
+	(*ScaleServiceResponse)(nil),    // 37: fairlead.v1.ScaleServiceResponse
+	(*RestartServiceRequest)(nil),   // 38: fairlead.v1.RestartServiceRequest
+	(*RestartServiceResponse)(nil),  // 39: fairlead.v1.RestartServiceResponse
+	(*DeleteServiceRequest)(nil),    // 40: fairlead.v1.DeleteServiceRequest
+	(*DeleteServiceResponse)(nil),   // 41: fairlead.v1.DeleteServiceResponse
+	(*SetTrafficRequest)(nil),       // 42: fairlead.v1.SetTrafficRequest
+	(*SetTrafficResponse)(nil),      // 43: fairlead.v1.SetTrafficResponse
+	(*RollbackServiceRequest)(nil),  // 44: fairlead.v1.RollbackServiceRequest
+	(*RollbackServiceResponse)(nil), // 45: fairlead.v1.RollbackServiceResponse
+	(*AbortServiceRequest)(nil),     // 46: fairlead.v1.AbortServiceRequest
+	(*AbortServiceResponse)(nil),    // 47: fairlead.v1.AbortServiceResponse
+	(*RetryServiceRequest)(nil),     // 48: fairlead.v1.RetryServiceRequest
+	(*RetryServiceResponse)(nil),    // 49: fairlead.v1.RetryServiceResponse
+	(*PauseServiceRequest)(nil),     // 50: fairlead.v1.PauseServiceRequest
+	(*PauseServiceResponse)(nil),    // 51: fairlead.v1.PauseServiceResponse
+	(*ResumeServiceRequest)(nil),    // 52: fairlead.v1.ResumeServiceRequest
+	(*ResumeServiceResponse)(nil),   // 53: fairlead.v1.ResumeServiceResponse
+	(*DeleteRevisionRequest)(nil),   // 54: fairlead.v1.DeleteRevisionRequest
+	(*DeleteRevisionResponse)(nil),  // 55: fairlead.v1.DeleteRevisionResponse
+	(*ExplainServiceRequest)(nil),   // 56: fairlead.v1.ExplainServiceRequest
+	(*ExplainServiceResponse)(nil),  // 57: fairlead.v1.ExplainServiceResponse
+	(*CallRate)(nil),                // 58: fairlead.v1.CallRate
+	(*ExplainSection)(nil),          // 59: fairlead.v1.ExplainSection
+	(*ListEventsRequest)(nil),       // 60: fairlead.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),      // 61: fairlead.v1.ListEventsResponse
+	(*Event)(nil),                   // 62: fairlead.v1.Event
+	(*PortForwardRequest)(nil),      // 63: fairlead.v1.PortForwardRequest
+	(*PortForwardResponse)(nil),     // 64: fairlead.v1.PortForwardResponse
+	(*StreamLogsRequest)(nil),       // 65: fairlead.v1.StreamLogsRequest
+	(*StreamLogsResponse)(nil),      // 66: fairlead.v1.StreamLogsResponse
+	(*LogEntry)(nil),                // 67: fairlead.v1.LogEntry
+	(*UploadArtifactRequest)(nil),   // 68: fairlead.v1.UploadArtifactRequest
+	(*ArtifactHeader)(nil),          // 69: fairlead.v1.ArtifactHeader
+	(*UploadArtifactResponse)(nil),  // 70: fairlead.v1.UploadArtifactResponse
+	(*HasArtifactRequest)(nil),      // 71: fairlead.v1.HasArtifactRequest
+	(*HasArtifactResponse)(nil),     // 72: fairlead.v1.HasArtifactResponse
+	(*CreateTokenRequest)(nil),      // 73: fairlead.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),     // 74: fairlead.v1.CreateTokenResponse
+	(*ListGatewaysRequest)(nil),     // 75: fairlead.v1.ListGatewaysRequest
+	(*ListGatewaysResponse)(nil),    // 76: fairlead.v1.ListGatewaysResponse
+	(*GatewayStatus)(nil),           // 77: fairlead.v1.GatewayStatus
+	(*RetireGatewayRequest)(nil),    // 78: fairlead.v1.RetireGatewayRequest
+	(*RetireGatewayResponse)(nil),   // 79: fairlead.v1.RetireGatewayResponse
+	(*RetireHostRequest)(nil),       // 80: fairlead.v1.RetireHostRequest
+	(*RetireHostResponse)(nil),      // 81: fairlead.v1.RetireHostResponse
+	(*DrainHostRequest)(nil),        // 82: fairlead.v1.DrainHostRequest
+	(*DrainHostResponse)(nil),       // 83: fairlead.v1.DrainHostResponse
+	(*UndrainHostRequest)(nil),      // 84: fairlead.v1.UndrainHostRequest
+	(*UndrainHostResponse)(nil),     // 85: fairlead.v1.UndrainHostResponse
+	(*ListHostsRequest)(nil),        // 86: fairlead.v1.ListHostsRequest
+	(*ListHostsResponse)(nil),       // 87: fairlead.v1.ListHostsResponse
+	(*HostStatus)(nil),              // 88: fairlead.v1.HostStatus
+	(*GetInfoRequest)(nil),          // 89: fairlead.v1.GetInfoRequest
+	(*GetInfoResponse)(nil),         // 90: fairlead.v1.GetInfoResponse
+	nil,                             // 91: fairlead.v1.Condition.DetailsEntry
+	nil,                             // 92: fairlead.v1.DeployRequest.LabelsEntry
+	nil,                             // 93: fairlead.v1.DeployRequest.AnnotationsEntry
+	nil,                             // 94: fairlead.v1.ServiceSummary.LabelsEntry
+	nil,                             // 95: fairlead.v1.Service.LabelsEntry
+	nil,                             // 96: fairlead.v1.Service.AnnotationsEntry
+	nil,                             // 97: fairlead.v1.SetTrafficRequest.TagsEntry
+	nil,                             // 98: fairlead.v1.Event.DetailsEntry
+	nil,                             // 99: fairlead.v1.HostStatus.LabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 100: google.protobuf.Timestamp
+	(*Template)(nil),                // 101: fairlead.v1.Template
+	(*RolloutStrategy)(nil),         // 102: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),     // 103: google.protobuf.Duration
+	(*Rollout)(nil),                 // 104: fairlead.v1.Rollout
+	(*VolumeMount)(nil),             // 105: fairlead.v1.VolumeMount
+	(*ResourceUsage)(nil),           // 106: fairlead.v1.ResourceUsage
+	(*Resources)(nil),               // 107: fairlead.v1.Resources
+	(*SourceTraffic)(nil),           // 108: fairlead.v1.SourceTraffic
+	(*PromoteServiceRequest)(nil),   // 109: fairlead.v1.PromoteServiceRequest
+	(*GetRolloutRequest)(nil),       // 110: fairlead.v1.GetRolloutRequest
+	(*PromoteServiceResponse)(nil),  // 111: fairlead.v1.PromoteServiceResponse
+	(*GetRolloutResponse)(nil),      // 112: fairlead.v1.GetRolloutResponse
 }
 var file_fairlead_v1_operator_proto_depIdxs = []int32{
-	90,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
-	99,  // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
+	91,  // 0: fairlead.v1.Condition.details:type_name -> fairlead.v1.Condition.DetailsEntry
+	100, // 1: fairlead.v1.Condition.since:type_name -> google.protobuf.Timestamp
 	2,   // 2: fairlead.v1.Condition.actions:type_name -> fairlead.v1.Action
-	99,  // 3: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
-	100, // 4: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
-	35,  // 5: fairlead.v1.DeployRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	100, // 3: fairlead.v1.PendingStop.deadline:type_name -> google.protobuf.Timestamp
+	101, // 4: fairlead.v1.DeployRequest.template:type_name -> fairlead.v1.Template
+	36,  // 5: fairlead.v1.DeployRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
 	18,  // 6: fairlead.v1.DeployRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	91,  // 7: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
-	92,  // 8: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
-	101, // 9: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
-	101, // 10: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
+	92,  // 7: fairlead.v1.DeployRequest.labels:type_name -> fairlead.v1.DeployRequest.LabelsEntry
+	93,  // 8: fairlead.v1.DeployRequest.annotations:type_name -> fairlead.v1.DeployRequest.AnnotationsEntry
+	102, // 9: fairlead.v1.DeployRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	102, // 10: fairlead.v1.DeployRequest.strategy_override:type_name -> fairlead.v1.RolloutStrategy
 	1,   // 11: fairlead.v1.DeployResponse.access:type_name -> fairlead.v1.Condition
 	1,   // 12: fairlead.v1.DeployResponse.operations:type_name -> fairlead.v1.Condition
 	8,   // 13: fairlead.v1.WatchDeploymentResponse.steps:type_name -> fairlead.v1.StepProgress
 	9,   // 14: fairlead.v1.WatchDeploymentResponse.result:type_name -> fairlead.v1.DeploymentResult
-	102, // 15: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
-	99,  // 16: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
-	99,  // 17: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
+	103, // 15: fairlead.v1.StepProgress.duration:type_name -> google.protobuf.Duration
+	100, // 16: fairlead.v1.StepProgress.started_at:type_name -> google.protobuf.Timestamp
+	100, // 17: fairlead.v1.DeploymentResult.retry_at:type_name -> google.protobuf.Timestamp
 	23,  // 18: fairlead.v1.DeploymentResult.traffic:type_name -> fairlead.v1.TrafficShare
 	1,   // 19: fairlead.v1.DeploymentResult.access:type_name -> fairlead.v1.Condition
-	103, // 20: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
+	104, // 20: fairlead.v1.DeploymentResult.rollout:type_name -> fairlead.v1.Rollout
 	17,  // 21: fairlead.v1.GetServiceResponse.service:type_name -> fairlead.v1.Service
 	17,  // 22: fairlead.v1.GetServiceResponse.last_successful:type_name -> fairlead.v1.Service
-	100, // 23: fairlead.v1.GetServiceResponse.serving_template:type_name -> fairlead.v1.Template
-	100, // 24: fairlead.v1.GetServiceResponse.preview_template:type_name -> fairlead.v1.Template
+	101, // 23: fairlead.v1.GetServiceResponse.serving_template:type_name -> fairlead.v1.Template
+	101, // 24: fairlead.v1.GetServiceResponse.preview_template:type_name -> fairlead.v1.Template
 	15,  // 25: fairlead.v1.ListServicesResponse.services:type_name -> fairlead.v1.ServiceSummary
-	102, // 26: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
+	103, // 26: fairlead.v1.ListServicesResponse.age:type_name -> google.protobuf.Duration
 	0,   // 27: fairlead.v1.ServiceHealth.state:type_name -> fairlead.v1.HealthState
 	14,  // 28: fairlead.v1.ServiceSummary.health:type_name -> fairlead.v1.ServiceHealth
-	93,  // 29: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
+	94,  // 29: fairlead.v1.ServiceSummary.labels:type_name -> fairlead.v1.ServiceSummary.LabelsEntry
 	1,   // 30: fairlead.v1.ServiceSummary.access:type_name -> fairlead.v1.Condition
 	16,  // 31: fairlead.v1.ServiceSummary.requests:type_name -> fairlead.v1.RequestRates
-	104, // 32: fairlead.v1.ServiceSummary.volumes:type_name -> fairlead.v1.VolumeMount
-	105, // 33: fairlead.v1.ServiceSummary.usage:type_name -> fairlead.v1.ResourceUsage
-	106, // 34: fairlead.v1.ServiceSummary.resources:type_name -> fairlead.v1.Resources
-	102, // 35: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
-	102, // 36: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
-	100, // 37: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
-	35,  // 38: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
-	35,  // 39: fairlead.v1.Service.previous_autoscaling:type_name -> fairlead.v1.Autoscaling
+	105, // 32: fairlead.v1.ServiceSummary.volumes:type_name -> fairlead.v1.VolumeMount
+	106, // 33: fairlead.v1.ServiceSummary.usage:type_name -> fairlead.v1.ResourceUsage
+	107, // 34: fairlead.v1.ServiceSummary.resources:type_name -> fairlead.v1.Resources
+	103, // 35: fairlead.v1.RequestRates.p50:type_name -> google.protobuf.Duration
+	103, // 36: fairlead.v1.RequestRates.p99:type_name -> google.protobuf.Duration
+	101, // 37: fairlead.v1.Service.template:type_name -> fairlead.v1.Template
+	36,  // 38: fairlead.v1.Service.autoscaling:type_name -> fairlead.v1.Autoscaling
+	36,  // 39: fairlead.v1.Service.previous_autoscaling:type_name -> fairlead.v1.Autoscaling
 	18,  // 40: fairlead.v1.Service.traffic:type_name -> fairlead.v1.TrafficTarget
-	99,  // 41: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
-	94,  // 42: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
-	95,  // 43: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
-	101, // 44: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
+	100, // 41: fairlead.v1.Service.updated_at:type_name -> google.protobuf.Timestamp
+	95,  // 42: fairlead.v1.Service.labels:type_name -> fairlead.v1.Service.LabelsEntry
+	96,  // 43: fairlead.v1.Service.annotations:type_name -> fairlead.v1.Service.AnnotationsEntry
+	102, // 44: fairlead.v1.Service.strategy:type_name -> fairlead.v1.RolloutStrategy
 	1,   // 45: fairlead.v1.GetStatusResponse.access:type_name -> fairlead.v1.Condition
 	23,  // 46: fairlead.v1.GetStatusResponse.traffic:type_name -> fairlead.v1.TrafficShare
 	24,  // 47: fairlead.v1.GetStatusResponse.routes:type_name -> fairlead.v1.RoutesStatus
@@ -7665,131 +7820,132 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	29,  // 51: fairlead.v1.GetStatusResponse.failed_release:type_name -> fairlead.v1.DeploymentStatus
 	1,   // 52: fairlead.v1.GetStatusResponse.alerts:type_name -> fairlead.v1.Condition
 	18,  // 53: fairlead.v1.GetStatusResponse.desired_traffic:type_name -> fairlead.v1.TrafficTarget
-	99,  // 54: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
+	100, // 54: fairlead.v1.GetStatusResponse.warm_until:type_name -> google.protobuf.Timestamp
 	22,  // 55: fairlead.v1.GetStatusResponse.missing_credits:type_name -> fairlead.v1.StrandedCredits
 	1,   // 56: fairlead.v1.GetStatusResponse.notes:type_name -> fairlead.v1.Condition
 	21,  // 57: fairlead.v1.GetStatusResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
 	3,   // 58: fairlead.v1.GetStatusResponse.stops:type_name -> fairlead.v1.PendingStop
 	14,  // 59: fairlead.v1.GetStatusResponse.health:type_name -> fairlead.v1.ServiceHealth
 	1,   // 60: fairlead.v1.GetStatusResponse.certificates:type_name -> fairlead.v1.Condition
-	35,  // 61: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
+	36,  // 61: fairlead.v1.GetStatusResponse.autoscaling:type_name -> fairlead.v1.Autoscaling
 	1,   // 62: fairlead.v1.GetStatusResponse.scaling:type_name -> fairlead.v1.Condition
-	107, // 63: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	108, // 63: fairlead.v1.GetStatusResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
 	1,   // 64: fairlead.v1.GetStatusResponse.regions:type_name -> fairlead.v1.Condition
-	103, // 65: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
+	104, // 65: fairlead.v1.GetStatusResponse.rollout:type_name -> fairlead.v1.Rollout
 	1,   // 66: fairlead.v1.GetStatusResponse.named_by:type_name -> fairlead.v1.Condition
-	105, // 67: fairlead.v1.GetStatusResponse.usage:type_name -> fairlead.v1.ResourceUsage
-	102, // 68: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
+	106, // 67: fairlead.v1.GetStatusResponse.usage:type_name -> fairlead.v1.ResourceUsage
+	103, // 68: fairlead.v1.ViewSubscriber.denied_for:type_name -> google.protobuf.Duration
 	26,  // 69: fairlead.v1.RoutesStatus.traffic:type_name -> fairlead.v1.RouteTraffic
 	25,  // 70: fairlead.v1.RoutesStatus.unreachable:type_name -> fairlead.v1.UnreachableGateway
-	99,  // 71: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
-	102, // 72: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
-	99,  // 73: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
-	105, // 74: fairlead.v1.InstanceStatus.usage:type_name -> fairlead.v1.ResourceUsage
-	99,  // 75: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
+	100, // 71: fairlead.v1.RoutesStatus.queuing_since:type_name -> google.protobuf.Timestamp
+	103, // 72: fairlead.v1.UnreachableGateway.last_seen_age:type_name -> google.protobuf.Duration
+	100, // 73: fairlead.v1.RevisionStatus.created_at:type_name -> google.protobuf.Timestamp
+	106, // 74: fairlead.v1.InstanceStatus.usage:type_name -> fairlead.v1.ResourceUsage
+	100, // 75: fairlead.v1.DeploymentStatus.retry_at:type_name -> google.protobuf.Timestamp
 	27,  // 76: fairlead.v1.ListRevisionsResponse.revisions:type_name -> fairlead.v1.RevisionStatus
 	32,  // 77: fairlead.v1.ListRevisionsResponse.changes:type_name -> fairlead.v1.ServiceChange
-	99,  // 78: fairlead.v1.ServiceChange.at:type_name -> google.protobuf.Timestamp
-	33,  // 79: fairlead.v1.ServiceChange.diff:type_name -> fairlead.v1.SettingChange
-	35,  // 80: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
-	102, // 81: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
-	18,  // 82: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
-	96,  // 83: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
-	101, // 84: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
-	1,   // 85: fairlead.v1.RollbackServiceResponse.warnings:type_name -> fairlead.v1.Condition
-	1,   // 86: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
-	58,  // 87: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
-	14,  // 88: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
-	57,  // 89: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
-	57,  // 90: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
-	1,   // 91: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
-	61,  // 92: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
-	99,  // 93: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
-	97,  // 94: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
-	99,  // 95: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
-	66,  // 96: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
-	99,  // 97: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
-	68,  // 98: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
-	102, // 99: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	99,  // 100: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
-	76,  // 101: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
-	102, // 102: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 103: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
-	87,  // 104: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
-	1,   // 105: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
-	102, // 106: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
-	1,   // 107: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
-	98,  // 108: fairlead.v1.HostStatus.labels:type_name -> fairlead.v1.HostStatus.LabelsEntry
-	1,   // 109: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	4,   // 110: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	6,   // 111: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	10,  // 112: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	12,  // 113: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	19,  // 114: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	30,  // 115: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	34,  // 116: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	37,  // 117: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	39,  // 118: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	41,  // 119: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	43,  // 120: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	45,  // 121: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	108, // 122: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
-	109, // 123: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
-	47,  // 124: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	49,  // 125: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	51,  // 126: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	53,  // 127: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	55,  // 128: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	59,  // 129: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	64,  // 130: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	62,  // 131: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
-	67,  // 132: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	70,  // 133: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	72,  // 134: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	74,  // 135: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	77,  // 136: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	85,  // 137: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	79,  // 138: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	81,  // 139: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	83,  // 140: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	88,  // 141: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	5,   // 142: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	7,   // 143: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	11,  // 144: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	13,  // 145: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	20,  // 146: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	31,  // 147: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	36,  // 148: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	38,  // 149: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	40,  // 150: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	42,  // 151: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	44,  // 152: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	46,  // 153: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	110, // 154: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
-	111, // 155: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
-	48,  // 156: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	50,  // 157: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	52,  // 158: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	54,  // 159: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	56,  // 160: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	60,  // 161: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	65,  // 162: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	63,  // 163: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
-	69,  // 164: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	71,  // 165: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	73,  // 166: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	75,  // 167: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	78,  // 168: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	86,  // 169: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	80,  // 170: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	82,  // 171: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	84,  // 172: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	89,  // 173: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	142, // [142:174] is the sub-list for method output_type
-	110, // [110:142] is the sub-list for method input_type
-	110, // [110:110] is the sub-list for extension type_name
-	110, // [110:110] is the sub-list for extension extendee
-	0,   // [0:110] is the sub-list for field type_name
+	100, // 78: fairlead.v1.ServiceChange.at:type_name -> google.protobuf.Timestamp
+	34,  // 79: fairlead.v1.ServiceChange.diff:type_name -> fairlead.v1.SettingChange
+	33,  // 80: fairlead.v1.ServiceChange.failed_request:type_name -> fairlead.v1.FailedRequest
+	36,  // 81: fairlead.v1.ScaleServiceRequest.autoscaling:type_name -> fairlead.v1.Autoscaling
+	103, // 82: fairlead.v1.Autoscaling.idle_timeout:type_name -> google.protobuf.Duration
+	18,  // 83: fairlead.v1.SetTrafficRequest.traffic:type_name -> fairlead.v1.TrafficTarget
+	97,  // 84: fairlead.v1.SetTrafficRequest.tags:type_name -> fairlead.v1.SetTrafficRequest.TagsEntry
+	102, // 85: fairlead.v1.SetTrafficRequest.strategy:type_name -> fairlead.v1.RolloutStrategy
+	1,   // 86: fairlead.v1.RollbackServiceResponse.warnings:type_name -> fairlead.v1.Condition
+	1,   // 87: fairlead.v1.ExplainServiceResponse.summary:type_name -> fairlead.v1.Condition
+	59,  // 88: fairlead.v1.ExplainServiceResponse.sections:type_name -> fairlead.v1.ExplainSection
+	14,  // 89: fairlead.v1.ExplainServiceResponse.health:type_name -> fairlead.v1.ServiceHealth
+	58,  // 90: fairlead.v1.ExplainServiceResponse.callers:type_name -> fairlead.v1.CallRate
+	58,  // 91: fairlead.v1.ExplainServiceResponse.callees:type_name -> fairlead.v1.CallRate
+	1,   // 92: fairlead.v1.ExplainSection.lines:type_name -> fairlead.v1.Condition
+	62,  // 93: fairlead.v1.ListEventsResponse.events:type_name -> fairlead.v1.Event
+	100, // 94: fairlead.v1.Event.at:type_name -> google.protobuf.Timestamp
+	98,  // 95: fairlead.v1.Event.details:type_name -> fairlead.v1.Event.DetailsEntry
+	100, // 96: fairlead.v1.StreamLogsRequest.since:type_name -> google.protobuf.Timestamp
+	67,  // 97: fairlead.v1.StreamLogsResponse.entries:type_name -> fairlead.v1.LogEntry
+	100, // 98: fairlead.v1.LogEntry.time:type_name -> google.protobuf.Timestamp
+	69,  // 99: fairlead.v1.UploadArtifactRequest.header:type_name -> fairlead.v1.ArtifactHeader
+	103, // 100: fairlead.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	100, // 101: fairlead.v1.CreateTokenResponse.expires_at:type_name -> google.protobuf.Timestamp
+	77,  // 102: fairlead.v1.ListGatewaysResponse.gateways:type_name -> fairlead.v1.GatewayStatus
+	103, // 103: fairlead.v1.GatewayStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 104: fairlead.v1.DrainHostResponse.detail:type_name -> fairlead.v1.Condition
+	88,  // 105: fairlead.v1.ListHostsResponse.hosts:type_name -> fairlead.v1.HostStatus
+	1,   // 106: fairlead.v1.ListHostsResponse.notes:type_name -> fairlead.v1.Condition
+	103, // 107: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
+	1,   // 108: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
+	99,  // 109: fairlead.v1.HostStatus.labels:type_name -> fairlead.v1.HostStatus.LabelsEntry
+	1,   // 110: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	4,   // 111: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	6,   // 112: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	10,  // 113: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	12,  // 114: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	19,  // 115: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	30,  // 116: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	35,  // 117: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	38,  // 118: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	40,  // 119: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	42,  // 120: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	44,  // 121: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	46,  // 122: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	109, // 123: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	110, // 124: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	48,  // 125: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	50,  // 126: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	52,  // 127: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	54,  // 128: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	56,  // 129: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	60,  // 130: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	65,  // 131: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	63,  // 132: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
+	68,  // 133: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	71,  // 134: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	73,  // 135: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	75,  // 136: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	78,  // 137: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	86,  // 138: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	80,  // 139: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	82,  // 140: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	84,  // 141: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	89,  // 142: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	5,   // 143: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	7,   // 144: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	11,  // 145: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	13,  // 146: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	20,  // 147: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	31,  // 148: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	37,  // 149: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	39,  // 150: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	41,  // 151: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	43,  // 152: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	45,  // 153: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	47,  // 154: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	111, // 155: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	112, // 156: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	49,  // 157: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	51,  // 158: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	53,  // 159: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	55,  // 160: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	57,  // 161: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	61,  // 162: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	66,  // 163: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	64,  // 164: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
+	70,  // 165: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	72,  // 166: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	74,  // 167: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	76,  // 168: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	79,  // 169: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	87,  // 170: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	81,  // 171: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	83,  // 172: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	85,  // 173: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	90,  // 174: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	143, // [143:175] is the sub-list for method output_type
+	111, // [111:143] is the sub-list for method input_type
+	111, // [111:111] is the sub-list for extension type_name
+	111, // [111:111] is the sub-list for extension extendee
+	0,   // [0:111] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }
@@ -7800,8 +7956,8 @@ func file_fairlead_v1_operator_proto_init() {
 	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_rollout_proto_init()
 	file_fairlead_v1_template_proto_init()
-	file_fairlead_v1_operator_proto_msgTypes[56].OneofWrappers = []any{}
-	file_fairlead_v1_operator_proto_msgTypes[66].OneofWrappers = []any{
+	file_fairlead_v1_operator_proto_msgTypes[57].OneofWrappers = []any{}
+	file_fairlead_v1_operator_proto_msgTypes[67].OneofWrappers = []any{
 		(*UploadArtifactRequest_Header)(nil),
 		(*UploadArtifactRequest_Chunk)(nil),
 	}
@@ -7811,7 +7967,7 @@ func file_fairlead_v1_operator_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_operator_proto_rawDesc), len(file_fairlead_v1_operator_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   98,
+			NumMessages:   99,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1280,7 +1280,9 @@ type Conviction struct {
 	// The requests that the revision failed, and the baseline answered.
 	Rescued uint64 `protobuf:"varint,9,opt,name=rescued,proto3" json:"rescued,omitempty"`
 	// The finding comes from the gateway's own requests, before it gave the revision any traffic.
-	Rehearsed     bool `protobuf:"varint,10,opt,name=rehearsed,proto3" json:"rehearsed,omitempty"`
+	Rehearsed bool `protobuf:"varint,10,opt,name=rehearsed,proto3" json:"rehearsed,omitempty"`
+	// The requests that the revision failed, and whose client got that failure.
+	Unrescued     uint64 `protobuf:"varint,20,opt,name=unrescued,proto3" json:"unrescued,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1383,6 +1385,13 @@ func (x *Conviction) GetRehearsed() bool {
 		return x.Rehearsed
 	}
 	return false
+}
+
+func (x *Conviction) GetUnrescued() uint64 {
+	if x != nil {
+		return x.Unrescued
+	}
+	return 0
 }
 
 // Saturation reports the limits that a service has reached at one gateway.
@@ -5243,7 +5252,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x12\n" +
 	"\x04acme\x18\x03 \x01(\bR\x04acme\x127\n" +
 	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\xad\x02\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\xcb\x02\n" +
 	"\n" +
 	"Conviction\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
@@ -5256,7 +5265,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\vcomparisons\x18\b \x01(\rR\vcomparisons\x12\x18\n" +
 	"\arescued\x18\t \x01(\x04R\arescued\x12\x1c\n" +
 	"\trehearsed\x18\n" +
-	" \x01(\bR\trehearsed\"^\n" +
+	" \x01(\bR\trehearsed\x12\x1c\n" +
+	"\tunrescued\x18\x14 \x01(\x04R\tunrescued\"^\n" +
 	"\n" +
 	"Saturation\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +

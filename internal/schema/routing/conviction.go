@@ -5,16 +5,22 @@ import "fmt"
 // Conviction is a gateway's finding that a revision fails requests which its baseline serves. While it stands, the
 // gateway sends the revision's traffic to the baseline.
 type Conviction struct {
-	Revision, Baseline string
+	Revision string `json:"revision"`
+	Baseline string `json:"baseline"`
 	// Request is a method and a path without identifiers. Status is how the revision last failed it, and
 	// BaselineStatus how the baseline answered.
-	Request, Status, BaselineStatus string
+	Request        string `json:"request"`
+	Status         string `json:"status"`
+	BaselineStatus string `json:"baselineStatus"`
 	// Adverse counts the Comparisons in which the baseline did better.
-	Adverse, Comparisons uint32
-	// Rescued counts the requests that the revision failed, and the baseline answered.
-	Rescued uint64
+	Adverse     uint32 `json:"adverse"`
+	Comparisons uint32 `json:"comparisons"`
+	// Of the clients' requests that the revision failed, Rescued counts those that the baseline answered, and Unrescued
+	// those whose client got the failure.
+	Rescued   uint64 `json:"rescued,omitempty"`
+	Unrescued uint64 `json:"unrescued,omitempty"`
 	// Rehearsed is set if the finding comes from the gateway's own requests, before it gave the revision any traffic.
-	Rehearsed bool
+	Rehearsed bool `json:"rehearsed,omitempty"`
 }
 
 // String describes the finding.
