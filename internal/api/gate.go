@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"net/http"
+	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -131,7 +132,7 @@ func (c codec) Unmarshal(data []byte, message any) error {
 
 // unmarshalProto limits the number of elements in a request.
 func unmarshalProto(data []byte, m proto.Message) error {
-	if err := validate.WireElements(data, m.ProtoReflect().Descriptor(), rpcauth.MaxElements); err != nil {
+	if err := validate.WireElements(data, m.ProtoReflect().Descriptor(), elementLimit(m)); err != nil {
 		return err
 	}
 	return proto.Unmarshal(data, m)
@@ -142,8 +143,13 @@ func unmarshalJSON(text []byte, m proto.Message) error {
 	if len(text) == 0 {
 		return errors.New("request body is empty; send {} for a request with no fields")
 	}
-	if err := validate.JSONElements(text, rpcauth.MaxElements); err != nil {
+	if err := validate.JSONElements(text, elementLimit(m)); err != nil {
 		return err
 	}
 	return protojson.Unmarshal(text, m)
+}
+
+// elementLimit returns the limit of the method whose request is m.
+func elementLimit(m proto.Message) int {
+	return rpcauth.MaxRequestElements(strings.TrimSuffix(string(m.ProtoReflect().Descriptor().Name()), "Request"))
 }

@@ -40,7 +40,7 @@ var userAccess = []struct {
 	{"viewer", "cluster", `ListRebuildDrills ListBackups`},
 	{"operator", "object", `PrepareRecompute Recompute`},
 	{"operator", "cluster", `RunRebuildDrill`},
-	{"viewer", "any", `GetResource ListResources WatchResources`}, // see also kindAccess
+	{"viewer", "any", `GetResource ListResources WatchResources CompareWorkloads`}, // see also kindAccess
 	{"deployer", "any", `ApplyResources DeleteResource RollbackApplication`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"viewer", "cluster", `GetFailoverStatus`},

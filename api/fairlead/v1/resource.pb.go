@@ -1948,8 +1948,11 @@ type ApplyResourcesRequest struct {
 	// A merge keeps a service's allowed callers and cluster-local exposure if the spec omits them, except for the
 	// services listed here.
 	OpenedServices []string `protobuf:"bytes,20,rep,name=opened_services,json=openedServices,proto3" json:"opened_services,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// With merge, the set owns each of its resources as a whole, so a field that a spec omits is removed, whoever has set it.
+	// Removing a restriction on access then needs force, or the service in opened_services.
+	Exact         bool `protobuf:"varint,25,opt,name=exact,proto3" json:"exact,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ApplyResourcesRequest) Reset() {
@@ -2094,6 +2097,13 @@ func (x *ApplyResourcesRequest) GetOpenedServices() []string {
 	return nil
 }
 
+func (x *ApplyResourcesRequest) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
+}
+
 type ApplyResourcesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For the resources and secrets, and for everything that is pruned.
@@ -2228,6 +2238,113 @@ func (x *InspectedImage) GetConfig() string {
 	return ""
 }
 
+type CompareWorkloadsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Their expected generations are ignored.
+	Jobs    []*DeployJobRequest `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	Deploys []*DeployRequest    `protobuf:"bytes,2,rep,name=deploys,proto3" json:"deploys,omitempty"`
+	// Returns the values of variables, and those credentials that the caller may read.
+	ShowValues    bool `protobuf:"varint,3,opt,name=show_values,json=showValues,proto3" json:"show_values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CompareWorkloadsRequest) Reset() {
+	*x = CompareWorkloadsRequest{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CompareWorkloadsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CompareWorkloadsRequest) ProtoMessage() {}
+
+func (x *CompareWorkloadsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CompareWorkloadsRequest.ProtoReflect.Descriptor instead.
+func (*CompareWorkloadsRequest) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *CompareWorkloadsRequest) GetJobs() []*DeployJobRequest {
+	if x != nil {
+		return x.Jobs
+	}
+	return nil
+}
+
+func (x *CompareWorkloadsRequest) GetDeploys() []*DeployRequest {
+	if x != nil {
+		return x.Deploys
+	}
+	return nil
+}
+
+func (x *CompareWorkloadsRequest) GetShowValues() bool {
+	if x != nil {
+		return x.ShowValues
+	}
+	return false
+}
+
+type CompareWorkloadsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One for each workload that would change, with the kind Workload. A service is compared with its last successful deploy.
+	Results       []*ResourceResult `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CompareWorkloadsResponse) Reset() {
+	*x = CompareWorkloadsResponse{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CompareWorkloadsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CompareWorkloadsResponse) ProtoMessage() {}
+
+func (x *CompareWorkloadsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CompareWorkloadsResponse.ProtoReflect.Descriptor instead.
+func (*CompareWorkloadsResponse) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *CompareWorkloadsResponse) GetResults() []*ResourceResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
 type DeleteResourceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -2245,7 +2362,7 @@ type DeleteResourceRequest struct {
 
 func (x *DeleteResourceRequest) Reset() {
 	*x = DeleteResourceRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2257,7 +2374,7 @@ func (x *DeleteResourceRequest) String() string {
 func (*DeleteResourceRequest) ProtoMessage() {}
 
 func (x *DeleteResourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2270,7 +2387,7 @@ func (x *DeleteResourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResourceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteResourceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DeleteResourceRequest) GetKind() string {
@@ -2324,7 +2441,7 @@ type DeleteResourceResponse struct {
 
 func (x *DeleteResourceResponse) Reset() {
 	*x = DeleteResourceResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[22]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2336,7 +2453,7 @@ func (x *DeleteResourceResponse) String() string {
 func (*DeleteResourceResponse) ProtoMessage() {}
 
 func (x *DeleteResourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[22]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2349,7 +2466,7 @@ func (x *DeleteResourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResourceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResourceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteResourceResponse) GetResult() *ResourceResult {
@@ -2541,7 +2658,7 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\"g\n" +
 	"\x16WatchResourcesResponse\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x12\x18\n" +
-	"\adeleted\x18\x02 \x03(\tR\adeleted\"\xbc\x04\n" +
+	"\adeleted\x18\x02 \x03(\tR\adeleted\"\xd2\x04\n" +
 	"\x15ApplyResourcesRequest\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x127\n" +
 	"\asecrets\x18\x02 \x03(\v2\x1d.fairlead.v1.SetSecretRequestR\asecrets\x121\n" +
@@ -2561,7 +2678,8 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\vprune_token\x18\x0e \x01(\tR\n" +
 	"pruneToken\x12%\n" +
 	"\x0einspect_images\x18\x0f \x01(\bR\rinspectImages\x12'\n" +
-	"\x0fopened_services\x18\x14 \x03(\tR\x0eopenedServices\"\xfc\x02\n" +
+	"\x0fopened_services\x18\x14 \x03(\tR\x0eopenedServices\x12\x14\n" +
+	"\x05exact\x18\x19 \x01(\bR\x05exact\"\xfc\x02\n" +
 	"\x16ApplyResourcesResponse\x125\n" +
 	"\aresults\x18\x01 \x03(\v2\x1b.fairlead.v1.ResourceResultR\aresults\x122\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x1e.fairlead.v1.DeployJobResponseR\x04jobs\x125\n" +
@@ -2574,7 +2692,14 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\v2\x1b.fairlead.v1.InspectedImageR\x05value:\x028\x01\"E\n" +
 	"\x0eInspectedImage\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\tR\x06digest\x12\x1b\n" +
-	"\x06config\x18\x02 \x01(\tB\x03\x80\x01\x01R\x06config\"\xb1\x01\n" +
+	"\x06config\x18\x02 \x01(\tB\x03\x80\x01\x01R\x06config\"\xa3\x01\n" +
+	"\x17CompareWorkloadsRequest\x121\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x1d.fairlead.v1.DeployJobRequestR\x04jobs\x124\n" +
+	"\adeploys\x18\x02 \x03(\v2\x1a.fairlead.v1.DeployRequestR\adeploys\x12\x1f\n" +
+	"\vshow_values\x18\x03 \x01(\bR\n" +
+	"showValues\"Q\n" +
+	"\x18CompareWorkloadsResponse\x125\n" +
+	"\aresults\x18\x01 \x03(\v2\x1b.fairlead.v1.ResourceResultR\aresults\"\xb1\x01\n" +
 	"\x15DeleteResourceRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -2585,7 +2710,7 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\n" +
 	"\b_version\"M\n" +
 	"\x16DeleteResourceResponse\x123\n" +
-	"\x06result\x18\x01 \x01(\v2\x1b.fairlead.v1.ResourceResultR\x06result2\xcf\x04\n" +
+	"\x06result\x18\x01 \x01(\v2\x1b.fairlead.v1.ResourceResultR\x06result2\xc9\x05\n" +
 	"\x0fResourceService\x12i\n" +
 	"\vGetResource\x12\x1f.fairlead.v1.GetResourceRequest\x1a .fairlead.v1.GetResourceResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\rservices.read\x18\x03(\x01\x12o\n" +
@@ -2594,7 +2719,9 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x0eWatchResources\x12\".fairlead.v1.WatchResourcesRequest\x1a#.fairlead.v1.WatchResourcesResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\rservices.read\x18\x03(\x010\x01\x12t\n" +
 	"\x0eApplyResources\x12\".fairlead.v1.ApplyResourcesRequest\x1a#.fairlead.v1.ApplyResourcesResponse\"\x19\xea\xe0\x18\x15\n" +
-	"\x0fservices.deploy\x18\x038\x01\x12t\n" +
+	"\x0fservices.deploy\x18\x038\x01\x12x\n" +
+	"\x10CompareWorkloads\x12$.fairlead.v1.CompareWorkloadsRequest\x1a%.fairlead.v1.CompareWorkloadsResponse\"\x17\xea\xe0\x18\x13\n" +
+	"\rservices.read\x18\x03(\x01\x12t\n" +
 	"\x0eDeleteResource\x12\".fairlead.v1.DeleteResourceRequest\x1a#.fairlead.v1.DeleteResourceResponse\"\x19\xea\xe0\x18\x15\n" +
 	"\x0fservices.deploy\x18\x038\x01BBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
@@ -2611,161 +2738,168 @@ func file_fairlead_v1_resource_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_resource_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_fairlead_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_fairlead_v1_resource_proto_goTypes = []any{
-	(Resource_State)(0),            // 0: fairlead.v1.Resource.State
-	(ResourceResult_Action)(0),     // 1: fairlead.v1.ResourceResult.Action
-	(*Resource)(nil),               // 2: fairlead.v1.Resource
-	(*ServiceSettings)(nil),        // 3: fairlead.v1.ServiceSettings
-	(*ServicePort)(nil),            // 4: fairlead.v1.ServicePort
-	(*ServiceSource)(nil),          // 5: fairlead.v1.ServiceSource
-	(*StaticInstances)(nil),        // 6: fairlead.v1.StaticInstances
-	(*KubernetesInstances)(nil),    // 7: fairlead.v1.KubernetesInstances
-	(*AWSInstances)(nil),           // 8: fairlead.v1.AWSInstances
-	(*RegisteredInstances)(nil),    // 9: fairlead.v1.RegisteredInstances
-	(*DeployedInstances)(nil),      // 10: fairlead.v1.DeployedInstances
-	(*Exposure)(nil),               // 11: fairlead.v1.Exposure
-	(*ServiceSettingsStatus)(nil),  // 12: fairlead.v1.ServiceSettingsStatus
-	(*ResourceResult)(nil),         // 13: fairlead.v1.ResourceResult
-	(*GetResourceRequest)(nil),     // 14: fairlead.v1.GetResourceRequest
-	(*GetResourceResponse)(nil),    // 15: fairlead.v1.GetResourceResponse
-	(*ListResourcesRequest)(nil),   // 16: fairlead.v1.ListResourcesRequest
-	(*ListResourcesResponse)(nil),  // 17: fairlead.v1.ListResourcesResponse
-	(*WatchResourcesRequest)(nil),  // 18: fairlead.v1.WatchResourcesRequest
-	(*WatchResourcesResponse)(nil), // 19: fairlead.v1.WatchResourcesResponse
-	(*ApplyResourcesRequest)(nil),  // 20: fairlead.v1.ApplyResourcesRequest
-	(*ApplyResourcesResponse)(nil), // 21: fairlead.v1.ApplyResourcesResponse
-	(*InspectedImage)(nil),         // 22: fairlead.v1.InspectedImage
-	(*DeleteResourceRequest)(nil),  // 23: fairlead.v1.DeleteResourceRequest
-	(*DeleteResourceResponse)(nil), // 24: fairlead.v1.DeleteResourceResponse
-	nil,                            // 25: fairlead.v1.ServiceSource.PortsEntry
-	nil,                            // 26: fairlead.v1.KubernetesInstances.LabelsEntry
-	nil,                            // 27: fairlead.v1.ApplyResourcesResponse.ImagesEntry
-	(*timestamppb.Timestamp)(nil),  // 28: google.protobuf.Timestamp
-	(*IntegrationProblem)(nil),     // 29: fairlead.v1.IntegrationProblem
-	(*SourceSpec)(nil),             // 30: fairlead.v1.SourceSpec
-	(*UserSpec)(nil),               // 31: fairlead.v1.UserSpec
-	(*OIDCProvider)(nil),           // 32: fairlead.v1.OIDCProvider
-	(*OIDCGroupSpec)(nil),          // 33: fairlead.v1.OIDCGroupSpec
-	(*QueueSettings)(nil),          // 34: fairlead.v1.QueueSettings
-	(*HTTPRouteSpec)(nil),          // 35: fairlead.v1.HTTPRouteSpec
-	(*GRPCRouteSpec)(nil),          // 36: fairlead.v1.GRPCRouteSpec
-	(*BindingSpec)(nil),            // 37: fairlead.v1.BindingSpec
-	(*ExportSpec)(nil),             // 38: fairlead.v1.ExportSpec
-	(*SinkSpec)(nil),               // 39: fairlead.v1.SinkSpec
-	(*AlertReceiverSpec)(nil),      // 40: fairlead.v1.AlertReceiverSpec
-	(*SignalSourcesSpec)(nil),      // 41: fairlead.v1.SignalSourcesSpec
-	(*DrillScheduleSpec)(nil),      // 42: fairlead.v1.DrillScheduleSpec
-	(*DefaultAccessSpec)(nil),      // 43: fairlead.v1.DefaultAccessSpec
-	(*DefaultRuntimeSpec)(nil),     // 44: fairlead.v1.DefaultRuntimeSpec
-	(*BackupScheduleSpec)(nil),     // 45: fairlead.v1.BackupScheduleSpec
-	(*SourceStatus)(nil),           // 46: fairlead.v1.SourceStatus
-	(*UserStatus)(nil),             // 47: fairlead.v1.UserStatus
-	(*OIDCProviderStatus)(nil),     // 48: fairlead.v1.OIDCProviderStatus
-	(*QueueStatus)(nil),            // 49: fairlead.v1.QueueStatus
-	(*SinkStatus)(nil),             // 50: fairlead.v1.SinkStatus
-	(*AlertReceiverStatus)(nil),    // 51: fairlead.v1.AlertReceiverStatus
-	(*DefaultAccessStatus)(nil),    // 52: fairlead.v1.DefaultAccessStatus
-	(*BackupScheduleStatus)(nil),   // 53: fairlead.v1.BackupScheduleStatus
-	(*HealthContract)(nil),         // 54: fairlead.v1.HealthContract
-	(*ServicePolicy)(nil),          // 55: fairlead.v1.ServicePolicy
-	(*DisruptionBudget)(nil),       // 56: fairlead.v1.DisruptionBudget
-	(*StaticEndpoint)(nil),         // 57: fairlead.v1.StaticEndpoint
-	(*RolloutStrategy)(nil),        // 58: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),    // 59: google.protobuf.Duration
-	(*Condition)(nil),              // 60: fairlead.v1.Condition
-	(*SourceTraffic)(nil),          // 61: fairlead.v1.SourceTraffic
-	(*FieldChange)(nil),            // 62: fairlead.v1.FieldChange
-	(*SetSecretRequest)(nil),       // 63: fairlead.v1.SetSecretRequest
-	(*DeployJobRequest)(nil),       // 64: fairlead.v1.DeployJobRequest
-	(*DeployRequest)(nil),          // 65: fairlead.v1.DeployRequest
-	(*DeployJobResponse)(nil),      // 66: fairlead.v1.DeployJobResponse
-	(*DeployResponse)(nil),         // 67: fairlead.v1.DeployResponse
+	(Resource_State)(0),              // 0: fairlead.v1.Resource.State
+	(ResourceResult_Action)(0),       // 1: fairlead.v1.ResourceResult.Action
+	(*Resource)(nil),                 // 2: fairlead.v1.Resource
+	(*ServiceSettings)(nil),          // 3: fairlead.v1.ServiceSettings
+	(*ServicePort)(nil),              // 4: fairlead.v1.ServicePort
+	(*ServiceSource)(nil),            // 5: fairlead.v1.ServiceSource
+	(*StaticInstances)(nil),          // 6: fairlead.v1.StaticInstances
+	(*KubernetesInstances)(nil),      // 7: fairlead.v1.KubernetesInstances
+	(*AWSInstances)(nil),             // 8: fairlead.v1.AWSInstances
+	(*RegisteredInstances)(nil),      // 9: fairlead.v1.RegisteredInstances
+	(*DeployedInstances)(nil),        // 10: fairlead.v1.DeployedInstances
+	(*Exposure)(nil),                 // 11: fairlead.v1.Exposure
+	(*ServiceSettingsStatus)(nil),    // 12: fairlead.v1.ServiceSettingsStatus
+	(*ResourceResult)(nil),           // 13: fairlead.v1.ResourceResult
+	(*GetResourceRequest)(nil),       // 14: fairlead.v1.GetResourceRequest
+	(*GetResourceResponse)(nil),      // 15: fairlead.v1.GetResourceResponse
+	(*ListResourcesRequest)(nil),     // 16: fairlead.v1.ListResourcesRequest
+	(*ListResourcesResponse)(nil),    // 17: fairlead.v1.ListResourcesResponse
+	(*WatchResourcesRequest)(nil),    // 18: fairlead.v1.WatchResourcesRequest
+	(*WatchResourcesResponse)(nil),   // 19: fairlead.v1.WatchResourcesResponse
+	(*ApplyResourcesRequest)(nil),    // 20: fairlead.v1.ApplyResourcesRequest
+	(*ApplyResourcesResponse)(nil),   // 21: fairlead.v1.ApplyResourcesResponse
+	(*InspectedImage)(nil),           // 22: fairlead.v1.InspectedImage
+	(*CompareWorkloadsRequest)(nil),  // 23: fairlead.v1.CompareWorkloadsRequest
+	(*CompareWorkloadsResponse)(nil), // 24: fairlead.v1.CompareWorkloadsResponse
+	(*DeleteResourceRequest)(nil),    // 25: fairlead.v1.DeleteResourceRequest
+	(*DeleteResourceResponse)(nil),   // 26: fairlead.v1.DeleteResourceResponse
+	nil,                              // 27: fairlead.v1.ServiceSource.PortsEntry
+	nil,                              // 28: fairlead.v1.KubernetesInstances.LabelsEntry
+	nil,                              // 29: fairlead.v1.ApplyResourcesResponse.ImagesEntry
+	(*timestamppb.Timestamp)(nil),    // 30: google.protobuf.Timestamp
+	(*IntegrationProblem)(nil),       // 31: fairlead.v1.IntegrationProblem
+	(*SourceSpec)(nil),               // 32: fairlead.v1.SourceSpec
+	(*UserSpec)(nil),                 // 33: fairlead.v1.UserSpec
+	(*OIDCProvider)(nil),             // 34: fairlead.v1.OIDCProvider
+	(*OIDCGroupSpec)(nil),            // 35: fairlead.v1.OIDCGroupSpec
+	(*QueueSettings)(nil),            // 36: fairlead.v1.QueueSettings
+	(*HTTPRouteSpec)(nil),            // 37: fairlead.v1.HTTPRouteSpec
+	(*GRPCRouteSpec)(nil),            // 38: fairlead.v1.GRPCRouteSpec
+	(*BindingSpec)(nil),              // 39: fairlead.v1.BindingSpec
+	(*ExportSpec)(nil),               // 40: fairlead.v1.ExportSpec
+	(*SinkSpec)(nil),                 // 41: fairlead.v1.SinkSpec
+	(*AlertReceiverSpec)(nil),        // 42: fairlead.v1.AlertReceiverSpec
+	(*SignalSourcesSpec)(nil),        // 43: fairlead.v1.SignalSourcesSpec
+	(*DrillScheduleSpec)(nil),        // 44: fairlead.v1.DrillScheduleSpec
+	(*DefaultAccessSpec)(nil),        // 45: fairlead.v1.DefaultAccessSpec
+	(*DefaultRuntimeSpec)(nil),       // 46: fairlead.v1.DefaultRuntimeSpec
+	(*BackupScheduleSpec)(nil),       // 47: fairlead.v1.BackupScheduleSpec
+	(*SourceStatus)(nil),             // 48: fairlead.v1.SourceStatus
+	(*UserStatus)(nil),               // 49: fairlead.v1.UserStatus
+	(*OIDCProviderStatus)(nil),       // 50: fairlead.v1.OIDCProviderStatus
+	(*QueueStatus)(nil),              // 51: fairlead.v1.QueueStatus
+	(*SinkStatus)(nil),               // 52: fairlead.v1.SinkStatus
+	(*AlertReceiverStatus)(nil),      // 53: fairlead.v1.AlertReceiverStatus
+	(*DefaultAccessStatus)(nil),      // 54: fairlead.v1.DefaultAccessStatus
+	(*BackupScheduleStatus)(nil),     // 55: fairlead.v1.BackupScheduleStatus
+	(*HealthContract)(nil),           // 56: fairlead.v1.HealthContract
+	(*ServicePolicy)(nil),            // 57: fairlead.v1.ServicePolicy
+	(*DisruptionBudget)(nil),         // 58: fairlead.v1.DisruptionBudget
+	(*StaticEndpoint)(nil),           // 59: fairlead.v1.StaticEndpoint
+	(*RolloutStrategy)(nil),          // 60: fairlead.v1.RolloutStrategy
+	(*durationpb.Duration)(nil),      // 61: google.protobuf.Duration
+	(*Condition)(nil),                // 62: fairlead.v1.Condition
+	(*SourceTraffic)(nil),            // 63: fairlead.v1.SourceTraffic
+	(*FieldChange)(nil),              // 64: fairlead.v1.FieldChange
+	(*SetSecretRequest)(nil),         // 65: fairlead.v1.SetSecretRequest
+	(*DeployJobRequest)(nil),         // 66: fairlead.v1.DeployJobRequest
+	(*DeployRequest)(nil),            // 67: fairlead.v1.DeployRequest
+	(*DeployJobResponse)(nil),        // 68: fairlead.v1.DeployJobResponse
+	(*DeployResponse)(nil),           // 69: fairlead.v1.DeployResponse
 }
 var file_fairlead_v1_resource_proto_depIdxs = []int32{
-	28, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
+	30, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
 	0,  // 1: fairlead.v1.Resource.state:type_name -> fairlead.v1.Resource.State
-	29, // 2: fairlead.v1.Resource.problems:type_name -> fairlead.v1.IntegrationProblem
-	30, // 3: fairlead.v1.Resource.source:type_name -> fairlead.v1.SourceSpec
-	31, // 4: fairlead.v1.Resource.user:type_name -> fairlead.v1.UserSpec
-	32, // 5: fairlead.v1.Resource.oidc_provider:type_name -> fairlead.v1.OIDCProvider
-	33, // 6: fairlead.v1.Resource.oidc_group:type_name -> fairlead.v1.OIDCGroupSpec
-	34, // 7: fairlead.v1.Resource.queue:type_name -> fairlead.v1.QueueSettings
+	31, // 2: fairlead.v1.Resource.problems:type_name -> fairlead.v1.IntegrationProblem
+	32, // 3: fairlead.v1.Resource.source:type_name -> fairlead.v1.SourceSpec
+	33, // 4: fairlead.v1.Resource.user:type_name -> fairlead.v1.UserSpec
+	34, // 5: fairlead.v1.Resource.oidc_provider:type_name -> fairlead.v1.OIDCProvider
+	35, // 6: fairlead.v1.Resource.oidc_group:type_name -> fairlead.v1.OIDCGroupSpec
+	36, // 7: fairlead.v1.Resource.queue:type_name -> fairlead.v1.QueueSettings
 	3,  // 8: fairlead.v1.Resource.service:type_name -> fairlead.v1.ServiceSettings
-	35, // 9: fairlead.v1.Resource.http_route:type_name -> fairlead.v1.HTTPRouteSpec
-	36, // 10: fairlead.v1.Resource.grpc_route:type_name -> fairlead.v1.GRPCRouteSpec
-	37, // 11: fairlead.v1.Resource.binding:type_name -> fairlead.v1.BindingSpec
-	38, // 12: fairlead.v1.Resource.export:type_name -> fairlead.v1.ExportSpec
-	39, // 13: fairlead.v1.Resource.sink:type_name -> fairlead.v1.SinkSpec
-	40, // 14: fairlead.v1.Resource.alert_receiver:type_name -> fairlead.v1.AlertReceiverSpec
-	41, // 15: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
-	42, // 16: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
-	43, // 17: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
-	44, // 18: fairlead.v1.Resource.default_runtime:type_name -> fairlead.v1.DefaultRuntimeSpec
-	45, // 19: fairlead.v1.Resource.backup_schedule:type_name -> fairlead.v1.BackupScheduleSpec
-	46, // 20: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
-	47, // 21: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
-	48, // 22: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
-	49, // 23: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
+	37, // 9: fairlead.v1.Resource.http_route:type_name -> fairlead.v1.HTTPRouteSpec
+	38, // 10: fairlead.v1.Resource.grpc_route:type_name -> fairlead.v1.GRPCRouteSpec
+	39, // 11: fairlead.v1.Resource.binding:type_name -> fairlead.v1.BindingSpec
+	40, // 12: fairlead.v1.Resource.export:type_name -> fairlead.v1.ExportSpec
+	41, // 13: fairlead.v1.Resource.sink:type_name -> fairlead.v1.SinkSpec
+	42, // 14: fairlead.v1.Resource.alert_receiver:type_name -> fairlead.v1.AlertReceiverSpec
+	43, // 15: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
+	44, // 16: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
+	45, // 17: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
+	46, // 18: fairlead.v1.Resource.default_runtime:type_name -> fairlead.v1.DefaultRuntimeSpec
+	47, // 19: fairlead.v1.Resource.backup_schedule:type_name -> fairlead.v1.BackupScheduleSpec
+	48, // 20: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
+	49, // 21: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
+	50, // 22: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
+	51, // 23: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
 	12, // 24: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
-	50, // 25: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
-	51, // 26: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
-	52, // 27: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
-	53, // 28: fairlead.v1.Resource.backup_schedule_status:type_name -> fairlead.v1.BackupScheduleStatus
-	54, // 29: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
-	55, // 30: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
+	52, // 25: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
+	53, // 26: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
+	54, // 27: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
+	55, // 28: fairlead.v1.Resource.backup_schedule_status:type_name -> fairlead.v1.BackupScheduleStatus
+	56, // 29: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
+	57, // 30: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
 	11, // 31: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
-	56, // 32: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	57, // 33: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	58, // 32: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	59, // 33: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
 	5,  // 34: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
 	4,  // 35: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
-	58, // 36: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
+	60, // 36: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
 	6,  // 37: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
 	7,  // 38: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
 	8,  // 39: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
 	9,  // 40: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
 	10, // 41: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
-	25, // 42: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
-	57, // 43: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	26, // 44: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
-	59, // 45: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
-	54, // 46: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
-	55, // 47: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
-	60, // 48: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
-	60, // 49: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
-	61, // 50: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
-	60, // 51: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
+	27, // 42: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
+	59, // 43: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	28, // 44: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
+	61, // 45: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
+	56, // 46: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
+	57, // 47: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
+	62, // 48: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
+	62, // 49: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
+	63, // 50: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	62, // 51: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
 	1,  // 52: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
-	62, // 53: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
-	60, // 54: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
+	64, // 53: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
+	62, // 54: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
 	2,  // 55: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
 	2,  // 56: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
 	2,  // 57: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
 	2,  // 58: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
-	63, // 59: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
-	64, // 60: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
-	65, // 61: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
+	65, // 59: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
+	66, // 60: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
+	67, // 61: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
 	13, // 62: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
-	66, // 63: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
-	67, // 64: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
-	27, // 65: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
-	13, // 66: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
-	22, // 67: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
-	14, // 68: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
-	16, // 69: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
-	18, // 70: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
-	20, // 71: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
-	23, // 72: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
-	15, // 73: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
-	17, // 74: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
-	19, // 75: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
-	21, // 76: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
-	24, // 77: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
-	73, // [73:78] is the sub-list for method output_type
-	68, // [68:73] is the sub-list for method input_type
-	68, // [68:68] is the sub-list for extension type_name
-	68, // [68:68] is the sub-list for extension extendee
-	0,  // [0:68] is the sub-list for field type_name
+	68, // 63: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
+	69, // 64: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
+	29, // 65: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
+	66, // 66: fairlead.v1.CompareWorkloadsRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
+	67, // 67: fairlead.v1.CompareWorkloadsRequest.deploys:type_name -> fairlead.v1.DeployRequest
+	13, // 68: fairlead.v1.CompareWorkloadsResponse.results:type_name -> fairlead.v1.ResourceResult
+	13, // 69: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
+	22, // 70: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
+	14, // 71: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
+	16, // 72: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
+	18, // 73: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
+	20, // 74: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
+	23, // 75: fairlead.v1.ResourceService.CompareWorkloads:input_type -> fairlead.v1.CompareWorkloadsRequest
+	25, // 76: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
+	15, // 77: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
+	17, // 78: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
+	19, // 79: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
+	21, // 80: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
+	24, // 81: fairlead.v1.ResourceService.CompareWorkloads:output_type -> fairlead.v1.CompareWorkloadsResponse
+	26, // 82: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
+	77, // [77:83] is the sub-list for method output_type
+	71, // [71:77] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resource_proto_init() }
@@ -2827,14 +2961,14 @@ func file_fairlead_v1_resource_proto_init() {
 		(*ServiceSource_Registered)(nil),
 		(*ServiceSource_Deployed)(nil),
 	}
-	file_fairlead_v1_resource_proto_msgTypes[21].OneofWrappers = []any{}
+	file_fairlead_v1_resource_proto_msgTypes[23].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_resource_proto_rawDesc), len(file_fairlead_v1_resource_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   26,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,11 +19,12 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	ResourceService_GetResource_FullMethodName    = "/fairlead.v1.ResourceService/GetResource"
-	ResourceService_ListResources_FullMethodName  = "/fairlead.v1.ResourceService/ListResources"
-	ResourceService_WatchResources_FullMethodName = "/fairlead.v1.ResourceService/WatchResources"
-	ResourceService_ApplyResources_FullMethodName = "/fairlead.v1.ResourceService/ApplyResources"
-	ResourceService_DeleteResource_FullMethodName = "/fairlead.v1.ResourceService/DeleteResource"
+	ResourceService_GetResource_FullMethodName      = "/fairlead.v1.ResourceService/GetResource"
+	ResourceService_ListResources_FullMethodName    = "/fairlead.v1.ResourceService/ListResources"
+	ResourceService_WatchResources_FullMethodName   = "/fairlead.v1.ResourceService/WatchResources"
+	ResourceService_ApplyResources_FullMethodName   = "/fairlead.v1.ResourceService/ApplyResources"
+	ResourceService_CompareWorkloads_FullMethodName = "/fairlead.v1.ResourceService/CompareWorkloads"
+	ResourceService_DeleteResource_FullMethodName   = "/fairlead.v1.ResourceService/DeleteResource"
 )
 
 // ResourceServiceClient is the client API for ResourceService service.
@@ -41,6 +42,9 @@ type ResourceServiceClient interface {
 	// ApplyResources creates or updates resources, secrets and workloads in one transaction. If any of
 	// them is invalid or forbidden, nothing is written. Each change gets its own audit record.
 	ApplyResources(ctx context.Context, in *ApplyResourcesRequest, opts ...grpc.CallOption) (*ApplyResourcesResponse, error)
+	// CompareWorkloads returns the settings that deploys would change. It needs only the permission to read the workloads,
+	// and succeeds even if ApplyResources would refuse the deploys, as it does when a secret is missing.
+	CompareWorkloads(ctx context.Context, in *CompareWorkloadsRequest, opts ...grpc.CallOption) (*CompareWorkloadsResponse, error)
 	// DeleteResource deletes a resource, or returns NOT_FOUND.
 	DeleteResource(ctx context.Context, in *DeleteResourceRequest, opts ...grpc.CallOption) (*DeleteResourceResponse, error)
 }
@@ -102,6 +106,16 @@ func (c *resourceServiceClient) ApplyResources(ctx context.Context, in *ApplyRes
 	return out, nil
 }
 
+func (c *resourceServiceClient) CompareWorkloads(ctx context.Context, in *CompareWorkloadsRequest, opts ...grpc.CallOption) (*CompareWorkloadsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CompareWorkloadsResponse)
+	err := c.cc.Invoke(ctx, ResourceService_CompareWorkloads_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *resourceServiceClient) DeleteResource(ctx context.Context, in *DeleteResourceRequest, opts ...grpc.CallOption) (*DeleteResourceResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteResourceResponse)
@@ -127,6 +141,9 @@ type ResourceServiceServer interface {
 	// ApplyResources creates or updates resources, secrets and workloads in one transaction. If any of
 	// them is invalid or forbidden, nothing is written. Each change gets its own audit record.
 	ApplyResources(context.Context, *ApplyResourcesRequest) (*ApplyResourcesResponse, error)
+	// CompareWorkloads returns the settings that deploys would change. It needs only the permission to read the workloads,
+	// and succeeds even if ApplyResources would refuse the deploys, as it does when a secret is missing.
+	CompareWorkloads(context.Context, *CompareWorkloadsRequest) (*CompareWorkloadsResponse, error)
 	// DeleteResource deletes a resource, or returns NOT_FOUND.
 	DeleteResource(context.Context, *DeleteResourceRequest) (*DeleteResourceResponse, error)
 	mustEmbedUnimplementedResourceServiceServer()
@@ -150,6 +167,9 @@ func (UnimplementedResourceServiceServer) WatchResources(*WatchResourcesRequest,
 }
 func (UnimplementedResourceServiceServer) ApplyResources(context.Context, *ApplyResourcesRequest) (*ApplyResourcesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ApplyResources not implemented")
+}
+func (UnimplementedResourceServiceServer) CompareWorkloads(context.Context, *CompareWorkloadsRequest) (*CompareWorkloadsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CompareWorkloads not implemented")
 }
 func (UnimplementedResourceServiceServer) DeleteResource(context.Context, *DeleteResourceRequest) (*DeleteResourceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteResource not implemented")
@@ -240,6 +260,24 @@ func _ResourceService_ApplyResources_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ResourceService_CompareWorkloads_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CompareWorkloadsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ResourceServiceServer).CompareWorkloads(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ResourceService_CompareWorkloads_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ResourceServiceServer).CompareWorkloads(ctx, req.(*CompareWorkloadsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ResourceService_DeleteResource_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteResourceRequest)
 	if err := dec(in); err != nil {
@@ -276,6 +314,10 @@ var ResourceService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ApplyResources",
 			Handler:    _ResourceService_ApplyResources_Handler,
+		},
+		{
+			MethodName: "CompareWorkloads",
+			Handler:    _ResourceService_CompareWorkloads_Handler,
 		},
 		{
 			MethodName: "DeleteResource",

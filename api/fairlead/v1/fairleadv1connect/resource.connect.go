@@ -45,6 +45,9 @@ const (
 	// ResourceServiceApplyResourcesProcedure is the fully-qualified name of the ResourceService's
 	// ApplyResources RPC.
 	ResourceServiceApplyResourcesProcedure = "/fairlead.v1.ResourceService/ApplyResources"
+	// ResourceServiceCompareWorkloadsProcedure is the fully-qualified name of the ResourceService's
+	// CompareWorkloads RPC.
+	ResourceServiceCompareWorkloadsProcedure = "/fairlead.v1.ResourceService/CompareWorkloads"
 	// ResourceServiceDeleteResourceProcedure is the fully-qualified name of the ResourceService's
 	// DeleteResource RPC.
 	ResourceServiceDeleteResourceProcedure = "/fairlead.v1.ResourceService/DeleteResource"
@@ -61,6 +64,9 @@ type ResourceServiceClient interface {
 	// ApplyResources creates or updates resources, secrets and workloads in one transaction. If any of
 	// them is invalid or forbidden, nothing is written. Each change gets its own audit record.
 	ApplyResources(context.Context, *v1.ApplyResourcesRequest) (*v1.ApplyResourcesResponse, error)
+	// CompareWorkloads returns the settings that deploys would change. It needs only the permission to read the workloads,
+	// and succeeds even if ApplyResources would refuse the deploys, as it does when a secret is missing.
+	CompareWorkloads(context.Context, *v1.CompareWorkloadsRequest) (*v1.CompareWorkloadsResponse, error)
 	// DeleteResource deletes a resource, or returns NOT_FOUND.
 	DeleteResource(context.Context, *v1.DeleteResourceRequest) (*v1.DeleteResourceResponse, error)
 }
@@ -100,6 +106,12 @@ func NewResourceServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 			connect.WithSchema(resourceServiceMethods.ByName("ApplyResources")),
 			connect.WithClientOptions(opts...),
 		),
+		compareWorkloads: connect.NewClient[v1.CompareWorkloadsRequest, v1.CompareWorkloadsResponse](
+			httpClient,
+			baseURL+ResourceServiceCompareWorkloadsProcedure,
+			connect.WithSchema(resourceServiceMethods.ByName("CompareWorkloads")),
+			connect.WithClientOptions(opts...),
+		),
 		deleteResource: connect.NewClient[v1.DeleteResourceRequest, v1.DeleteResourceResponse](
 			httpClient,
 			baseURL+ResourceServiceDeleteResourceProcedure,
@@ -111,11 +123,12 @@ func NewResourceServiceClient(httpClient connect.HTTPClient, baseURL string, opt
 
 // resourceServiceClient implements ResourceServiceClient.
 type resourceServiceClient struct {
-	getResource    *connect.Client[v1.GetResourceRequest, v1.GetResourceResponse]
-	listResources  *connect.Client[v1.ListResourcesRequest, v1.ListResourcesResponse]
-	watchResources *connect.Client[v1.WatchResourcesRequest, v1.WatchResourcesResponse]
-	applyResources *connect.Client[v1.ApplyResourcesRequest, v1.ApplyResourcesResponse]
-	deleteResource *connect.Client[v1.DeleteResourceRequest, v1.DeleteResourceResponse]
+	getResource      *connect.Client[v1.GetResourceRequest, v1.GetResourceResponse]
+	listResources    *connect.Client[v1.ListResourcesRequest, v1.ListResourcesResponse]
+	watchResources   *connect.Client[v1.WatchResourcesRequest, v1.WatchResourcesResponse]
+	applyResources   *connect.Client[v1.ApplyResourcesRequest, v1.ApplyResourcesResponse]
+	compareWorkloads *connect.Client[v1.CompareWorkloadsRequest, v1.CompareWorkloadsResponse]
+	deleteResource   *connect.Client[v1.DeleteResourceRequest, v1.DeleteResourceResponse]
 }
 
 // GetResource calls fairlead.v1.ResourceService.GetResource.
@@ -150,6 +163,15 @@ func (c *resourceServiceClient) ApplyResources(ctx context.Context, req *v1.Appl
 	return nil, err
 }
 
+// CompareWorkloads calls fairlead.v1.ResourceService.CompareWorkloads.
+func (c *resourceServiceClient) CompareWorkloads(ctx context.Context, req *v1.CompareWorkloadsRequest) (*v1.CompareWorkloadsResponse, error) {
+	response, err := c.compareWorkloads.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // DeleteResource calls fairlead.v1.ResourceService.DeleteResource.
 func (c *resourceServiceClient) DeleteResource(ctx context.Context, req *v1.DeleteResourceRequest) (*v1.DeleteResourceResponse, error) {
 	response, err := c.deleteResource.CallUnary(ctx, connect.NewRequest(req))
@@ -170,6 +192,9 @@ type ResourceServiceHandler interface {
 	// ApplyResources creates or updates resources, secrets and workloads in one transaction. If any of
 	// them is invalid or forbidden, nothing is written. Each change gets its own audit record.
 	ApplyResources(context.Context, *v1.ApplyResourcesRequest) (*v1.ApplyResourcesResponse, error)
+	// CompareWorkloads returns the settings that deploys would change. It needs only the permission to read the workloads,
+	// and succeeds even if ApplyResources would refuse the deploys, as it does when a secret is missing.
+	CompareWorkloads(context.Context, *v1.CompareWorkloadsRequest) (*v1.CompareWorkloadsResponse, error)
 	// DeleteResource deletes a resource, or returns NOT_FOUND.
 	DeleteResource(context.Context, *v1.DeleteResourceRequest) (*v1.DeleteResourceResponse, error)
 }
@@ -205,6 +230,12 @@ func NewResourceServiceHandler(svc ResourceServiceHandler, opts ...connect.Handl
 		connect.WithSchema(resourceServiceMethods.ByName("ApplyResources")),
 		connect.WithHandlerOptions(opts...),
 	)
+	resourceServiceCompareWorkloadsHandler := connect.NewUnaryHandlerSimple(
+		ResourceServiceCompareWorkloadsProcedure,
+		svc.CompareWorkloads,
+		connect.WithSchema(resourceServiceMethods.ByName("CompareWorkloads")),
+		connect.WithHandlerOptions(opts...),
+	)
 	resourceServiceDeleteResourceHandler := connect.NewUnaryHandlerSimple(
 		ResourceServiceDeleteResourceProcedure,
 		svc.DeleteResource,
@@ -221,6 +252,8 @@ func NewResourceServiceHandler(svc ResourceServiceHandler, opts ...connect.Handl
 			resourceServiceWatchResourcesHandler.ServeHTTP(w, r)
 		case ResourceServiceApplyResourcesProcedure:
 			resourceServiceApplyResourcesHandler.ServeHTTP(w, r)
+		case ResourceServiceCompareWorkloadsProcedure:
+			resourceServiceCompareWorkloadsHandler.ServeHTTP(w, r)
 		case ResourceServiceDeleteResourceProcedure:
 			resourceServiceDeleteResourceHandler.ServeHTTP(w, r)
 		default:
@@ -246,6 +279,10 @@ func (UnimplementedResourceServiceHandler) WatchResources(context.Context, *v1.W
 
 func (UnimplementedResourceServiceHandler) ApplyResources(context.Context, *v1.ApplyResourcesRequest) (*v1.ApplyResourcesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ResourceService.ApplyResources is not implemented"))
+}
+
+func (UnimplementedResourceServiceHandler) CompareWorkloads(context.Context, *v1.CompareWorkloadsRequest) (*v1.CompareWorkloadsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("fairlead.v1.ResourceService.CompareWorkloads is not implemented"))
 }
 
 func (UnimplementedResourceServiceHandler) DeleteResource(context.Context, *v1.DeleteResourceRequest) (*v1.DeleteResourceResponse, error) {

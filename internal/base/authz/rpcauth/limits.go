@@ -32,6 +32,8 @@ const (
 	ReadTimeout = 30 * time.Second
 	// MaxElements limits the elements in all lists and maps of one request to the user API.
 	MaxElements = 20_000
+	// maxSetElements takes its place for a request that carries a whole set of manifests.
+	maxSetElements = 100_000
 
 	// Limits on one encoded message.
 	smallBytes, mediumBytes, bulkBytes = 64 << 10, 1 << 20, 4 << 20
@@ -53,7 +55,18 @@ func IsTunnel(path string) bool {
 }
 
 // bulkMethods are the methods of the user API that carry templates, secrets, tasks or files.
-var bulkMethods = []string{"ApplyResources", "Deploy", "DeployJob", "RunJob", "SetSecret", "PublishTasks", "UploadArtifact"}
+var bulkMethods = []string{"Deploy", "DeployJob", "RunJob", "SetSecret", "PublishTasks", "UploadArtifact"}
+
+// setMethods are the methods that carry a whole set of manifests.
+var setMethods = []string{"ApplyResources", "CompareWorkloads"}
+
+// MaxRequestElements returns the limit on the elements in a request to the user API's method of that name.
+func MaxRequestElements(method string) int {
+	if slices.Contains(setMethods, method) {
+		return maxSetElements
+	}
+	return MaxElements
+}
 
 // smallProcedures are the unary calls of workloads and of clients without a valid identity.
 var smallProcedures = Rule{Procedures: []string{procJoin, procRenew, procAttest, procLogin, procRegister, procResolve, procWorkload}}
@@ -64,6 +77,8 @@ func MaxRequestBytes(procedure string) int {
 	procedure = strings.TrimPrefix(procedure, "/")
 	rule, userAPI := RuleFor(procedure)
 	switch {
+	case slices.Contains(setMethods, path.Base(procedure)):
+		return bulkBytes
 	case smallProcedures.matchesProcedure(procedure), procedure == procPortForward, userAPI && rbac.Viewer.Has(rule.Permission):
 		return smallBytes
 	case userAPI && !slices.Contains(bulkMethods, path.Base(procedure)):
@@ -203,7 +218,7 @@ func (b *limitedBody) setUploadDeadline(t time.Time) {
 func (b *limitedBody) charge(n int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	elements := MaxElements
+	elements := MaxRequestElements(path.Base(b.procedure))
 	switch {
 	case b.budget == nil:
 		return http.ErrBodyReadAfterClose
