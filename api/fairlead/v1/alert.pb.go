@@ -9,6 +9,7 @@ package fairleadv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -44,8 +45,10 @@ type Alert struct {
 	// The health changes that led to the alert, oldest first.
 	History []string `protobuf:"bytes,10,rep,name=history,proto3" json:"history,omitempty"`
 	// The receivers to which the alert is routed.
-	Deliveries    []*AlertDelivery `protobuf:"bytes,11,rep,name=deliveries,proto3" json:"deliveries,omitempty"`
-	Actions       []*Action        `protobuf:"bytes,12,rep,name=actions,proto3" json:"actions,omitempty"`
+	Deliveries []*AlertDelivery `protobuf:"bytes,11,rep,name=deliveries,proto3" json:"deliveries,omitempty"`
+	Actions    []*Action        `protobuf:"bytes,12,rep,name=actions,proto3" json:"actions,omitempty"`
+	// The ID of the alert that pages for the same cause, if this one therefore does not.
+	CoveredBy     string `protobuf:"bytes,13,opt,name=covered_by,json=coveredBy,proto3" json:"covered_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -164,6 +167,13 @@ func (x *Alert) GetActions() []*Action {
 	return nil
 }
 
+func (x *Alert) GetCoveredBy() string {
+	if x != nil {
+		return x.CoveredBy
+	}
+	return ""
+}
+
 // AlertDelivery is the state of an alert at one receiver.
 type AlertDelivery struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -225,6 +235,10 @@ type AlertReceiverSpec struct {
 	//
 	//	*AlertReceiverSpec_Alertmanager
 	//	*AlertReceiverSpec_Webhook
+	//	*AlertReceiverSpec_Slack
+	//	*AlertReceiverSpec_Discord
+	//	*AlertReceiverSpec_Email
+	//	*AlertReceiverSpec_Heartbeat
 	Type isAlertReceiverSpec_Type `protobuf_oneof:"type"`
 	// The owners whose alerts the receiver gets. Empty means all. The owner "default" stands for the
 	// cluster, for services without an owner, and for owners that no receiver lists.
@@ -234,7 +248,9 @@ type AlertReceiverSpec struct {
 	// The address of the runbook page, if you publish your own copy.
 	RunbookUrl string `protobuf:"bytes,5,opt,name=runbook_url,json=runbookUrl,proto3" json:"runbook_url,omitempty"`
 	// Reasons to deliver besides those that always need a person, or "*" for every warning.
-	Reasons       []string `protobuf:"bytes,6,rep,name=reasons,proto3" json:"reasons,omitempty"`
+	Reasons []string `protobuf:"bytes,6,rep,name=reasons,proto3" json:"reasons,omitempty"`
+	// Keeps Slack, Discord or mail from being told of each release that goes live.
+	OmitReleases  bool `protobuf:"varint,11,opt,name=omit_releases,json=omitReleases,proto3" json:"omit_releases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -294,6 +310,42 @@ func (x *AlertReceiverSpec) GetWebhook() *WebhookReceiver {
 	return nil
 }
 
+func (x *AlertReceiverSpec) GetSlack() *SlackReceiver {
+	if x != nil {
+		if x, ok := x.Type.(*AlertReceiverSpec_Slack); ok {
+			return x.Slack
+		}
+	}
+	return nil
+}
+
+func (x *AlertReceiverSpec) GetDiscord() *DiscordReceiver {
+	if x != nil {
+		if x, ok := x.Type.(*AlertReceiverSpec_Discord); ok {
+			return x.Discord
+		}
+	}
+	return nil
+}
+
+func (x *AlertReceiverSpec) GetEmail() *EmailReceiver {
+	if x != nil {
+		if x, ok := x.Type.(*AlertReceiverSpec_Email); ok {
+			return x.Email
+		}
+	}
+	return nil
+}
+
+func (x *AlertReceiverSpec) GetHeartbeat() *HeartbeatReceiver {
+	if x != nil {
+		if x, ok := x.Type.(*AlertReceiverSpec_Heartbeat); ok {
+			return x.Heartbeat
+		}
+	}
+	return nil
+}
+
 func (x *AlertReceiverSpec) GetOwners() []string {
 	if x != nil {
 		return x.Owners
@@ -322,6 +374,13 @@ func (x *AlertReceiverSpec) GetReasons() []string {
 	return nil
 }
 
+func (x *AlertReceiverSpec) GetOmitReleases() bool {
+	if x != nil {
+		return x.OmitReleases
+	}
+	return false
+}
+
 type isAlertReceiverSpec_Type interface {
 	isAlertReceiverSpec_Type()
 }
@@ -334,9 +393,33 @@ type AlertReceiverSpec_Webhook struct {
 	Webhook *WebhookReceiver `protobuf:"bytes,2,opt,name=webhook,proto3,oneof"`
 }
 
+type AlertReceiverSpec_Slack struct {
+	Slack *SlackReceiver `protobuf:"bytes,7,opt,name=slack,proto3,oneof"`
+}
+
+type AlertReceiverSpec_Discord struct {
+	Discord *DiscordReceiver `protobuf:"bytes,8,opt,name=discord,proto3,oneof"`
+}
+
+type AlertReceiverSpec_Email struct {
+	Email *EmailReceiver `protobuf:"bytes,9,opt,name=email,proto3,oneof"`
+}
+
+type AlertReceiverSpec_Heartbeat struct {
+	Heartbeat *HeartbeatReceiver `protobuf:"bytes,10,opt,name=heartbeat,proto3,oneof"`
+}
+
 func (*AlertReceiverSpec_Alertmanager) isAlertReceiverSpec_Type() {}
 
 func (*AlertReceiverSpec_Webhook) isAlertReceiverSpec_Type() {}
+
+func (*AlertReceiverSpec_Slack) isAlertReceiverSpec_Type() {}
+
+func (*AlertReceiverSpec_Discord) isAlertReceiverSpec_Type() {}
+
+func (*AlertReceiverSpec_Email) isAlertReceiverSpec_Type() {}
+
+func (*AlertReceiverSpec_Heartbeat) isAlertReceiverSpec_Type() {}
 
 // AlertmanagerReceiver posts alerts to version 2 of Alertmanager's API.
 type AlertmanagerReceiver struct {
@@ -464,10 +547,242 @@ func (x *WebhookReceiver) GetSecret() string {
 	return ""
 }
 
+// SlackReceiver posts messages to an incoming webhook of Slack.
+type SlackReceiver struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SlackReceiver) Reset() {
+	*x = SlackReceiver{}
+	mi := &file_fairlead_v1_alert_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SlackReceiver) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SlackReceiver) ProtoMessage() {}
+
+func (x *SlackReceiver) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_alert_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SlackReceiver.ProtoReflect.Descriptor instead.
+func (*SlackReceiver) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *SlackReceiver) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+// DiscordReceiver posts messages to a webhook of Discord.
+type DiscordReceiver struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Url           string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiscordReceiver) Reset() {
+	*x = DiscordReceiver{}
+	mi := &file_fairlead_v1_alert_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiscordReceiver) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiscordReceiver) ProtoMessage() {}
+
+func (x *DiscordReceiver) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_alert_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiscordReceiver.ProtoReflect.Descriptor instead.
+func (*DiscordReceiver) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *DiscordReceiver) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+// EmailReceiver sends mail through an SMTP server.
+type EmailReceiver struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	To    []string               `protobuf:"bytes,1,rep,name=to,proto3" json:"to,omitempty"`
+	// The sender's address. The default is the user name, if that is an address.
+	From string `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	// HOST or HOST:PORT. The default port is 587, or 465 with implicit TLS.
+	Server   string `protobuf:"bytes,3,opt,name=server,proto3" json:"server,omitempty"`
+	Username string `protobuf:"bytes,4,opt,name=username,proto3" json:"username,omitempty"`
+	Password string `protobuf:"bytes,5,opt,name=password,proto3" json:"password,omitempty"`
+	// One of starttls, implicit and none. The default is implicit for port 465, and otherwise starttls.
+	Tls           string `protobuf:"bytes,6,opt,name=tls,proto3" json:"tls,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EmailReceiver) Reset() {
+	*x = EmailReceiver{}
+	mi := &file_fairlead_v1_alert_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EmailReceiver) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EmailReceiver) ProtoMessage() {}
+
+func (x *EmailReceiver) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_alert_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EmailReceiver.ProtoReflect.Descriptor instead.
+func (*EmailReceiver) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *EmailReceiver) GetTo() []string {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *EmailReceiver) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *EmailReceiver) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *EmailReceiver) GetUsername() string {
+	if x != nil {
+		return x.Username
+	}
+	return ""
+}
+
+func (x *EmailReceiver) GetPassword() string {
+	if x != nil {
+		return x.Password
+	}
+	return ""
+}
+
+func (x *EmailReceiver) GetTls() string {
+	if x != nil {
+		return x.Tls
+	}
+	return ""
+}
+
+// HeartbeatReceiver gets no alerts. It requests a URL regularly, so that an outside monitor notices when that stops.
+type HeartbeatReceiver struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Url   string                 `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
+	// From 10 seconds to an hour. The default is a minute.
+	Interval      *durationpb.Duration `protobuf:"bytes,2,opt,name=interval,proto3" json:"interval,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HeartbeatReceiver) Reset() {
+	*x = HeartbeatReceiver{}
+	mi := &file_fairlead_v1_alert_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HeartbeatReceiver) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HeartbeatReceiver) ProtoMessage() {}
+
+func (x *HeartbeatReceiver) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_alert_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HeartbeatReceiver.ProtoReflect.Descriptor instead.
+func (*HeartbeatReceiver) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *HeartbeatReceiver) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *HeartbeatReceiver) GetInterval() *durationpb.Duration {
+	if x != nil {
+		return x.Interval
+	}
+	return nil
+}
+
 // AlertReceiverStatus is the state of the deliveries to a receiver.
 type AlertReceiverStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One of alertmanager and webhook.
+	// One of alertmanager, webhook, slack, discord, email and heartbeat.
 	Type          string           `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"`
 	Endpoints     []*AlertEndpoint `protobuf:"bytes,2,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -476,7 +791,7 @@ type AlertReceiverStatus struct {
 
 func (x *AlertReceiverStatus) Reset() {
 	*x = AlertReceiverStatus{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[5]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -488,7 +803,7 @@ func (x *AlertReceiverStatus) String() string {
 func (*AlertReceiverStatus) ProtoMessage() {}
 
 func (x *AlertReceiverStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[5]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -501,7 +816,7 @@ func (x *AlertReceiverStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlertReceiverStatus.ProtoReflect.Descriptor instead.
 func (*AlertReceiverStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AlertReceiverStatus) GetType() string {
@@ -535,7 +850,7 @@ type AlertEndpoint struct {
 
 func (x *AlertEndpoint) Reset() {
 	*x = AlertEndpoint{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[6]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -547,7 +862,7 @@ func (x *AlertEndpoint) String() string {
 func (*AlertEndpoint) ProtoMessage() {}
 
 func (x *AlertEndpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[6]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -560,7 +875,7 @@ func (x *AlertEndpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlertEndpoint.ProtoReflect.Descriptor instead.
 func (*AlertEndpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AlertEndpoint) GetAddress() string {
@@ -608,7 +923,7 @@ type ListAlertsRequest struct {
 
 func (x *ListAlertsRequest) Reset() {
 	*x = ListAlertsRequest{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[7]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -620,7 +935,7 @@ func (x *ListAlertsRequest) String() string {
 func (*ListAlertsRequest) ProtoMessage() {}
 
 func (x *ListAlertsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[7]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -633,7 +948,7 @@ func (x *ListAlertsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAlertsRequest.ProtoReflect.Descriptor instead.
 func (*ListAlertsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListAlertsRequest) GetService() string {
@@ -652,7 +967,7 @@ type ListAlertsResponse struct {
 
 func (x *ListAlertsResponse) Reset() {
 	*x = ListAlertsResponse{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[8]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +979,7 @@ func (x *ListAlertsResponse) String() string {
 func (*ListAlertsResponse) ProtoMessage() {}
 
 func (x *ListAlertsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[8]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +992,7 @@ func (x *ListAlertsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAlertsResponse.ProtoReflect.Descriptor instead.
 func (*ListAlertsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListAlertsResponse) GetAlerts() []*Alert {
@@ -696,7 +1011,7 @@ type TestAlertReceiverRequest struct {
 
 func (x *TestAlertReceiverRequest) Reset() {
 	*x = TestAlertReceiverRequest{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[9]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -708,7 +1023,7 @@ func (x *TestAlertReceiverRequest) String() string {
 func (*TestAlertReceiverRequest) ProtoMessage() {}
 
 func (x *TestAlertReceiverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[9]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -721,7 +1036,7 @@ func (x *TestAlertReceiverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestAlertReceiverRequest.ProtoReflect.Descriptor instead.
 func (*TestAlertReceiverRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TestAlertReceiverRequest) GetName() string {
@@ -741,7 +1056,7 @@ type TestAlertReceiverResponse struct {
 
 func (x *TestAlertReceiverResponse) Reset() {
 	*x = TestAlertReceiverResponse{}
-	mi := &file_fairlead_v1_alert_proto_msgTypes[10]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -753,7 +1068,7 @@ func (x *TestAlertReceiverResponse) String() string {
 func (*TestAlertReceiverResponse) ProtoMessage() {}
 
 func (x *TestAlertReceiverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_alert_proto_msgTypes[10]
+	mi := &file_fairlead_v1_alert_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -766,7 +1081,7 @@ func (x *TestAlertReceiverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestAlertReceiverResponse.ProtoReflect.Descriptor instead.
 func (*TestAlertReceiverResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_alert_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TestAlertReceiverResponse) GetEndpoints() []*AlertEndpoint {
@@ -780,7 +1095,7 @@ var File_fairlead_v1_alert_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_alert_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/alert.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xd9\x03\n" +
+	"\x17fairlead/v1/alert.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf8\x03\n" +
 	"\x05Alert\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
@@ -796,21 +1111,29 @@ const file_fairlead_v1_alert_proto_rawDesc = "" +
 	"\n" +
 	"deliveries\x18\v \x03(\v2\x1a.fairlead.v1.AlertDeliveryR\n" +
 	"deliveries\x12-\n" +
-	"\aactions\x18\f \x03(\v2\x13.fairlead.v1.ActionR\aactions\x1a:\n" +
+	"\aactions\x18\f \x03(\v2\x13.fairlead.v1.ActionR\aactions\x12\x1d\n" +
+	"\n" +
+	"covered_by\x18\r \x01(\tR\tcoveredBy\x1a:\n" +
 	"\fDetailsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"A\n" +
 	"\rAlertDelivery\x12\x1a\n" +
 	"\breceiver\x18\x01 \x01(\tR\breceiver\x12\x14\n" +
-	"\x05state\x18\x02 \x01(\tR\x05state\"\x86\x02\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\"\x8d\x04\n" +
 	"\x11AlertReceiverSpec\x12G\n" +
 	"\falertmanager\x18\x01 \x01(\v2!.fairlead.v1.AlertmanagerReceiverH\x00R\falertmanager\x128\n" +
-	"\awebhook\x18\x02 \x01(\v2\x1c.fairlead.v1.WebhookReceiverH\x00R\awebhook\x12\x16\n" +
+	"\awebhook\x18\x02 \x01(\v2\x1c.fairlead.v1.WebhookReceiverH\x00R\awebhook\x122\n" +
+	"\x05slack\x18\a \x01(\v2\x1a.fairlead.v1.SlackReceiverH\x00R\x05slack\x128\n" +
+	"\adiscord\x18\b \x01(\v2\x1c.fairlead.v1.DiscordReceiverH\x00R\adiscord\x122\n" +
+	"\x05email\x18\t \x01(\v2\x1a.fairlead.v1.EmailReceiverH\x00R\x05email\x12>\n" +
+	"\theartbeat\x18\n" +
+	" \x01(\v2\x1e.fairlead.v1.HeartbeatReceiverH\x00R\theartbeat\x12\x16\n" +
 	"\x06owners\x18\x03 \x03(\tR\x06owners\x12\x13\n" +
 	"\x02ca\x18\x04 \x01(\tB\x03\x80\x01\x01R\x02ca\x12\x1f\n" +
 	"\vrunbook_url\x18\x05 \x01(\tR\n" +
 	"runbookUrl\x12\x18\n" +
-	"\areasons\x18\x06 \x03(\tR\areasonsB\x06\n" +
+	"\areasons\x18\x06 \x03(\tR\areasons\x12#\n" +
+	"\romit_releases\x18\v \x01(\bR\fomitReleasesB\x06\n" +
 	"\x04type\"\x9c\x01\n" +
 	"\x14AlertmanagerReceiver\x12\x17\n" +
 	"\x04urls\x18\x01 \x03(\tB\x03\x80\x01\x01R\x04urls\x12\x1a\n" +
@@ -819,7 +1142,21 @@ const file_fairlead_v1_alert_proto_rawDesc = "" +
 	"\fbearer_token\x18\x04 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\vbearerToken\"M\n" +
 	"\x0fWebhookReceiver\x12\x19\n" +
 	"\x03url\x18\x01 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\x03url\x12\x1f\n" +
-	"\x06secret\x18\x02 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\x06secret\"c\n" +
+	"\x06secret\x18\x02 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\x06secret\"*\n" +
+	"\rSlackReceiver\x12\x19\n" +
+	"\x03url\x18\x01 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\x03url\",\n" +
+	"\x0fDiscordReceiver\x12\x19\n" +
+	"\x03url\x18\x01 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\x03url\"\x9e\x01\n" +
+	"\rEmailReceiver\x12\x0e\n" +
+	"\x02to\x18\x01 \x03(\tR\x02to\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\tR\x04from\x12\x16\n" +
+	"\x06server\x18\x03 \x01(\tR\x06server\x12\x1a\n" +
+	"\busername\x18\x04 \x01(\tR\busername\x12#\n" +
+	"\bpassword\x18\x05 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\bpassword\x12\x10\n" +
+	"\x03tls\x18\x06 \x01(\tR\x03tls\"e\n" +
+	"\x11HeartbeatReceiver\x12\x19\n" +
+	"\x03url\x18\x01 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\x03url\x125\n" +
+	"\binterval\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\binterval\"c\n" +
 	"\x13AlertReceiverStatus\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x128\n" +
 	"\tendpoints\x18\x02 \x03(\v2\x1a.fairlead.v1.AlertEndpointR\tendpoints\"\xd7\x01\n" +
@@ -856,44 +1193,54 @@ func file_fairlead_v1_alert_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_alert_proto_rawDescData
 }
 
-var file_fairlead_v1_alert_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_fairlead_v1_alert_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_fairlead_v1_alert_proto_goTypes = []any{
 	(*Alert)(nil),                     // 0: fairlead.v1.Alert
 	(*AlertDelivery)(nil),             // 1: fairlead.v1.AlertDelivery
 	(*AlertReceiverSpec)(nil),         // 2: fairlead.v1.AlertReceiverSpec
 	(*AlertmanagerReceiver)(nil),      // 3: fairlead.v1.AlertmanagerReceiver
 	(*WebhookReceiver)(nil),           // 4: fairlead.v1.WebhookReceiver
-	(*AlertReceiverStatus)(nil),       // 5: fairlead.v1.AlertReceiverStatus
-	(*AlertEndpoint)(nil),             // 6: fairlead.v1.AlertEndpoint
-	(*ListAlertsRequest)(nil),         // 7: fairlead.v1.ListAlertsRequest
-	(*ListAlertsResponse)(nil),        // 8: fairlead.v1.ListAlertsResponse
-	(*TestAlertReceiverRequest)(nil),  // 9: fairlead.v1.TestAlertReceiverRequest
-	(*TestAlertReceiverResponse)(nil), // 10: fairlead.v1.TestAlertReceiverResponse
-	nil,                               // 11: fairlead.v1.Alert.DetailsEntry
-	(*timestamppb.Timestamp)(nil),     // 12: google.protobuf.Timestamp
-	(*Action)(nil),                    // 13: fairlead.v1.Action
+	(*SlackReceiver)(nil),             // 5: fairlead.v1.SlackReceiver
+	(*DiscordReceiver)(nil),           // 6: fairlead.v1.DiscordReceiver
+	(*EmailReceiver)(nil),             // 7: fairlead.v1.EmailReceiver
+	(*HeartbeatReceiver)(nil),         // 8: fairlead.v1.HeartbeatReceiver
+	(*AlertReceiverStatus)(nil),       // 9: fairlead.v1.AlertReceiverStatus
+	(*AlertEndpoint)(nil),             // 10: fairlead.v1.AlertEndpoint
+	(*ListAlertsRequest)(nil),         // 11: fairlead.v1.ListAlertsRequest
+	(*ListAlertsResponse)(nil),        // 12: fairlead.v1.ListAlertsResponse
+	(*TestAlertReceiverRequest)(nil),  // 13: fairlead.v1.TestAlertReceiverRequest
+	(*TestAlertReceiverResponse)(nil), // 14: fairlead.v1.TestAlertReceiverResponse
+	nil,                               // 15: fairlead.v1.Alert.DetailsEntry
+	(*timestamppb.Timestamp)(nil),     // 16: google.protobuf.Timestamp
+	(*Action)(nil),                    // 17: fairlead.v1.Action
+	(*durationpb.Duration)(nil),       // 18: google.protobuf.Duration
 }
 var file_fairlead_v1_alert_proto_depIdxs = []int32{
-	12, // 0: fairlead.v1.Alert.since:type_name -> google.protobuf.Timestamp
-	11, // 1: fairlead.v1.Alert.details:type_name -> fairlead.v1.Alert.DetailsEntry
+	16, // 0: fairlead.v1.Alert.since:type_name -> google.protobuf.Timestamp
+	15, // 1: fairlead.v1.Alert.details:type_name -> fairlead.v1.Alert.DetailsEntry
 	1,  // 2: fairlead.v1.Alert.deliveries:type_name -> fairlead.v1.AlertDelivery
-	13, // 3: fairlead.v1.Alert.actions:type_name -> fairlead.v1.Action
+	17, // 3: fairlead.v1.Alert.actions:type_name -> fairlead.v1.Action
 	3,  // 4: fairlead.v1.AlertReceiverSpec.alertmanager:type_name -> fairlead.v1.AlertmanagerReceiver
 	4,  // 5: fairlead.v1.AlertReceiverSpec.webhook:type_name -> fairlead.v1.WebhookReceiver
-	6,  // 6: fairlead.v1.AlertReceiverStatus.endpoints:type_name -> fairlead.v1.AlertEndpoint
-	12, // 7: fairlead.v1.AlertEndpoint.failing_since:type_name -> google.protobuf.Timestamp
-	12, // 8: fairlead.v1.AlertEndpoint.last_success:type_name -> google.protobuf.Timestamp
-	0,  // 9: fairlead.v1.ListAlertsResponse.alerts:type_name -> fairlead.v1.Alert
-	6,  // 10: fairlead.v1.TestAlertReceiverResponse.endpoints:type_name -> fairlead.v1.AlertEndpoint
-	7,  // 11: fairlead.v1.AlertAPIService.ListAlerts:input_type -> fairlead.v1.ListAlertsRequest
-	9,  // 12: fairlead.v1.AlertAPIService.TestAlertReceiver:input_type -> fairlead.v1.TestAlertReceiverRequest
-	8,  // 13: fairlead.v1.AlertAPIService.ListAlerts:output_type -> fairlead.v1.ListAlertsResponse
-	10, // 14: fairlead.v1.AlertAPIService.TestAlertReceiver:output_type -> fairlead.v1.TestAlertReceiverResponse
-	13, // [13:15] is the sub-list for method output_type
-	11, // [11:13] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	5,  // 6: fairlead.v1.AlertReceiverSpec.slack:type_name -> fairlead.v1.SlackReceiver
+	6,  // 7: fairlead.v1.AlertReceiverSpec.discord:type_name -> fairlead.v1.DiscordReceiver
+	7,  // 8: fairlead.v1.AlertReceiverSpec.email:type_name -> fairlead.v1.EmailReceiver
+	8,  // 9: fairlead.v1.AlertReceiverSpec.heartbeat:type_name -> fairlead.v1.HeartbeatReceiver
+	18, // 10: fairlead.v1.HeartbeatReceiver.interval:type_name -> google.protobuf.Duration
+	10, // 11: fairlead.v1.AlertReceiverStatus.endpoints:type_name -> fairlead.v1.AlertEndpoint
+	16, // 12: fairlead.v1.AlertEndpoint.failing_since:type_name -> google.protobuf.Timestamp
+	16, // 13: fairlead.v1.AlertEndpoint.last_success:type_name -> google.protobuf.Timestamp
+	0,  // 14: fairlead.v1.ListAlertsResponse.alerts:type_name -> fairlead.v1.Alert
+	10, // 15: fairlead.v1.TestAlertReceiverResponse.endpoints:type_name -> fairlead.v1.AlertEndpoint
+	11, // 16: fairlead.v1.AlertAPIService.ListAlerts:input_type -> fairlead.v1.ListAlertsRequest
+	13, // 17: fairlead.v1.AlertAPIService.TestAlertReceiver:input_type -> fairlead.v1.TestAlertReceiverRequest
+	12, // 18: fairlead.v1.AlertAPIService.ListAlerts:output_type -> fairlead.v1.ListAlertsResponse
+	14, // 19: fairlead.v1.AlertAPIService.TestAlertReceiver:output_type -> fairlead.v1.TestAlertReceiverResponse
+	18, // [18:20] is the sub-list for method output_type
+	16, // [16:18] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_alert_proto_init() }
@@ -906,6 +1253,10 @@ func file_fairlead_v1_alert_proto_init() {
 	file_fairlead_v1_alert_proto_msgTypes[2].OneofWrappers = []any{
 		(*AlertReceiverSpec_Alertmanager)(nil),
 		(*AlertReceiverSpec_Webhook)(nil),
+		(*AlertReceiverSpec_Slack)(nil),
+		(*AlertReceiverSpec_Discord)(nil),
+		(*AlertReceiverSpec_Email)(nil),
+		(*AlertReceiverSpec_Heartbeat)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -913,7 +1264,7 @@ func file_fairlead_v1_alert_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_alert_proto_rawDesc), len(file_fairlead_v1_alert_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -4887,8 +4887,10 @@ type CallRate struct {
 	RequestsPerSecond float32 `protobuf:"fixed32,2,opt,name=requests_per_second,json=requestsPerSecond,proto3" json:"requests_per_second,omitempty"`
 	// Unset for clients without an identity, whose failures are not reported.
 	ErrorsPerSecond *float32 `protobuf:"fixed32,3,opt,name=errors_per_second,json=errorsPerSecond,proto3,oneof" json:"errors_per_second,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Set for a callee whose name no service has, because it was deleted or is misspelled.
+	Missing       bool `protobuf:"varint,4,opt,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CallRate) Reset() {
@@ -4940,6 +4942,13 @@ func (x *CallRate) GetErrorsPerSecond() float32 {
 		return *x.ErrorsPerSecond
 	}
 	return 0
+}
+
+func (x *CallRate) GetMissing() bool {
+	if x != nil {
+		return x.Missing
+	}
+	return false
 }
 
 type ExplainSection struct {
@@ -7405,11 +7414,12 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\bsections\x18\x03 \x03(\v2\x1b.fairlead.v1.ExplainSectionR\bsections\x122\n" +
 	"\x06health\x18\x04 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x12/\n" +
 	"\acallers\x18\x05 \x03(\v2\x15.fairlead.v1.CallRateR\acallers\x12/\n" +
-	"\acallees\x18\x06 \x03(\v2\x15.fairlead.v1.CallRateR\acallees\"\x95\x01\n" +
+	"\acallees\x18\x06 \x03(\v2\x15.fairlead.v1.CallRateR\acallees\"\xaf\x01\n" +
 	"\bCallRate\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x13requests_per_second\x18\x02 \x01(\x02R\x11requestsPerSecond\x12/\n" +
-	"\x11errors_per_second\x18\x03 \x01(\x02H\x00R\x0ferrorsPerSecond\x88\x01\x01B\x14\n" +
+	"\x11errors_per_second\x18\x03 \x01(\x02H\x00R\x0ferrorsPerSecond\x88\x01\x01\x12\x18\n" +
+	"\amissing\x18\x04 \x01(\bR\amissingB\x14\n" +
 	"\x12_errors_per_second\"T\n" +
 	"\x0eExplainSection\x12\x14\n" +
 	"\x05title\x18\x01 \x01(\tR\x05title\x12,\n" +

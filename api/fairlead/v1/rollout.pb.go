@@ -543,7 +543,10 @@ type RevisionSample struct {
 	// Responses with a 4xx status, or its gRPC equivalent.
 	ClientErrors uint64 `protobuf:"varint,6,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
 	// Set if the requests are only those of the routing rules with this name.
-	Route         string `protobuf:"bytes,10,opt,name=route,proto3" json:"route,omitempty"`
+	Route string `protobuf:"bytes,10,opt,name=route,proto3" json:"route,omitempty"`
+	// Requests that had waited unusually long for a response when they were counted. They are among the requests only
+	// once they have ended.
+	Overdue       uint64 `protobuf:"varint,30,opt,name=overdue,proto3" json:"overdue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -625,6 +628,13 @@ func (x *RevisionSample) GetRoute() string {
 		return x.Route
 	}
 	return ""
+}
+
+func (x *RevisionSample) GetOverdue() uint64 {
+	if x != nil {
+		return x.Overdue
+	}
+	return 0
 }
 
 type GetRolloutRequest struct {
@@ -913,7 +923,7 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\x03tag\x18\x05 \x01(\tR\x03tag\x12\x1c\n" +
 	"\tinstances\x18\x06 \x01(\x05R\tinstances\x12\x18\n" +
 	"\ahealthy\x18\a \x01(\x05R\ahealthy\x12\x18\n" +
-	"\aunknown\x18\b \x01(\x05R\aunknown\"\xf3\x01\n" +
+	"\aunknown\x18\b \x01(\x05R\aunknown\"\x8d\x02\n" +
 	"\x0eRevisionSample\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x04R\x06errors\x12+\n" +
@@ -922,7 +932,8 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\acrashes\x18\x05 \x01(\x05R\acrashes\x12#\n" +
 	"\rclient_errors\x18\x06 \x01(\x04R\fclientErrors\x12\x14\n" +
 	"\x05route\x18\n" +
-	" \x01(\tR\x05route\"-\n" +
+	" \x01(\tR\x05route\x12\x18\n" +
+	"\aoverdue\x18\x1e \x01(\x04R\aoverdue\"-\n" +
 	"\x11GetRolloutRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x87\x01\n" +
 	"\x12GetRolloutResponse\x12.\n" +
