@@ -829,6 +829,7 @@ type Container struct {
 	IgnoredVolumes []string `protobuf:"bytes,17,rep,name=ignored_volumes,json=ignoredVolumes,proto3" json:"ignored_volumes,omitempty"` // The image's VOLUME paths whose files may be lost.
 	Hostname       string   `protobuf:"bytes,18,opt,name=hostname,proto3" json:"hostname,omitempty"`                                   // Empty selects the instance's ID.
 	StopSignal     string   `protobuf:"bytes,19,opt,name=stop_signal,json=stopSignal,proto3" json:"stop_signal,omitempty"`             // Replaces the image's STOPSIGNAL.
+	Init           bool     `protobuf:"varint,20,opt,name=init,proto3" json:"init,omitempty"`                                          // Runs the program under an init process, which reaps orphans and forwards signals.
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -994,6 +995,13 @@ func (x *Container) GetStopSignal() string {
 		return x.StopSignal
 	}
 	return ""
+}
+
+func (x *Container) GetInit() bool {
+	if x != nil {
+		return x.Init
+	}
+	return false
 }
 
 // Tmpfs keeps one of a container's empty_dirs in memory.
@@ -1625,7 +1633,7 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdb\x05\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xef\x05\n" +
 	"\tContainer\x12\x14\n" +
 	"\x05image\x18\x01 \x01(\tR\x05image\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\tR\x06digest\x12\x1f\n" +
@@ -1650,7 +1658,8 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x0fignored_volumes\x18\x11 \x03(\tR\x0eignoredVolumes\x12\x1a\n" +
 	"\bhostname\x18\x12 \x01(\tR\bhostname\x12\x1f\n" +
 	"\vstop_signal\x18\x13 \x01(\tR\n" +
-	"stopSignal\x1a@\n" +
+	"stopSignal\x12\x12\n" +
+	"\x04init\x18\x14 \x01(\bR\x04init\x1a@\n" +
 	"\x12EmptyDirNamesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"5\n" +

@@ -149,6 +149,7 @@ func ContainerProto(v workload.Container) *pb.Container {
 		IgnoredVolumes:   v.IgnoredVolumes,
 		Hostname:         v.Hostname,
 		StopSignal:       v.StopSignal,
+		Init:             v.Init,
 	})
 }
 
@@ -173,6 +174,7 @@ func ContainerFromProto(p *pb.Container) (v workload.Container) {
 	v.IgnoredVolumes = p.GetIgnoredVolumes()
 	v.Hostname = p.GetHostname()
 	v.StopSignal = p.GetStopSignal()
+	v.Init = p.GetInit()
 	return v
 }
 

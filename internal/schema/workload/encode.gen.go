@@ -84,6 +84,7 @@ func appendContainer(m canonical.Message, v *Container) canonical.Message {
 	m = m.List(17, v.IgnoredVolumes)
 	m = m.Text(18, v.Hostname)
 	m = m.Text(19, v.StopSignal)
+	m = m.Bool(20, v.Init)
 	return m
 }
 

@@ -169,6 +169,8 @@ type Container struct {
 	IgnoredVolumes []string `json:"ignoredVolumes,omitempty" label:"ignored volumes"`
 	Hostname       string   `json:"hostname,omitempty" label:"hostname"`      // empty means the instance's ID
 	StopSignal     string   `json:"stopSignal,omitempty" label:"stop signal"` // replaces the image's STOPSIGNAL
+	// Init runs the program under an init process, which reaps orphans and forwards signals.
+	Init bool `json:"init,omitempty" label:"init"`
 }
 
 // SecretRef delivers a secret to instances: as a file if Path is set, and otherwise as an environment
