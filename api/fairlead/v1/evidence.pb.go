@@ -91,7 +91,9 @@ type ReportOutcomesRequest struct {
 	Workload string          `protobuf:"bytes,5,opt,name=workload,proto3" json:"workload,omitempty"`
 	Loads    []*RevisionLoad `protobuf:"bytes,6,rep,name=loads,proto3" json:"loads,omitempty"`
 	// A batch may have nothing else.
-	Unsent        []*UnsentCalls `protobuf:"bytes,7,rep,name=unsent,proto3" json:"unsent,omitempty"`
+	Unsent []*UnsentCalls `protobuf:"bytes,7,rep,name=unsent,proto3" json:"unsent,omitempty"`
+	// A caller's findings against unverified revisions. Each is repeated for as long as its breaker is open.
+	Convictions   []*Conviction `protobuf:"bytes,30,rep,name=convictions,proto3" json:"convictions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -171,6 +173,13 @@ func (x *ReportOutcomesRequest) GetLoads() []*RevisionLoad {
 func (x *ReportOutcomesRequest) GetUnsent() []*UnsentCalls {
 	if x != nil {
 		return x.Unsent
+	}
+	return nil
+}
+
+func (x *ReportOutcomesRequest) GetConvictions() []*Conviction {
+	if x != nil {
+		return x.Convictions
 	}
 	return nil
 }
@@ -1546,7 +1555,7 @@ var File_fairlead_v1_evidence_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x1egoogle/protobuf/duration.proto\"\x95\x02\n" +
+	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"\xd0\x02\n" +
 	"\x15ReportOutcomesRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x121\n" +
 	"\x04rows\x18\x02 \x03(\v2\x1d.fairlead.v1.InstanceOutcomesR\x04rows\x12\x12\n" +
@@ -1554,7 +1563,8 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1a\n" +
 	"\bworkload\x18\x05 \x01(\tR\bworkload\x12/\n" +
 	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\x120\n" +
-	"\x06unsent\x18\a \x03(\v2\x18.fairlead.v1.UnsentCallsR\x06unsent\"_\n" +
+	"\x06unsent\x18\a \x03(\v2\x18.fairlead.v1.UnsentCallsR\x06unsent\x129\n" +
+	"\vconvictions\x18\x1e \x03(\v2\x17.fairlead.v1.ConvictionR\vconvictions\"_\n" +
 	"\vUnsentCalls\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -1708,41 +1718,43 @@ var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(*ProbeTarget)(nil),            // 17: fairlead.v1.ProbeTarget
 	(*ProbeCheck)(nil),             // 18: fairlead.v1.ProbeCheck
 	(*ProbeNow)(nil),               // 19: fairlead.v1.ProbeNow
-	(*Epoch)(nil),                  // 20: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),    // 21: google.protobuf.Duration
-	(*Probe)(nil),                  // 22: fairlead.v1.Probe
+	(*Conviction)(nil),             // 20: fairlead.v1.Conviction
+	(*Epoch)(nil),                  // 21: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),    // 22: google.protobuf.Duration
+	(*Probe)(nil),                  // 23: fairlead.v1.Probe
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	4,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
 	3,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
 	2,  // 2: fairlead.v1.ReportOutcomesRequest.unsent:type_name -> fairlead.v1.UnsentCalls
-	5,  // 3: fairlead.v1.InstanceOutcomes.routes:type_name -> fairlead.v1.RouteOutcomes
-	8,  // 4: fairlead.v1.ReportMergedRequest.services:type_name -> fairlead.v1.ServiceOutcomes
-	11, // 5: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	12, // 6: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
-	14, // 7: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	20, // 8: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	13, // 9: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
-	0,  // 10: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
-	16, // 11: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
-	19, // 12: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	14, // 13: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	20, // 14: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
-	17, // 15: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
-	18, // 16: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
-	21, // 17: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	22, // 18: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
-	1,  // 19: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	7,  // 20: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	10, // 21: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	6,  // 22: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	9,  // 23: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	15, // 24: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	22, // [22:25] is the sub-list for method output_type
-	19, // [19:22] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	20, // 3: fairlead.v1.ReportOutcomesRequest.convictions:type_name -> fairlead.v1.Conviction
+	5,  // 4: fairlead.v1.InstanceOutcomes.routes:type_name -> fairlead.v1.RouteOutcomes
+	8,  // 5: fairlead.v1.ReportMergedRequest.services:type_name -> fairlead.v1.ServiceOutcomes
+	11, // 6: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
+	12, // 7: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
+	14, // 8: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	21, // 9: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
+	13, // 10: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
+	0,  // 11: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
+	16, // 12: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
+	19, // 13: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
+	14, // 14: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	21, // 15: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
+	17, // 16: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
+	18, // 17: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
+	22, // 18: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
+	23, // 19: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
+	1,  // 20: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	7,  // 21: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	10, // 22: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	6,  // 23: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	9,  // 24: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	15, // 25: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	23, // [23:26] is the sub-list for method output_type
+	20, // [20:23] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }
@@ -1752,6 +1764,7 @@ func file_fairlead_v1_evidence_proto_init() {
 	}
 	file_fairlead_v1_common_proto_init()
 	file_fairlead_v1_template_proto_init()
+	file_fairlead_v1_view_proto_init()
 	file_fairlead_v1_evidence_proto_msgTypes[9].OneofWrappers = []any{
 		(*ProbeRequest_Hello)(nil),
 		(*ProbeRequest_Batch)(nil),

@@ -731,11 +731,12 @@ func (x *RouteFieldMatch) GetType() string {
 // RouteFilter has the one field that its type names.
 type RouteFilter struct {
 	state                  protoimpl.MessageState `protogen:"open.v1"`
-	Type                   string                 `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"` // RequestHeaderModifier, ResponseHeaderModifier, RequestRedirect or URLRewrite.
+	Type                   string                 `protobuf:"bytes,1,opt,name=type,proto3" json:"type,omitempty"` // RequestHeaderModifier, ResponseHeaderModifier, RequestRedirect, URLRewrite or RequestMirror.
 	RequestHeaderModifier  *RouteHeaderModifier   `protobuf:"bytes,2,opt,name=request_header_modifier,json=requestHeaderModifier,proto3" json:"request_header_modifier,omitempty"`
 	ResponseHeaderModifier *RouteHeaderModifier   `protobuf:"bytes,3,opt,name=response_header_modifier,json=responseHeaderModifier,proto3" json:"response_header_modifier,omitempty"`
 	RequestRedirect        *RouteRedirect         `protobuf:"bytes,4,opt,name=request_redirect,json=requestRedirect,proto3" json:"request_redirect,omitempty"`
 	UrlRewrite             *RouteRewrite          `protobuf:"bytes,5,opt,name=url_rewrite,json=urlRewrite,proto3" json:"url_rewrite,omitempty"`
+	RequestMirror          *RouteMirror           `protobuf:"bytes,6,opt,name=request_mirror,json=requestMirror,proto3" json:"request_mirror,omitempty"`
 	unknownFields          protoimpl.UnknownFields
 	sizeCache              protoimpl.SizeCache
 }
@@ -805,6 +806,204 @@ func (x *RouteFilter) GetUrlRewrite() *RouteRewrite {
 	return nil
 }
 
+func (x *RouteFilter) GetRequestMirror() *RouteMirror {
+	if x != nil {
+		return x.RequestMirror
+	}
+	return nil
+}
+
+// RouteMirror sends copies of requests to another service, and discards its responses.
+type RouteMirror struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	BackendRef *RouteMirrorBackend    `protobuf:"bytes,1,opt,name=backend_ref,json=backendRef,proto3" json:"backend_ref,omitempty"`
+	// At most one of these limits the share of requests that is copied. Default: all.
+	Percent       *int32         `protobuf:"varint,2,opt,name=percent,proto3,oneof" json:"percent,omitempty"`
+	Fraction      *RouteFraction `protobuf:"bytes,3,opt,name=fraction,proto3" json:"fraction,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RouteMirror) Reset() {
+	*x = RouteMirror{}
+	mi := &file_fairlead_v1_route_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RouteMirror) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RouteMirror) ProtoMessage() {}
+
+func (x *RouteMirror) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_route_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RouteMirror.ProtoReflect.Descriptor instead.
+func (*RouteMirror) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *RouteMirror) GetBackendRef() *RouteMirrorBackend {
+	if x != nil {
+		return x.BackendRef
+	}
+	return nil
+}
+
+func (x *RouteMirror) GetPercent() int32 {
+	if x != nil && x.Percent != nil {
+		return *x.Percent
+	}
+	return 0
+}
+
+func (x *RouteMirror) GetFraction() *RouteFraction {
+	if x != nil {
+		return x.Fraction
+	}
+	return nil
+}
+
+// RouteMirrorBackend has the fields of RouteBackend that name a destination.
+type RouteMirrorBackend struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Group         string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
+	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
+	Namespace     string                 `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Port          int32                  `protobuf:"varint,5,opt,name=port,proto3" json:"port,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RouteMirrorBackend) Reset() {
+	*x = RouteMirrorBackend{}
+	mi := &file_fairlead_v1_route_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RouteMirrorBackend) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RouteMirrorBackend) ProtoMessage() {}
+
+func (x *RouteMirrorBackend) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_route_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RouteMirrorBackend.ProtoReflect.Descriptor instead.
+func (*RouteMirrorBackend) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *RouteMirrorBackend) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RouteMirrorBackend) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *RouteMirrorBackend) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *RouteMirrorBackend) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *RouteMirrorBackend) GetPort() int32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+type RouteFraction struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Numerator     *int32                 `protobuf:"varint,1,opt,name=numerator,proto3,oneof" json:"numerator,omitempty"`     // Required.
+	Denominator   *int32                 `protobuf:"varint,2,opt,name=denominator,proto3,oneof" json:"denominator,omitempty"` // Default: 100.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RouteFraction) Reset() {
+	*x = RouteFraction{}
+	mi := &file_fairlead_v1_route_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RouteFraction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RouteFraction) ProtoMessage() {}
+
+func (x *RouteFraction) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_route_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RouteFraction.ProtoReflect.Descriptor instead.
+func (*RouteFraction) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *RouteFraction) GetNumerator() int32 {
+	if x != nil && x.Numerator != nil {
+		return *x.Numerator
+	}
+	return 0
+}
+
+func (x *RouteFraction) GetDenominator() int32 {
+	if x != nil && x.Denominator != nil {
+		return *x.Denominator
+	}
+	return 0
+}
+
 type RouteHeaderModifier struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Set           []*RouteHeader         `protobuf:"bytes,1,rep,name=set,proto3" json:"set,omitempty"`
@@ -816,7 +1015,7 @@ type RouteHeaderModifier struct {
 
 func (x *RouteHeaderModifier) Reset() {
 	*x = RouteHeaderModifier{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[11]
+	mi := &file_fairlead_v1_route_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -828,7 +1027,7 @@ func (x *RouteHeaderModifier) String() string {
 func (*RouteHeaderModifier) ProtoMessage() {}
 
 func (x *RouteHeaderModifier) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[11]
+	mi := &file_fairlead_v1_route_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -841,7 +1040,7 @@ func (x *RouteHeaderModifier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteHeaderModifier.ProtoReflect.Descriptor instead.
 func (*RouteHeaderModifier) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RouteHeaderModifier) GetSet() []*RouteHeader {
@@ -875,7 +1074,7 @@ type RouteHeader struct {
 
 func (x *RouteHeader) Reset() {
 	*x = RouteHeader{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[12]
+	mi := &file_fairlead_v1_route_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -887,7 +1086,7 @@ func (x *RouteHeader) String() string {
 func (*RouteHeader) ProtoMessage() {}
 
 func (x *RouteHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[12]
+	mi := &file_fairlead_v1_route_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -900,7 +1099,7 @@ func (x *RouteHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteHeader.ProtoReflect.Descriptor instead.
 func (*RouteHeader) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RouteHeader) GetName() string {
@@ -930,7 +1129,7 @@ type RouteRedirect struct {
 
 func (x *RouteRedirect) Reset() {
 	*x = RouteRedirect{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[13]
+	mi := &file_fairlead_v1_route_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1141,7 @@ func (x *RouteRedirect) String() string {
 func (*RouteRedirect) ProtoMessage() {}
 
 func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[13]
+	mi := &file_fairlead_v1_route_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1154,7 @@ func (x *RouteRedirect) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRedirect.ProtoReflect.Descriptor instead.
 func (*RouteRedirect) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RouteRedirect) GetScheme() string {
@@ -1003,7 +1202,7 @@ type RouteRewrite struct {
 
 func (x *RouteRewrite) Reset() {
 	*x = RouteRewrite{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[14]
+	mi := &file_fairlead_v1_route_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1015,7 +1214,7 @@ func (x *RouteRewrite) String() string {
 func (*RouteRewrite) ProtoMessage() {}
 
 func (x *RouteRewrite) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[14]
+	mi := &file_fairlead_v1_route_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1028,7 +1227,7 @@ func (x *RouteRewrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRewrite.ProtoReflect.Descriptor instead.
 func (*RouteRewrite) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RouteRewrite) GetHostname() string {
@@ -1056,7 +1255,7 @@ type RoutePathModifier struct {
 
 func (x *RoutePathModifier) Reset() {
 	*x = RoutePathModifier{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[15]
+	mi := &file_fairlead_v1_route_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1068,7 +1267,7 @@ func (x *RoutePathModifier) String() string {
 func (*RoutePathModifier) ProtoMessage() {}
 
 func (x *RoutePathModifier) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[15]
+	mi := &file_fairlead_v1_route_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1081,7 +1280,7 @@ func (x *RoutePathModifier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutePathModifier.ProtoReflect.Descriptor instead.
 func (*RoutePathModifier) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RoutePathModifier) GetType() string {
@@ -1122,7 +1321,7 @@ type RouteBackend struct {
 
 func (x *RouteBackend) Reset() {
 	*x = RouteBackend{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[16]
+	mi := &file_fairlead_v1_route_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1134,7 +1333,7 @@ func (x *RouteBackend) String() string {
 func (*RouteBackend) ProtoMessage() {}
 
 func (x *RouteBackend) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[16]
+	mi := &file_fairlead_v1_route_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1147,7 +1346,7 @@ func (x *RouteBackend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteBackend.ProtoReflect.Descriptor instead.
 func (*RouteBackend) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RouteBackend) GetName() string {
@@ -1210,7 +1409,7 @@ type RouteTimeouts struct {
 
 func (x *RouteTimeouts) Reset() {
 	*x = RouteTimeouts{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[17]
+	mi := &file_fairlead_v1_route_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1222,7 +1421,7 @@ func (x *RouteTimeouts) String() string {
 func (*RouteTimeouts) ProtoMessage() {}
 
 func (x *RouteTimeouts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[17]
+	mi := &file_fairlead_v1_route_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1235,7 +1434,7 @@ func (x *RouteTimeouts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTimeouts.ProtoReflect.Descriptor instead.
 func (*RouteTimeouts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RouteTimeouts) GetRequest() *durationpb.Duration {
@@ -1264,7 +1463,7 @@ type RouteRetry struct {
 
 func (x *RouteRetry) Reset() {
 	*x = RouteRetry{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[18]
+	mi := &file_fairlead_v1_route_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1276,7 +1475,7 @@ func (x *RouteRetry) String() string {
 func (*RouteRetry) ProtoMessage() {}
 
 func (x *RouteRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[18]
+	mi := &file_fairlead_v1_route_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1289,7 +1488,7 @@ func (x *RouteRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRetry.ProtoReflect.Descriptor instead.
 func (*RouteRetry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RouteRetry) GetCodes() []int32 {
@@ -1326,7 +1525,7 @@ type RouteSessionPersistence struct {
 
 func (x *RouteSessionPersistence) Reset() {
 	*x = RouteSessionPersistence{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[19]
+	mi := &file_fairlead_v1_route_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1338,7 +1537,7 @@ func (x *RouteSessionPersistence) String() string {
 func (*RouteSessionPersistence) ProtoMessage() {}
 
 func (x *RouteSessionPersistence) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[19]
+	mi := &file_fairlead_v1_route_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1351,7 +1550,7 @@ func (x *RouteSessionPersistence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteSessionPersistence.ProtoReflect.Descriptor instead.
 func (*RouteSessionPersistence) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RouteSessionPersistence) GetSessionName() string {
@@ -1391,7 +1590,7 @@ type RouteCookieConfig struct {
 
 func (x *RouteCookieConfig) Reset() {
 	*x = RouteCookieConfig{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[20]
+	mi := &file_fairlead_v1_route_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1403,7 +1602,7 @@ func (x *RouteCookieConfig) String() string {
 func (*RouteCookieConfig) ProtoMessage() {}
 
 func (x *RouteCookieConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[20]
+	mi := &file_fairlead_v1_route_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1416,7 +1615,7 @@ func (x *RouteCookieConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteCookieConfig.ProtoReflect.Descriptor instead.
 func (*RouteCookieConfig) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RouteCookieConfig) GetLifetimeType() string {
@@ -1442,7 +1641,7 @@ type RouteProtection struct {
 
 func (x *RouteProtection) Reset() {
 	*x = RouteProtection{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[21]
+	mi := &file_fairlead_v1_route_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1454,7 +1653,7 @@ func (x *RouteProtection) String() string {
 func (*RouteProtection) ProtoMessage() {}
 
 func (x *RouteProtection) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[21]
+	mi := &file_fairlead_v1_route_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1467,7 +1666,7 @@ func (x *RouteProtection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteProtection.ProtoReflect.Descriptor instead.
 func (*RouteProtection) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RouteProtection) GetAllowFrom() []string {
@@ -1529,7 +1728,7 @@ type RouteUser struct {
 
 func (x *RouteUser) Reset() {
 	*x = RouteUser{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[22]
+	mi := &file_fairlead_v1_route_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1541,7 +1740,7 @@ func (x *RouteUser) String() string {
 func (*RouteUser) ProtoMessage() {}
 
 func (x *RouteUser) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[22]
+	mi := &file_fairlead_v1_route_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1554,7 +1753,7 @@ func (x *RouteUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteUser.ProtoReflect.Descriptor instead.
 func (*RouteUser) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RouteUser) GetUser() string {
@@ -1583,7 +1782,7 @@ type RouteForwardAuth struct {
 
 func (x *RouteForwardAuth) Reset() {
 	*x = RouteForwardAuth{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[23]
+	mi := &file_fairlead_v1_route_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1595,7 +1794,7 @@ func (x *RouteForwardAuth) String() string {
 func (*RouteForwardAuth) ProtoMessage() {}
 
 func (x *RouteForwardAuth) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[23]
+	mi := &file_fairlead_v1_route_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1608,7 +1807,7 @@ func (x *RouteForwardAuth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteForwardAuth.ProtoReflect.Descriptor instead.
 func (*RouteForwardAuth) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RouteForwardAuth) GetService() string {
@@ -1644,7 +1843,7 @@ type RouteRateLimit struct {
 
 func (x *RouteRateLimit) Reset() {
 	*x = RouteRateLimit{}
-	mi := &file_fairlead_v1_route_proto_msgTypes[24]
+	mi := &file_fairlead_v1_route_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1855,7 @@ func (x *RouteRateLimit) String() string {
 func (*RouteRateLimit) ProtoMessage() {}
 
 func (x *RouteRateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_route_proto_msgTypes[24]
+	mi := &file_fairlead_v1_route_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1868,7 @@ func (x *RouteRateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRateLimit.ProtoReflect.Descriptor instead.
 func (*RouteRateLimit) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_route_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RouteRateLimit) GetRequests() int32 {
@@ -1759,14 +1958,34 @@ const file_fairlead_v1_route_proto_rawDesc = "" +
 	"\x0fRouteFieldMatch\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\x05value\x18\x02 \x01(\tB\x03\x80\x01\x01R\x05value\x12\x12\n" +
-	"\x04type\x18\x03 \x01(\tR\x04type\"\xda\x02\n" +
+	"\x04type\x18\x03 \x01(\tR\x04type\"\x9b\x03\n" +
 	"\vRouteFilter\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12X\n" +
 	"\x17request_header_modifier\x18\x02 \x01(\v2 .fairlead.v1.RouteHeaderModifierR\x15requestHeaderModifier\x12Z\n" +
 	"\x18response_header_modifier\x18\x03 \x01(\v2 .fairlead.v1.RouteHeaderModifierR\x16responseHeaderModifier\x12E\n" +
 	"\x10request_redirect\x18\x04 \x01(\v2\x1a.fairlead.v1.RouteRedirectR\x0frequestRedirect\x12:\n" +
 	"\vurl_rewrite\x18\x05 \x01(\v2\x19.fairlead.v1.RouteRewriteR\n" +
-	"urlRewrite\"\x85\x01\n" +
+	"urlRewrite\x12?\n" +
+	"\x0erequest_mirror\x18\x06 \x01(\v2\x18.fairlead.v1.RouteMirrorR\rrequestMirror\"\xb2\x01\n" +
+	"\vRouteMirror\x12@\n" +
+	"\vbackend_ref\x18\x01 \x01(\v2\x1f.fairlead.v1.RouteMirrorBackendR\n" +
+	"backendRef\x12\x1d\n" +
+	"\apercent\x18\x02 \x01(\x05H\x00R\apercent\x88\x01\x01\x126\n" +
+	"\bfraction\x18\x03 \x01(\v2\x1a.fairlead.v1.RouteFractionR\bfractionB\n" +
+	"\n" +
+	"\b_percent\"\x84\x01\n" +
+	"\x12RouteMirrorBackend\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\tR\x05group\x12\x12\n" +
+	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x1c\n" +
+	"\tnamespace\x18\x04 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04port\x18\x05 \x01(\x05R\x04port\"w\n" +
+	"\rRouteFraction\x12!\n" +
+	"\tnumerator\x18\x01 \x01(\x05H\x00R\tnumerator\x88\x01\x01\x12%\n" +
+	"\vdenominator\x18\x02 \x01(\x05H\x01R\vdenominator\x88\x01\x01B\f\n" +
+	"\n" +
+	"_numeratorB\x0e\n" +
+	"\f_denominator\"\x85\x01\n" +
 	"\x13RouteHeaderModifier\x12*\n" +
 	"\x03set\x18\x01 \x03(\v2\x18.fairlead.v1.RouteHeaderR\x03set\x12*\n" +
 	"\x03add\x18\x02 \x03(\v2\x18.fairlead.v1.RouteHeaderR\x03add\x12\x16\n" +
@@ -1852,7 +2071,7 @@ func file_fairlead_v1_route_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_route_proto_rawDescData
 }
 
-var file_fairlead_v1_route_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_fairlead_v1_route_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_fairlead_v1_route_proto_goTypes = []any{
 	(*HTTPRouteSpec)(nil),           // 0: fairlead.v1.HTTPRouteSpec
 	(*GRPCRouteSpec)(nil),           // 1: fairlead.v1.GRPCRouteSpec
@@ -1865,69 +2084,75 @@ var file_fairlead_v1_route_proto_goTypes = []any{
 	(*RouteMethodMatch)(nil),        // 8: fairlead.v1.RouteMethodMatch
 	(*RouteFieldMatch)(nil),         // 9: fairlead.v1.RouteFieldMatch
 	(*RouteFilter)(nil),             // 10: fairlead.v1.RouteFilter
-	(*RouteHeaderModifier)(nil),     // 11: fairlead.v1.RouteHeaderModifier
-	(*RouteHeader)(nil),             // 12: fairlead.v1.RouteHeader
-	(*RouteRedirect)(nil),           // 13: fairlead.v1.RouteRedirect
-	(*RouteRewrite)(nil),            // 14: fairlead.v1.RouteRewrite
-	(*RoutePathModifier)(nil),       // 15: fairlead.v1.RoutePathModifier
-	(*RouteBackend)(nil),            // 16: fairlead.v1.RouteBackend
-	(*RouteTimeouts)(nil),           // 17: fairlead.v1.RouteTimeouts
-	(*RouteRetry)(nil),              // 18: fairlead.v1.RouteRetry
-	(*RouteSessionPersistence)(nil), // 19: fairlead.v1.RouteSessionPersistence
-	(*RouteCookieConfig)(nil),       // 20: fairlead.v1.RouteCookieConfig
-	(*RouteProtection)(nil),         // 21: fairlead.v1.RouteProtection
-	(*RouteUser)(nil),               // 22: fairlead.v1.RouteUser
-	(*RouteForwardAuth)(nil),        // 23: fairlead.v1.RouteForwardAuth
-	(*RouteRateLimit)(nil),          // 24: fairlead.v1.RouteRateLimit
-	(*durationpb.Duration)(nil),     // 25: google.protobuf.Duration
+	(*RouteMirror)(nil),             // 11: fairlead.v1.RouteMirror
+	(*RouteMirrorBackend)(nil),      // 12: fairlead.v1.RouteMirrorBackend
+	(*RouteFraction)(nil),           // 13: fairlead.v1.RouteFraction
+	(*RouteHeaderModifier)(nil),     // 14: fairlead.v1.RouteHeaderModifier
+	(*RouteHeader)(nil),             // 15: fairlead.v1.RouteHeader
+	(*RouteRedirect)(nil),           // 16: fairlead.v1.RouteRedirect
+	(*RouteRewrite)(nil),            // 17: fairlead.v1.RouteRewrite
+	(*RoutePathModifier)(nil),       // 18: fairlead.v1.RoutePathModifier
+	(*RouteBackend)(nil),            // 19: fairlead.v1.RouteBackend
+	(*RouteTimeouts)(nil),           // 20: fairlead.v1.RouteTimeouts
+	(*RouteRetry)(nil),              // 21: fairlead.v1.RouteRetry
+	(*RouteSessionPersistence)(nil), // 22: fairlead.v1.RouteSessionPersistence
+	(*RouteCookieConfig)(nil),       // 23: fairlead.v1.RouteCookieConfig
+	(*RouteProtection)(nil),         // 24: fairlead.v1.RouteProtection
+	(*RouteUser)(nil),               // 25: fairlead.v1.RouteUser
+	(*RouteForwardAuth)(nil),        // 26: fairlead.v1.RouteForwardAuth
+	(*RouteRateLimit)(nil),          // 27: fairlead.v1.RouteRateLimit
+	(*durationpb.Duration)(nil),     // 28: google.protobuf.Duration
 }
 var file_fairlead_v1_route_proto_depIdxs = []int32{
 	2,  // 0: fairlead.v1.HTTPRouteSpec.parent_refs:type_name -> fairlead.v1.RouteParent
 	3,  // 1: fairlead.v1.HTTPRouteSpec.rules:type_name -> fairlead.v1.HTTPRouteRule
-	21, // 2: fairlead.v1.HTTPRouteSpec.protection:type_name -> fairlead.v1.RouteProtection
+	24, // 2: fairlead.v1.HTTPRouteSpec.protection:type_name -> fairlead.v1.RouteProtection
 	2,  // 3: fairlead.v1.GRPCRouteSpec.parent_refs:type_name -> fairlead.v1.RouteParent
 	4,  // 4: fairlead.v1.GRPCRouteSpec.rules:type_name -> fairlead.v1.GRPCRouteRule
-	21, // 5: fairlead.v1.GRPCRouteSpec.protection:type_name -> fairlead.v1.RouteProtection
+	24, // 5: fairlead.v1.GRPCRouteSpec.protection:type_name -> fairlead.v1.RouteProtection
 	5,  // 6: fairlead.v1.HTTPRouteRule.matches:type_name -> fairlead.v1.HTTPRouteMatch
 	10, // 7: fairlead.v1.HTTPRouteRule.filters:type_name -> fairlead.v1.RouteFilter
-	16, // 8: fairlead.v1.HTTPRouteRule.backend_refs:type_name -> fairlead.v1.RouteBackend
-	17, // 9: fairlead.v1.HTTPRouteRule.timeouts:type_name -> fairlead.v1.RouteTimeouts
-	18, // 10: fairlead.v1.HTTPRouteRule.retry:type_name -> fairlead.v1.RouteRetry
-	19, // 11: fairlead.v1.HTTPRouteRule.session_persistence:type_name -> fairlead.v1.RouteSessionPersistence
-	21, // 12: fairlead.v1.HTTPRouteRule.protection:type_name -> fairlead.v1.RouteProtection
+	19, // 8: fairlead.v1.HTTPRouteRule.backend_refs:type_name -> fairlead.v1.RouteBackend
+	20, // 9: fairlead.v1.HTTPRouteRule.timeouts:type_name -> fairlead.v1.RouteTimeouts
+	21, // 10: fairlead.v1.HTTPRouteRule.retry:type_name -> fairlead.v1.RouteRetry
+	22, // 11: fairlead.v1.HTTPRouteRule.session_persistence:type_name -> fairlead.v1.RouteSessionPersistence
+	24, // 12: fairlead.v1.HTTPRouteRule.protection:type_name -> fairlead.v1.RouteProtection
 	6,  // 13: fairlead.v1.GRPCRouteRule.matches:type_name -> fairlead.v1.GRPCRouteMatch
 	10, // 14: fairlead.v1.GRPCRouteRule.filters:type_name -> fairlead.v1.RouteFilter
-	16, // 15: fairlead.v1.GRPCRouteRule.backend_refs:type_name -> fairlead.v1.RouteBackend
-	19, // 16: fairlead.v1.GRPCRouteRule.session_persistence:type_name -> fairlead.v1.RouteSessionPersistence
-	21, // 17: fairlead.v1.GRPCRouteRule.protection:type_name -> fairlead.v1.RouteProtection
+	19, // 15: fairlead.v1.GRPCRouteRule.backend_refs:type_name -> fairlead.v1.RouteBackend
+	22, // 16: fairlead.v1.GRPCRouteRule.session_persistence:type_name -> fairlead.v1.RouteSessionPersistence
+	24, // 17: fairlead.v1.GRPCRouteRule.protection:type_name -> fairlead.v1.RouteProtection
 	7,  // 18: fairlead.v1.HTTPRouteMatch.path:type_name -> fairlead.v1.RoutePathMatch
 	9,  // 19: fairlead.v1.HTTPRouteMatch.headers:type_name -> fairlead.v1.RouteFieldMatch
 	9,  // 20: fairlead.v1.HTTPRouteMatch.query_params:type_name -> fairlead.v1.RouteFieldMatch
 	8,  // 21: fairlead.v1.GRPCRouteMatch.method:type_name -> fairlead.v1.RouteMethodMatch
 	9,  // 22: fairlead.v1.GRPCRouteMatch.headers:type_name -> fairlead.v1.RouteFieldMatch
-	11, // 23: fairlead.v1.RouteFilter.request_header_modifier:type_name -> fairlead.v1.RouteHeaderModifier
-	11, // 24: fairlead.v1.RouteFilter.response_header_modifier:type_name -> fairlead.v1.RouteHeaderModifier
-	13, // 25: fairlead.v1.RouteFilter.request_redirect:type_name -> fairlead.v1.RouteRedirect
-	14, // 26: fairlead.v1.RouteFilter.url_rewrite:type_name -> fairlead.v1.RouteRewrite
-	12, // 27: fairlead.v1.RouteHeaderModifier.set:type_name -> fairlead.v1.RouteHeader
-	12, // 28: fairlead.v1.RouteHeaderModifier.add:type_name -> fairlead.v1.RouteHeader
-	15, // 29: fairlead.v1.RouteRedirect.path:type_name -> fairlead.v1.RoutePathModifier
-	15, // 30: fairlead.v1.RouteRewrite.path:type_name -> fairlead.v1.RoutePathModifier
-	10, // 31: fairlead.v1.RouteBackend.filters:type_name -> fairlead.v1.RouteFilter
-	25, // 32: fairlead.v1.RouteTimeouts.request:type_name -> google.protobuf.Duration
-	25, // 33: fairlead.v1.RouteTimeouts.backend_request:type_name -> google.protobuf.Duration
-	25, // 34: fairlead.v1.RouteRetry.backoff:type_name -> google.protobuf.Duration
-	25, // 35: fairlead.v1.RouteSessionPersistence.absolute_timeout:type_name -> google.protobuf.Duration
-	20, // 36: fairlead.v1.RouteSessionPersistence.cookie_config:type_name -> fairlead.v1.RouteCookieConfig
-	22, // 37: fairlead.v1.RouteProtection.basic_auth:type_name -> fairlead.v1.RouteUser
-	23, // 38: fairlead.v1.RouteProtection.forward_auth:type_name -> fairlead.v1.RouteForwardAuth
-	24, // 39: fairlead.v1.RouteProtection.rate_limit:type_name -> fairlead.v1.RouteRateLimit
-	25, // 40: fairlead.v1.RouteRateLimit.per:type_name -> google.protobuf.Duration
-	41, // [41:41] is the sub-list for method output_type
-	41, // [41:41] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	14, // 23: fairlead.v1.RouteFilter.request_header_modifier:type_name -> fairlead.v1.RouteHeaderModifier
+	14, // 24: fairlead.v1.RouteFilter.response_header_modifier:type_name -> fairlead.v1.RouteHeaderModifier
+	16, // 25: fairlead.v1.RouteFilter.request_redirect:type_name -> fairlead.v1.RouteRedirect
+	17, // 26: fairlead.v1.RouteFilter.url_rewrite:type_name -> fairlead.v1.RouteRewrite
+	11, // 27: fairlead.v1.RouteFilter.request_mirror:type_name -> fairlead.v1.RouteMirror
+	12, // 28: fairlead.v1.RouteMirror.backend_ref:type_name -> fairlead.v1.RouteMirrorBackend
+	13, // 29: fairlead.v1.RouteMirror.fraction:type_name -> fairlead.v1.RouteFraction
+	15, // 30: fairlead.v1.RouteHeaderModifier.set:type_name -> fairlead.v1.RouteHeader
+	15, // 31: fairlead.v1.RouteHeaderModifier.add:type_name -> fairlead.v1.RouteHeader
+	18, // 32: fairlead.v1.RouteRedirect.path:type_name -> fairlead.v1.RoutePathModifier
+	18, // 33: fairlead.v1.RouteRewrite.path:type_name -> fairlead.v1.RoutePathModifier
+	10, // 34: fairlead.v1.RouteBackend.filters:type_name -> fairlead.v1.RouteFilter
+	28, // 35: fairlead.v1.RouteTimeouts.request:type_name -> google.protobuf.Duration
+	28, // 36: fairlead.v1.RouteTimeouts.backend_request:type_name -> google.protobuf.Duration
+	28, // 37: fairlead.v1.RouteRetry.backoff:type_name -> google.protobuf.Duration
+	28, // 38: fairlead.v1.RouteSessionPersistence.absolute_timeout:type_name -> google.protobuf.Duration
+	23, // 39: fairlead.v1.RouteSessionPersistence.cookie_config:type_name -> fairlead.v1.RouteCookieConfig
+	25, // 40: fairlead.v1.RouteProtection.basic_auth:type_name -> fairlead.v1.RouteUser
+	26, // 41: fairlead.v1.RouteProtection.forward_auth:type_name -> fairlead.v1.RouteForwardAuth
+	27, // 42: fairlead.v1.RouteProtection.rate_limit:type_name -> fairlead.v1.RouteRateLimit
+	28, // 43: fairlead.v1.RouteRateLimit.per:type_name -> google.protobuf.Duration
+	44, // [44:44] is the sub-list for method output_type
+	44, // [44:44] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_route_proto_init() }
@@ -1936,17 +2161,19 @@ func file_fairlead_v1_route_proto_init() {
 		return
 	}
 	file_fairlead_v1_options_proto_init()
-	file_fairlead_v1_route_proto_msgTypes[15].OneofWrappers = []any{}
-	file_fairlead_v1_route_proto_msgTypes[16].OneofWrappers = []any{}
+	file_fairlead_v1_route_proto_msgTypes[11].OneofWrappers = []any{}
+	file_fairlead_v1_route_proto_msgTypes[13].OneofWrappers = []any{}
 	file_fairlead_v1_route_proto_msgTypes[18].OneofWrappers = []any{}
+	file_fairlead_v1_route_proto_msgTypes[19].OneofWrappers = []any{}
 	file_fairlead_v1_route_proto_msgTypes[21].OneofWrappers = []any{}
+	file_fairlead_v1_route_proto_msgTypes[24].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_route_proto_rawDesc), len(file_fairlead_v1_route_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1263,7 +1263,7 @@ func (x *HostCertificate) GetError() string {
 	return ""
 }
 
-// Conviction is a gateway's finding that a revision fails requests which its baseline serves.
+// Conviction is a proxy's finding that a revision fails requests which its baseline serves.
 type Conviction struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
@@ -1279,8 +1279,10 @@ type Conviction struct {
 	Comparisons uint32 `protobuf:"varint,8,opt,name=comparisons,proto3" json:"comparisons,omitempty"`
 	// The requests that the revision failed, and the baseline answered.
 	Rescued uint64 `protobuf:"varint,9,opt,name=rescued,proto3" json:"rescued,omitempty"`
-	// The finding comes from the gateway's own requests, before it gave the revision any traffic.
+	// The finding comes from the proxy's own requests, before it gave the revision any traffic.
 	Rehearsed bool `protobuf:"varint,10,opt,name=rehearsed,proto3" json:"rehearsed,omitempty"`
+	// A random number by which the repetitions of one finding can be told from further findings. Gateways omit it.
+	Id uint64 `protobuf:"fixed64,30,opt,name=id,proto3" json:"id,omitempty"`
 	// The requests that the revision failed, and whose client got that failure.
 	Unrescued     uint64 `protobuf:"varint,20,opt,name=unrescued,proto3" json:"unrescued,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1385,6 +1387,13 @@ func (x *Conviction) GetRehearsed() bool {
 		return x.Rehearsed
 	}
 	return false
+}
+
+func (x *Conviction) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
 }
 
 func (x *Conviction) GetUnrescued() uint64 {
@@ -5252,7 +5261,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x12\n" +
 	"\x04acme\x18\x03 \x01(\bR\x04acme\x127\n" +
 	"\tnot_after\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\xcb\x02\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\xdb\x02\n" +
 	"\n" +
 	"Conviction\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
@@ -5265,7 +5274,8 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\vcomparisons\x18\b \x01(\rR\vcomparisons\x12\x18\n" +
 	"\arescued\x18\t \x01(\x04R\arescued\x12\x1c\n" +
 	"\trehearsed\x18\n" +
-	" \x01(\bR\trehearsed\x12\x1c\n" +
+	" \x01(\bR\trehearsed\x12\x0e\n" +
+	"\x02id\x18\x1e \x01(\x06R\x02id\x12\x1c\n" +
 	"\tunrescued\x18\x14 \x01(\x04R\tunrescued\"^\n" +
 	"\n" +
 	"Saturation\x12\x18\n" +
