@@ -174,12 +174,16 @@ func (x *AuditRecord) GetChange() *ServiceChange {
 }
 
 type ListAuditRecordsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Service       string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
-	Actor         string                 `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"` // NAME or ROLE/NAME.
-	Since         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
-	Limit         int32                  `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"` // The default is 100, and the maximum 1,000.
-	PageToken     string                 `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Service   string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Actor     string                 `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"` // NAME or ROLE/NAME.
+	Since     *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
+	Limit     int32                  `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"` // The default is 100, and the maximum 1,000.
+	PageToken string                 `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// Only records from before this time.
+	Until *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=until,proto3" json:"until,omitempty"`
+	// Only records in which each word of this text is part of the actor, action, service, object, result or reason, in any case.
+	Search        string `protobuf:"bytes,7,opt,name=search,proto3" json:"search,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -245,6 +249,20 @@ func (x *ListAuditRecordsRequest) GetLimit() int32 {
 func (x *ListAuditRecordsRequest) GetPageToken() string {
 	if x != nil {
 		return x.PageToken
+	}
+	return ""
+}
+
+func (x *ListAuditRecordsRequest) GetUntil() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Until
+	}
+	return nil
+}
+
+func (x *ListAuditRecordsRequest) GetSearch() string {
+	if x != nil {
+		return x.Search
 	}
 	return ""
 }
@@ -462,14 +480,16 @@ const file_fairlead_v1_audit_proto_rawDesc = "" +
 	"\x06reason\x18\v \x01(\tR\x06reason\x12\x1c\n" +
 	"\tcommitted\x18\f \x01(\bR\tcommitted\x12\x14\n" +
 	"\x05count\x18\r \x01(\x05R\x05count\x122\n" +
-	"\x06change\x18\x0e \x01(\v2\x1a.fairlead.v1.ServiceChangeR\x06change\"\xb0\x01\n" +
+	"\x06change\x18\x0e \x01(\v2\x1a.fairlead.v1.ServiceChangeR\x06change\"\xfa\x01\n" +
 	"\x17ListAuditRecordsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x14\n" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\x05R\x05limit\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"\xa8\x01\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\x120\n" +
+	"\x05until\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x16\n" +
+	"\x06search\x18\a \x01(\tR\x06search\"\xa8\x01\n" +
 	"\x18ListAuditRecordsResponse\x122\n" +
 	"\arecords\x18\x01 \x03(\v2\x18.fairlead.v1.AuditRecordR\arecords\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x120\n" +
@@ -518,20 +538,21 @@ var file_fairlead_v1_audit_proto_depIdxs = []int32{
 	5,  // 0: fairlead.v1.AuditRecord.time:type_name -> google.protobuf.Timestamp
 	6,  // 1: fairlead.v1.AuditRecord.change:type_name -> fairlead.v1.ServiceChange
 	5,  // 2: fairlead.v1.ListAuditRecordsRequest.since:type_name -> google.protobuf.Timestamp
-	0,  // 3: fairlead.v1.ListAuditRecordsResponse.records:type_name -> fairlead.v1.AuditRecord
-	7,  // 4: fairlead.v1.ListAuditRecordsResponse.problem:type_name -> fairlead.v1.Condition
-	5,  // 5: fairlead.v1.VerifyAuditLogRequest.since:type_name -> google.protobuf.Timestamp
-	7,  // 6: fairlead.v1.VerifyAuditLogResponse.problems:type_name -> fairlead.v1.Condition
-	7,  // 7: fairlead.v1.VerifyAuditLogResponse.notes:type_name -> fairlead.v1.Condition
-	1,  // 8: fairlead.v1.AuditAPIService.ListAuditRecords:input_type -> fairlead.v1.ListAuditRecordsRequest
-	3,  // 9: fairlead.v1.AuditAPIService.VerifyAuditLog:input_type -> fairlead.v1.VerifyAuditLogRequest
-	2,  // 10: fairlead.v1.AuditAPIService.ListAuditRecords:output_type -> fairlead.v1.ListAuditRecordsResponse
-	4,  // 11: fairlead.v1.AuditAPIService.VerifyAuditLog:output_type -> fairlead.v1.VerifyAuditLogResponse
-	10, // [10:12] is the sub-list for method output_type
-	8,  // [8:10] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	5,  // 3: fairlead.v1.ListAuditRecordsRequest.until:type_name -> google.protobuf.Timestamp
+	0,  // 4: fairlead.v1.ListAuditRecordsResponse.records:type_name -> fairlead.v1.AuditRecord
+	7,  // 5: fairlead.v1.ListAuditRecordsResponse.problem:type_name -> fairlead.v1.Condition
+	5,  // 6: fairlead.v1.VerifyAuditLogRequest.since:type_name -> google.protobuf.Timestamp
+	7,  // 7: fairlead.v1.VerifyAuditLogResponse.problems:type_name -> fairlead.v1.Condition
+	7,  // 8: fairlead.v1.VerifyAuditLogResponse.notes:type_name -> fairlead.v1.Condition
+	1,  // 9: fairlead.v1.AuditAPIService.ListAuditRecords:input_type -> fairlead.v1.ListAuditRecordsRequest
+	3,  // 10: fairlead.v1.AuditAPIService.VerifyAuditLog:input_type -> fairlead.v1.VerifyAuditLogRequest
+	2,  // 11: fairlead.v1.AuditAPIService.ListAuditRecords:output_type -> fairlead.v1.ListAuditRecordsResponse
+	4,  // 12: fairlead.v1.AuditAPIService.VerifyAuditLog:output_type -> fairlead.v1.VerifyAuditLogResponse
+	11, // [11:13] is the sub-list for method output_type
+	9,  // [9:11] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_audit_proto_init() }

@@ -4799,8 +4799,11 @@ type ExplainServiceResponse struct {
 	Health   *ServiceHealth    `protobuf:"bytes,4,opt,name=health,proto3" json:"health,omitempty"`
 	// Those with the most errors come first, and then the busiest. Workloads that the user may not read
 	// are omitted.
-	Callers       []*CallRate `protobuf:"bytes,5,rep,name=callers,proto3" json:"callers,omitempty"`
-	Callees       []*CallRate `protobuf:"bytes,6,rep,name=callees,proto3" json:"callees,omitempty"`
+	Callers []*CallRate `protobuf:"bytes,5,rep,name=callers,proto3" json:"callers,omitempty"`
+	Callees []*CallRate `protobuf:"bytes,6,rep,name=callees,proto3" json:"callees,omitempty"`
+	// Set if callers or callees were omitted for that reason.
+	CallersHidden bool `protobuf:"varint,30,opt,name=callers_hidden,json=callersHidden,proto3" json:"callers_hidden,omitempty"`
+	CalleesHidden bool `protobuf:"varint,31,opt,name=callees_hidden,json=calleesHidden,proto3" json:"callees_hidden,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4875,6 +4878,20 @@ func (x *ExplainServiceResponse) GetCallees() []*CallRate {
 		return x.Callees
 	}
 	return nil
+}
+
+func (x *ExplainServiceResponse) GetCallersHidden() bool {
+	if x != nil {
+		return x.CallersHidden
+	}
+	return false
+}
+
+func (x *ExplainServiceResponse) GetCalleesHidden() bool {
+	if x != nil {
+		return x.CalleesHidden
+	}
+	return false
 }
 
 // CallRate describes the calls from a caller, or to a callee, in about the last 30 seconds.
@@ -6637,9 +6654,10 @@ type HostStatus struct {
 	Labels              map[string]string `protobuf:"bytes,12,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	MilliCpu            int64             `protobuf:"varint,13,opt,name=milli_cpu,json=milliCpu,proto3" json:"milli_cpu,omitempty"`
 	// The part of milli_cpu that instances have reserved.
-	ReservedMilliCpu int64  `protobuf:"varint,14,opt,name=reserved_milli_cpu,json=reservedMilliCpu,proto3" json:"reserved_milli_cpu,omitempty"`
-	Kubernetes       bool   `protobuf:"varint,15,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`                        // As in HostHello.
-	PausedReason     string `protobuf:"bytes,16,opt,name=paused_reason,json=pausedReason,proto3" json:"paused_reason,omitempty"` // As in HostCapacity.
+	ReservedMilliCpu int64          `protobuf:"varint,14,opt,name=reserved_milli_cpu,json=reservedMilliCpu,proto3" json:"reserved_milli_cpu,omitempty"`
+	Kubernetes       bool           `protobuf:"varint,15,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`                        // As in HostHello.
+	PausedReason     string         `protobuf:"bytes,16,opt,name=paused_reason,json=pausedReason,proto3" json:"paused_reason,omitempty"` // As in HostCapacity.
+	Usage            *ResourceUsage `protobuf:"bytes,30,opt,name=usage,proto3" json:"usage,omitempty"`                                   // The sum over its instances and tasks. Unset if it has measured none recently.
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -6784,6 +6802,13 @@ func (x *HostStatus) GetPausedReason() string {
 		return x.PausedReason
 	}
 	return ""
+}
+
+func (x *HostStatus) GetUsage() *ResourceUsage {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
 }
 
 type GetInfoRequest struct {
@@ -7407,14 +7432,16 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x15ExplainServiceRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1d\n" +
 	"\n" +
-	"calls_only\x18\x02 \x01(\bR\tcallsOnly\"\xb3\x02\n" +
+	"calls_only\x18\x02 \x01(\bR\tcallsOnly\"\x81\x03\n" +
 	"\x16ExplainServiceResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x120\n" +
 	"\asummary\x18\x02 \x01(\v2\x16.fairlead.v1.ConditionR\asummary\x127\n" +
 	"\bsections\x18\x03 \x03(\v2\x1b.fairlead.v1.ExplainSectionR\bsections\x122\n" +
 	"\x06health\x18\x04 \x01(\v2\x1a.fairlead.v1.ServiceHealthR\x06health\x12/\n" +
 	"\acallers\x18\x05 \x03(\v2\x15.fairlead.v1.CallRateR\acallers\x12/\n" +
-	"\acallees\x18\x06 \x03(\v2\x15.fairlead.v1.CallRateR\acallees\"\xaf\x01\n" +
+	"\acallees\x18\x06 \x03(\v2\x15.fairlead.v1.CallRateR\acallees\x12%\n" +
+	"\x0ecallers_hidden\x18\x1e \x01(\bR\rcallersHidden\x12%\n" +
+	"\x0ecallees_hidden\x18\x1f \x01(\bR\rcalleesHidden\"\xaf\x01\n" +
 	"\bCallRate\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x13requests_per_second\x18\x02 \x01(\x02R\x11requestsPerSecond\x12/\n" +
@@ -7529,7 +7556,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\x10ListHostsRequest\"p\n" +
 	"\x11ListHostsResponse\x12-\n" +
 	"\x05hosts\x18\x01 \x03(\v2\x17.fairlead.v1.HostStatusR\x05hosts\x12,\n" +
-	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\xa6\x05\n" +
+	"\x05notes\x18\x02 \x03(\v2\x16.fairlead.v1.ConditionR\x05notes\"\xd8\x05\n" +
 	"\n" +
 	"HostStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -7551,7 +7578,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"kubernetes\x18\x0f \x01(\bR\n" +
 	"kubernetes\x12#\n" +
-	"\rpaused_reason\x18\x10 \x01(\tR\fpausedReason\x1a9\n" +
+	"\rpaused_reason\x18\x10 \x01(\tR\fpausedReason\x120\n" +
+	"\x05usage\x18\x1e \x01(\v2\x1a.fairlead.v1.ResourceUsageR\x05usage\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x10\n" +
@@ -7886,76 +7914,77 @@ var file_fairlead_v1_operator_proto_depIdxs = []int32{
 	103, // 107: fairlead.v1.HostStatus.last_seen_age:type_name -> google.protobuf.Duration
 	1,   // 108: fairlead.v1.HostStatus.detail:type_name -> fairlead.v1.Condition
 	99,  // 109: fairlead.v1.HostStatus.labels:type_name -> fairlead.v1.HostStatus.LabelsEntry
-	1,   // 110: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
-	4,   // 111: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
-	6,   // 112: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
-	10,  // 113: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
-	12,  // 114: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
-	19,  // 115: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
-	30,  // 116: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
-	35,  // 117: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
-	38,  // 118: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
-	40,  // 119: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
-	42,  // 120: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
-	44,  // 121: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
-	46,  // 122: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
-	109, // 123: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
-	110, // 124: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
-	48,  // 125: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
-	50,  // 126: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
-	52,  // 127: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
-	54,  // 128: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
-	56,  // 129: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
-	60,  // 130: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
-	65,  // 131: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
-	63,  // 132: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
-	68,  // 133: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
-	71,  // 134: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
-	73,  // 135: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
-	75,  // 136: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
-	78,  // 137: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
-	86,  // 138: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
-	80,  // 139: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
-	82,  // 140: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
-	84,  // 141: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
-	89,  // 142: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
-	5,   // 143: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
-	7,   // 144: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
-	11,  // 145: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
-	13,  // 146: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
-	20,  // 147: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
-	31,  // 148: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
-	37,  // 149: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
-	39,  // 150: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
-	41,  // 151: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
-	43,  // 152: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
-	45,  // 153: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
-	47,  // 154: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
-	111, // 155: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
-	112, // 156: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
-	49,  // 157: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
-	51,  // 158: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
-	53,  // 159: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
-	55,  // 160: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
-	57,  // 161: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
-	61,  // 162: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
-	66,  // 163: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
-	64,  // 164: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
-	70,  // 165: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
-	72,  // 166: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
-	74,  // 167: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
-	76,  // 168: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
-	79,  // 169: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
-	87,  // 170: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
-	81,  // 171: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
-	83,  // 172: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
-	85,  // 173: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
-	90,  // 174: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
-	143, // [143:175] is the sub-list for method output_type
-	111, // [111:143] is the sub-list for method input_type
-	111, // [111:111] is the sub-list for extension type_name
-	111, // [111:111] is the sub-list for extension extendee
-	0,   // [0:111] is the sub-list for field type_name
+	106, // 110: fairlead.v1.HostStatus.usage:type_name -> fairlead.v1.ResourceUsage
+	1,   // 111: fairlead.v1.GetInfoResponse.alerts:type_name -> fairlead.v1.Condition
+	4,   // 112: fairlead.v1.ServiceAPIService.Deploy:input_type -> fairlead.v1.DeployRequest
+	6,   // 113: fairlead.v1.ServiceAPIService.WatchDeployment:input_type -> fairlead.v1.WatchDeploymentRequest
+	10,  // 114: fairlead.v1.ServiceAPIService.GetService:input_type -> fairlead.v1.GetServiceRequest
+	12,  // 115: fairlead.v1.ServiceAPIService.ListServices:input_type -> fairlead.v1.ListServicesRequest
+	19,  // 116: fairlead.v1.ServiceAPIService.GetStatus:input_type -> fairlead.v1.GetStatusRequest
+	30,  // 117: fairlead.v1.ServiceAPIService.ListRevisions:input_type -> fairlead.v1.ListRevisionsRequest
+	35,  // 118: fairlead.v1.ServiceAPIService.ScaleService:input_type -> fairlead.v1.ScaleServiceRequest
+	38,  // 119: fairlead.v1.ServiceAPIService.RestartService:input_type -> fairlead.v1.RestartServiceRequest
+	40,  // 120: fairlead.v1.ServiceAPIService.DeleteService:input_type -> fairlead.v1.DeleteServiceRequest
+	42,  // 121: fairlead.v1.ServiceAPIService.SetTraffic:input_type -> fairlead.v1.SetTrafficRequest
+	44,  // 122: fairlead.v1.ServiceAPIService.RollbackService:input_type -> fairlead.v1.RollbackServiceRequest
+	46,  // 123: fairlead.v1.ServiceAPIService.AbortService:input_type -> fairlead.v1.AbortServiceRequest
+	109, // 124: fairlead.v1.ServiceAPIService.PromoteService:input_type -> fairlead.v1.PromoteServiceRequest
+	110, // 125: fairlead.v1.ServiceAPIService.GetRollout:input_type -> fairlead.v1.GetRolloutRequest
+	48,  // 126: fairlead.v1.ServiceAPIService.RetryService:input_type -> fairlead.v1.RetryServiceRequest
+	50,  // 127: fairlead.v1.ServiceAPIService.PauseService:input_type -> fairlead.v1.PauseServiceRequest
+	52,  // 128: fairlead.v1.ServiceAPIService.ResumeService:input_type -> fairlead.v1.ResumeServiceRequest
+	54,  // 129: fairlead.v1.ServiceAPIService.DeleteRevision:input_type -> fairlead.v1.DeleteRevisionRequest
+	56,  // 130: fairlead.v1.ServiceAPIService.ExplainService:input_type -> fairlead.v1.ExplainServiceRequest
+	60,  // 131: fairlead.v1.ServiceAPIService.ListEvents:input_type -> fairlead.v1.ListEventsRequest
+	65,  // 132: fairlead.v1.ServiceAPIService.StreamLogs:input_type -> fairlead.v1.StreamLogsRequest
+	63,  // 133: fairlead.v1.ServiceAPIService.PortForward:input_type -> fairlead.v1.PortForwardRequest
+	68,  // 134: fairlead.v1.ServiceAPIService.UploadArtifact:input_type -> fairlead.v1.UploadArtifactRequest
+	71,  // 135: fairlead.v1.ServiceAPIService.HasArtifact:input_type -> fairlead.v1.HasArtifactRequest
+	73,  // 136: fairlead.v1.AdminAPIService.CreateToken:input_type -> fairlead.v1.CreateTokenRequest
+	75,  // 137: fairlead.v1.AdminAPIService.ListGateways:input_type -> fairlead.v1.ListGatewaysRequest
+	78,  // 138: fairlead.v1.AdminAPIService.RetireGateway:input_type -> fairlead.v1.RetireGatewayRequest
+	86,  // 139: fairlead.v1.AdminAPIService.ListHosts:input_type -> fairlead.v1.ListHostsRequest
+	80,  // 140: fairlead.v1.AdminAPIService.RetireHost:input_type -> fairlead.v1.RetireHostRequest
+	82,  // 141: fairlead.v1.AdminAPIService.DrainHost:input_type -> fairlead.v1.DrainHostRequest
+	84,  // 142: fairlead.v1.AdminAPIService.UndrainHost:input_type -> fairlead.v1.UndrainHostRequest
+	89,  // 143: fairlead.v1.AdminAPIService.GetInfo:input_type -> fairlead.v1.GetInfoRequest
+	5,   // 144: fairlead.v1.ServiceAPIService.Deploy:output_type -> fairlead.v1.DeployResponse
+	7,   // 145: fairlead.v1.ServiceAPIService.WatchDeployment:output_type -> fairlead.v1.WatchDeploymentResponse
+	11,  // 146: fairlead.v1.ServiceAPIService.GetService:output_type -> fairlead.v1.GetServiceResponse
+	13,  // 147: fairlead.v1.ServiceAPIService.ListServices:output_type -> fairlead.v1.ListServicesResponse
+	20,  // 148: fairlead.v1.ServiceAPIService.GetStatus:output_type -> fairlead.v1.GetStatusResponse
+	31,  // 149: fairlead.v1.ServiceAPIService.ListRevisions:output_type -> fairlead.v1.ListRevisionsResponse
+	37,  // 150: fairlead.v1.ServiceAPIService.ScaleService:output_type -> fairlead.v1.ScaleServiceResponse
+	39,  // 151: fairlead.v1.ServiceAPIService.RestartService:output_type -> fairlead.v1.RestartServiceResponse
+	41,  // 152: fairlead.v1.ServiceAPIService.DeleteService:output_type -> fairlead.v1.DeleteServiceResponse
+	43,  // 153: fairlead.v1.ServiceAPIService.SetTraffic:output_type -> fairlead.v1.SetTrafficResponse
+	45,  // 154: fairlead.v1.ServiceAPIService.RollbackService:output_type -> fairlead.v1.RollbackServiceResponse
+	47,  // 155: fairlead.v1.ServiceAPIService.AbortService:output_type -> fairlead.v1.AbortServiceResponse
+	111, // 156: fairlead.v1.ServiceAPIService.PromoteService:output_type -> fairlead.v1.PromoteServiceResponse
+	112, // 157: fairlead.v1.ServiceAPIService.GetRollout:output_type -> fairlead.v1.GetRolloutResponse
+	49,  // 158: fairlead.v1.ServiceAPIService.RetryService:output_type -> fairlead.v1.RetryServiceResponse
+	51,  // 159: fairlead.v1.ServiceAPIService.PauseService:output_type -> fairlead.v1.PauseServiceResponse
+	53,  // 160: fairlead.v1.ServiceAPIService.ResumeService:output_type -> fairlead.v1.ResumeServiceResponse
+	55,  // 161: fairlead.v1.ServiceAPIService.DeleteRevision:output_type -> fairlead.v1.DeleteRevisionResponse
+	57,  // 162: fairlead.v1.ServiceAPIService.ExplainService:output_type -> fairlead.v1.ExplainServiceResponse
+	61,  // 163: fairlead.v1.ServiceAPIService.ListEvents:output_type -> fairlead.v1.ListEventsResponse
+	66,  // 164: fairlead.v1.ServiceAPIService.StreamLogs:output_type -> fairlead.v1.StreamLogsResponse
+	64,  // 165: fairlead.v1.ServiceAPIService.PortForward:output_type -> fairlead.v1.PortForwardResponse
+	70,  // 166: fairlead.v1.ServiceAPIService.UploadArtifact:output_type -> fairlead.v1.UploadArtifactResponse
+	72,  // 167: fairlead.v1.ServiceAPIService.HasArtifact:output_type -> fairlead.v1.HasArtifactResponse
+	74,  // 168: fairlead.v1.AdminAPIService.CreateToken:output_type -> fairlead.v1.CreateTokenResponse
+	76,  // 169: fairlead.v1.AdminAPIService.ListGateways:output_type -> fairlead.v1.ListGatewaysResponse
+	79,  // 170: fairlead.v1.AdminAPIService.RetireGateway:output_type -> fairlead.v1.RetireGatewayResponse
+	87,  // 171: fairlead.v1.AdminAPIService.ListHosts:output_type -> fairlead.v1.ListHostsResponse
+	81,  // 172: fairlead.v1.AdminAPIService.RetireHost:output_type -> fairlead.v1.RetireHostResponse
+	83,  // 173: fairlead.v1.AdminAPIService.DrainHost:output_type -> fairlead.v1.DrainHostResponse
+	85,  // 174: fairlead.v1.AdminAPIService.UndrainHost:output_type -> fairlead.v1.UndrainHostResponse
+	90,  // 175: fairlead.v1.AdminAPIService.GetInfo:output_type -> fairlead.v1.GetInfoResponse
+	144, // [144:176] is the sub-list for method output_type
+	112, // [112:144] is the sub-list for method input_type
+	112, // [112:112] is the sub-list for extension type_name
+	112, // [112:112] is the sub-list for extension extendee
+	0,   // [0:112] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_operator_proto_init() }

@@ -1932,7 +1932,8 @@ type ApplyResourcesRequest struct {
 	Prune bool `protobuf:"varint,9,opt,name=prune,proto3" json:"prune,omitempty"`
 	// Secrets that the set declares without their values. They must exist, and are not pruned.
 	KeptSecrets []string `protobuf:"bytes,10,rep,name=kept_secrets,json=keptSecrets,proto3" json:"kept_secrets,omitempty"`
-	// Writes only these top-level fields of each resource's spec, by their JSON names. It excludes merge.
+	// Writes only these fields of each resource's spec, as paths of JSON names such as health or health.latency.ratio.
+	// It excludes merge.
 	Fields []string `protobuf:"bytes,11,rep,name=fields,proto3" json:"fields,omitempty"`
 	// What the set declares besides the contents of this request, and prune must therefore keep. Each is
 	// KIND/NAME, with a kind as in ResourceResult.
