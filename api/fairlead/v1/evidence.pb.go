@@ -92,6 +92,8 @@ type ReportOutcomesRequest struct {
 	Loads    []*RevisionLoad `protobuf:"bytes,6,rep,name=loads,proto3" json:"loads,omitempty"`
 	// A batch may have nothing else.
 	Unsent []*UnsentCalls `protobuf:"bytes,7,rep,name=unsent,proto3" json:"unsent,omitempty"`
+	// Set only by gateways and node proxies.
+	Requests []*RequestReport `protobuf:"bytes,20,rep,name=requests,proto3" json:"requests,omitempty"`
 	// A caller's findings against unverified revisions. Each is repeated for as long as its breaker is open.
 	Convictions   []*Conviction `protobuf:"bytes,30,rep,name=convictions,proto3" json:"convictions,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -173,6 +175,13 @@ func (x *ReportOutcomesRequest) GetLoads() []*RevisionLoad {
 func (x *ReportOutcomesRequest) GetUnsent() []*UnsentCalls {
 	if x != nil {
 		return x.Unsent
+	}
+	return nil
+}
+
+func (x *ReportOutcomesRequest) GetRequests() []*RequestReport {
+	if x != nil {
+		return x.Requests
 	}
 	return nil
 }
@@ -616,7 +625,9 @@ type ReportMergedRequest struct {
 	// The total size of the clients' reports.
 	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// The request and response bytes of all rows.
-	TrafficBytes  uint64 `protobuf:"varint,5,opt,name=traffic_bytes,json=trafficBytes,proto3" json:"traffic_bytes,omitempty"`
+	TrafficBytes uint64 `protobuf:"varint,5,opt,name=traffic_bytes,json=trafficBytes,proto3" json:"traffic_bytes,omitempty"`
+	// The sums of the clients' summaries.
+	Requests      []*RequestReport `protobuf:"bytes,20,rep,name=requests,proto3" json:"requests,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -677,6 +688,13 @@ func (x *ReportMergedRequest) GetTrafficBytes() uint64 {
 		return x.TrafficBytes
 	}
 	return 0
+}
+
+func (x *ReportMergedRequest) GetRequests() []*RequestReport {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
 }
 
 // ServiceOutcomes sums what a relay's clients reported about one service in one second.
@@ -1555,7 +1573,7 @@ var File_fairlead_v1_evidence_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"\xd0\x02\n" +
+	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a fairlead/v1/request_report.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"\x88\x03\n" +
 	"\x15ReportOutcomesRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x121\n" +
 	"\x04rows\x18\x02 \x03(\v2\x1d.fairlead.v1.InstanceOutcomesR\x04rows\x12\x12\n" +
@@ -1563,7 +1581,8 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\brevision\x18\x04 \x01(\tR\brevision\x12\x1a\n" +
 	"\bworkload\x18\x05 \x01(\tR\bworkload\x12/\n" +
 	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\x120\n" +
-	"\x06unsent\x18\a \x03(\v2\x18.fairlead.v1.UnsentCallsR\x06unsent\x129\n" +
+	"\x06unsent\x18\a \x03(\v2\x18.fairlead.v1.UnsentCallsR\x06unsent\x126\n" +
+	"\brequests\x18\x14 \x03(\v2\x1a.fairlead.v1.RequestReportR\brequests\x129\n" +
 	"\vconvictions\x18\x1e \x03(\v2\x17.fairlead.v1.ConvictionR\vconvictions\"_\n" +
 	"\vUnsentCalls\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
@@ -1602,12 +1621,13 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x06failed\x18\x03 \x01(\rR\x06failed\x12#\n" +
 	"\rclient_errors\x18\x04 \x01(\rR\fclientErrors\x12\x18\n" +
 	"\alatency\x18\x05 \x03(\x04R\alatency\"\x18\n" +
-	"\x16ReportOutcomesResponse\"\xa6\x01\n" +
+	"\x16ReportOutcomesResponse\"\xde\x01\n" +
 	"\x13ReportMergedRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x128\n" +
 	"\bservices\x18\x02 \x03(\v2\x1c.fairlead.v1.ServiceOutcomesR\bservices\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12#\n" +
-	"\rtraffic_bytes\x18\x05 \x01(\x04R\ftrafficBytes\"m\n" +
+	"\rtraffic_bytes\x18\x05 \x01(\x04R\ftrafficBytes\x126\n" +
+	"\brequests\x18\x14 \x03(\v2\x1a.fairlead.v1.RequestReportR\brequests\"m\n" +
 	"\x0fServiceOutcomes\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x18\n" +
@@ -1718,43 +1738,46 @@ var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(*ProbeTarget)(nil),            // 17: fairlead.v1.ProbeTarget
 	(*ProbeCheck)(nil),             // 18: fairlead.v1.ProbeCheck
 	(*ProbeNow)(nil),               // 19: fairlead.v1.ProbeNow
-	(*Conviction)(nil),             // 20: fairlead.v1.Conviction
-	(*Epoch)(nil),                  // 21: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),    // 22: google.protobuf.Duration
-	(*Probe)(nil),                  // 23: fairlead.v1.Probe
+	(*RequestReport)(nil),          // 20: fairlead.v1.RequestReport
+	(*Conviction)(nil),             // 21: fairlead.v1.Conviction
+	(*Epoch)(nil),                  // 22: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),    // 23: google.protobuf.Duration
+	(*Probe)(nil),                  // 24: fairlead.v1.Probe
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
 	4,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
 	3,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
 	2,  // 2: fairlead.v1.ReportOutcomesRequest.unsent:type_name -> fairlead.v1.UnsentCalls
-	20, // 3: fairlead.v1.ReportOutcomesRequest.convictions:type_name -> fairlead.v1.Conviction
-	5,  // 4: fairlead.v1.InstanceOutcomes.routes:type_name -> fairlead.v1.RouteOutcomes
-	8,  // 5: fairlead.v1.ReportMergedRequest.services:type_name -> fairlead.v1.ServiceOutcomes
-	11, // 6: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	12, // 7: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
-	14, // 8: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	21, // 9: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	13, // 10: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
-	0,  // 11: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
-	16, // 12: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
-	19, // 13: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	14, // 14: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	21, // 15: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
-	17, // 16: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
-	18, // 17: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
-	22, // 18: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	23, // 19: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
-	1,  // 20: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	7,  // 21: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	10, // 22: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	6,  // 23: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	9,  // 24: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	15, // 25: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	23, // [23:26] is the sub-list for method output_type
-	20, // [20:23] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	20, // 3: fairlead.v1.ReportOutcomesRequest.requests:type_name -> fairlead.v1.RequestReport
+	21, // 4: fairlead.v1.ReportOutcomesRequest.convictions:type_name -> fairlead.v1.Conviction
+	5,  // 5: fairlead.v1.InstanceOutcomes.routes:type_name -> fairlead.v1.RouteOutcomes
+	8,  // 6: fairlead.v1.ReportMergedRequest.services:type_name -> fairlead.v1.ServiceOutcomes
+	20, // 7: fairlead.v1.ReportMergedRequest.requests:type_name -> fairlead.v1.RequestReport
+	11, // 8: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
+	12, // 9: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
+	14, // 10: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	22, // 11: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
+	13, // 12: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
+	0,  // 13: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
+	16, // 14: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
+	19, // 15: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
+	14, // 16: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	22, // 17: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
+	17, // 18: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
+	18, // 19: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
+	23, // 20: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
+	24, // 21: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
+	1,  // 22: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	7,  // 23: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	10, // 24: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	6,  // 25: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	9,  // 26: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	15, // 27: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	25, // [25:28] is the sub-list for method output_type
+	22, // [22:25] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }
@@ -1763,6 +1786,7 @@ func file_fairlead_v1_evidence_proto_init() {
 		return
 	}
 	file_fairlead_v1_common_proto_init()
+	file_fairlead_v1_request_report_proto_init()
 	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_view_proto_init()
 	file_fairlead_v1_evidence_proto_msgTypes[9].OneofWrappers = []any{
