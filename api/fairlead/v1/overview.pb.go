@@ -470,10 +470,12 @@ type GatewayCertificate struct {
 	Acme bool `protobuf:"varint,5,opt,name=acme,proto3" json:"acme,omitempty"`
 	// Unset if the gateway has no certificate for the name.
 	NotAfter *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=not_after,json=notAfter,proto3" json:"not_after,omitempty"`
-	// Why the last attempt to obtain, renew or reload the certificate failed.
-	Error         string `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Its state, as `fairlead status` gives it. Unset if the gateway is disconnected.
+	Condition *Condition `protobuf:"bytes,7,opt,name=condition,proto3" json:"condition,omitempty"`
+	// Set if the condition is an alert.
+	NeedsAttention bool `protobuf:"varint,8,opt,name=needs_attention,json=needsAttention,proto3" json:"needs_attention,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GatewayCertificate) Reset() {
@@ -548,11 +550,18 @@ func (x *GatewayCertificate) GetNotAfter() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *GatewayCertificate) GetError() string {
+func (x *GatewayCertificate) GetCondition() *Condition {
 	if x != nil {
-		return x.Error
+		return x.Condition
 	}
-	return ""
+	return nil
+}
+
+func (x *GatewayCertificate) GetNeedsAttention() bool {
+	if x != nil {
+		return x.NeedsAttention
+	}
+	return false
 }
 
 type ListHostInstancesRequest struct {
@@ -827,15 +836,16 @@ const file_fairlead_v1_overview_proto_rawDesc = "" +
 	"\x12_errors_per_second\"\x19\n" +
 	"\x17ListCertificatesRequest\"_\n" +
 	"\x18ListCertificatesResponse\x12C\n" +
-	"\fcertificates\x18\x01 \x03(\v2\x1f.fairlead.v1.GatewayCertificateR\fcertificates\"\xf5\x01\n" +
+	"\fcertificates\x18\x01 \x03(\v2\x1f.fairlead.v1.GatewayCertificateR\fcertificates\"\xbe\x02\n" +
 	"\x12GatewayCertificate\x12\x1b\n" +
 	"\thost_name\x18\x01 \x01(\tR\bhostName\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x18\n" +
 	"\agateway\x18\x03 \x01(\tR\agateway\x12+\n" +
 	"\x11gateway_connected\x18\x04 \x01(\bR\x10gatewayConnected\x12\x12\n" +
 	"\x04acme\x18\x05 \x01(\bR\x04acme\x127\n" +
-	"\tnot_after\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x12\x14\n" +
-	"\x05error\x18\a \x01(\tR\x05error\".\n" +
+	"\tnot_after\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\bnotAfter\x124\n" +
+	"\tcondition\x18\a \x01(\v2\x16.fairlead.v1.ConditionR\tcondition\x12'\n" +
+	"\x0fneeds_attention\x18\b \x01(\bR\x0eneedsAttention\".\n" +
 	"\x18ListHostInstancesRequest\x12\x12\n" +
 	"\x04host\x18\x01 \x01(\tR\x04host\"T\n" +
 	"\x19ListHostInstancesResponse\x127\n" +
@@ -890,7 +900,8 @@ var file_fairlead_v1_overview_proto_goTypes = []any{
 	(*ListPermissionsResponse)(nil),   // 13: fairlead.v1.ListPermissionsResponse
 	(*timestamppb.Timestamp)(nil),     // 14: google.protobuf.Timestamp
 	(*ServiceChange)(nil),             // 15: fairlead.v1.ServiceChange
-	(*InstanceStatus)(nil),            // 16: fairlead.v1.InstanceStatus
+	(*Condition)(nil),                 // 16: fairlead.v1.Condition
+	(*InstanceStatus)(nil),            // 17: fairlead.v1.InstanceStatus
 }
 var file_fairlead_v1_overview_proto_depIdxs = []int32{
 	14, // 0: fairlead.v1.ListChangesRequest.since:type_name -> google.protobuf.Timestamp
@@ -899,23 +910,24 @@ var file_fairlead_v1_overview_proto_depIdxs = []int32{
 	5,  // 3: fairlead.v1.ListCallsResponse.calls:type_name -> fairlead.v1.CallEdge
 	8,  // 4: fairlead.v1.ListCertificatesResponse.certificates:type_name -> fairlead.v1.GatewayCertificate
 	14, // 5: fairlead.v1.GatewayCertificate.not_after:type_name -> google.protobuf.Timestamp
-	11, // 6: fairlead.v1.ListHostInstancesResponse.instances:type_name -> fairlead.v1.HostInstance
-	16, // 7: fairlead.v1.HostInstance.status:type_name -> fairlead.v1.InstanceStatus
-	0,  // 8: fairlead.v1.OverviewAPIService.ListChanges:input_type -> fairlead.v1.ListChangesRequest
-	3,  // 9: fairlead.v1.OverviewAPIService.ListCalls:input_type -> fairlead.v1.ListCallsRequest
-	6,  // 10: fairlead.v1.OverviewAPIService.ListCertificates:input_type -> fairlead.v1.ListCertificatesRequest
-	9,  // 11: fairlead.v1.OverviewAPIService.ListHostInstances:input_type -> fairlead.v1.ListHostInstancesRequest
-	12, // 12: fairlead.v1.OverviewAPIService.ListPermissions:input_type -> fairlead.v1.ListPermissionsRequest
-	1,  // 13: fairlead.v1.OverviewAPIService.ListChanges:output_type -> fairlead.v1.ListChangesResponse
-	4,  // 14: fairlead.v1.OverviewAPIService.ListCalls:output_type -> fairlead.v1.ListCallsResponse
-	7,  // 15: fairlead.v1.OverviewAPIService.ListCertificates:output_type -> fairlead.v1.ListCertificatesResponse
-	10, // 16: fairlead.v1.OverviewAPIService.ListHostInstances:output_type -> fairlead.v1.ListHostInstancesResponse
-	13, // 17: fairlead.v1.OverviewAPIService.ListPermissions:output_type -> fairlead.v1.ListPermissionsResponse
-	13, // [13:18] is the sub-list for method output_type
-	8,  // [8:13] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	16, // 6: fairlead.v1.GatewayCertificate.condition:type_name -> fairlead.v1.Condition
+	11, // 7: fairlead.v1.ListHostInstancesResponse.instances:type_name -> fairlead.v1.HostInstance
+	17, // 8: fairlead.v1.HostInstance.status:type_name -> fairlead.v1.InstanceStatus
+	0,  // 9: fairlead.v1.OverviewAPIService.ListChanges:input_type -> fairlead.v1.ListChangesRequest
+	3,  // 10: fairlead.v1.OverviewAPIService.ListCalls:input_type -> fairlead.v1.ListCallsRequest
+	6,  // 11: fairlead.v1.OverviewAPIService.ListCertificates:input_type -> fairlead.v1.ListCertificatesRequest
+	9,  // 12: fairlead.v1.OverviewAPIService.ListHostInstances:input_type -> fairlead.v1.ListHostInstancesRequest
+	12, // 13: fairlead.v1.OverviewAPIService.ListPermissions:input_type -> fairlead.v1.ListPermissionsRequest
+	1,  // 14: fairlead.v1.OverviewAPIService.ListChanges:output_type -> fairlead.v1.ListChangesResponse
+	4,  // 15: fairlead.v1.OverviewAPIService.ListCalls:output_type -> fairlead.v1.ListCallsResponse
+	7,  // 16: fairlead.v1.OverviewAPIService.ListCertificates:output_type -> fairlead.v1.ListCertificatesResponse
+	10, // 17: fairlead.v1.OverviewAPIService.ListHostInstances:output_type -> fairlead.v1.ListHostInstancesResponse
+	13, // 18: fairlead.v1.OverviewAPIService.ListPermissions:output_type -> fairlead.v1.ListPermissionsResponse
+	14, // [14:19] is the sub-list for method output_type
+	9,  // [9:14] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_overview_proto_init() }

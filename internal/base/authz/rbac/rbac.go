@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"path"
 	"regexp"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -62,6 +63,11 @@ var addedPermissions = map[Role][]Permission{
 	Deployer: {DeployServices, ForwardPorts, ExecCommands, WriteQueues, WriteSecrets, ReadSecrets},
 	Operator: {OperateServices, OperateCluster, ReadAudit},
 	Admin:    {RunAsRoot, ConfigureCluster, ManageIdentities, ManageUsers, CreateBackups},
+}
+
+// Permissions returns all permissions, sorted by name.
+func Permissions() []Permission {
+	return slices.Sorted(slices.Values(slices.Concat(slices.Collect(maps.Values(addedPermissions))...)))
 }
 
 // LowestRole returns the least privileged role that has p, or "" if no role has it.
