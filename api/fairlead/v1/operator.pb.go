@@ -3255,7 +3255,7 @@ type ServiceChange struct {
 	// Set if the revision was refused or rolled back because it failed a request that its baseline served.
 	FailedRequest *FailedRequest `protobuf:"bytes,11,opt,name=failed_request,json=failedRequest,proto3" json:"failed_request,omitempty"`
 	// The last output of the failed revision, or of its failed release command or smoke test, without its secrets.
-	// Empty for a caller who may not read the service's logs.
+	// Audit records omit it.
 	LastLines     []string `protobuf:"bytes,12,rep,name=last_lines,json=lastLines,proto3" json:"last_lines,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
