@@ -94,6 +94,9 @@ var checkedByHandler = map[string]bool{
 	"SubscribeRequest.outcomes":   true,
 	"ProbeBatch.samples":          true, // too many for reflection
 
+	"ReportOutcomesRequest.requests": true, // what is only displayed must not end a stream of evidence
+	"ReportMergedRequest.requests":   true,
+
 	"PublishTasksRequest.payloads": true,
 	"EnqueueRequest.payloads":      true,
 

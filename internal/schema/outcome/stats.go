@@ -1,6 +1,7 @@
 package outcome
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"sync/atomic"
@@ -59,6 +60,23 @@ func (h Histogram) Quantile(q float64) time.Duration {
 		rank -= n
 	}
 	return 0
+}
+
+// Plus returns the sum of h and an untrusted histogram. It may modify h. Counts saturate instead of overflowing.
+func (h Histogram) Plus(other Histogram) Histogram {
+	const maxCount = 1 << 48
+	for _, entry := range other[:min(len(other), latencyBuckets)] {
+		bucket, n := entry%latencyBuckets, entry/latencyBuckets
+		if n == 0 {
+			continue
+		}
+		i, found := slices.BinarySearchFunc(h, bucket, func(own, bucket uint64) int { return cmp.Compare(own%latencyBuckets, bucket) })
+		if !found {
+			h = slices.Insert(h, i, bucket)
+		}
+		h[i] = min(h[i]/latencyBuckets+n, maxCount)*latencyBuckets + bucket
+	}
+	return h
 }
 
 // Accumulator sums untrusted request counts and timings without allocating. Sums saturate instead of
