@@ -1435,7 +1435,10 @@ type RequestStats struct {
 	// Total duration of the attempts.
 	Busy *durationpb.Duration `protobuf:"bytes,5,opt,name=busy,proto3" json:"busy,omitempty"`
 	// Responses with a 4xx status, or its gRPC equivalent. They are part of the requests, not of the errors.
-	ClientErrors  uint32 `protobuf:"varint,6,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
+	ClientErrors uint32 `protobuf:"varint,6,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
+	// Attempts that had waited unusually long for a response. They are among the requests only once they have ended.
+	// If there are any, the quantiles are lower bounds.
+	Overdue       uint32 `protobuf:"varint,30,opt,name=overdue,proto3" json:"overdue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1508,6 +1511,13 @@ func (x *RequestStats) GetBusy() *durationpb.Duration {
 func (x *RequestStats) GetClientErrors() uint32 {
 	if x != nil {
 		return x.ClientErrors
+	}
+	return 0
+}
+
+func (x *RequestStats) GetOverdue() uint32 {
+	if x != nil {
+		return x.Overdue
 	}
 	return 0
 }
@@ -6225,14 +6235,15 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\rrequest_stats\x18\t \x01(\v2\x19.fairlead.v1.RequestStatsR\frequestStats\x12G\n" +
 	"\x10evidence_summary\x18\n" +
 	" \x01(\v2\x1c.fairlead.v1.EvidenceSummaryR\x0fevidenceSummary\x12)\n" +
-	"\x10ejection_blocker\x18\v \x01(\tR\x0fejectionBlocker\"\xf0\x01\n" +
+	"\x10ejection_blocker\x18\v \x01(\tR\x0fejectionBlocker\"\x8a\x02\n" +
 	"\fRequestStats\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\rR\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\rR\x06errors\x12+\n" +
 	"\x03p50\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03p50\x12+\n" +
 	"\x03p99\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03p99\x12-\n" +
 	"\x04busy\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04busy\x12#\n" +
-	"\rclient_errors\x18\x06 \x01(\rR\fclientErrors\"d\n" +
+	"\rclient_errors\x18\x06 \x01(\rR\fclientErrors\x12\x18\n" +
+	"\aoverdue\x18\x1e \x01(\rR\aoverdue\"d\n" +
 	"\x16ListTransitionsRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\binstance\x18\x02 \x01(\tR\binstance\x12\x14\n" +

@@ -193,7 +193,7 @@ func (x *ReportOutcomesRequest) GetConvictions() []*Conviction {
 	return nil
 }
 
-// UnsentCalls counts a node proxy's calls to a service that reached no instance. They appear in the map
+// UnsentCalls counts a proxy's calls to a service that no instance answered. They appear in the map
 // of calls, and are never evidence about an instance.
 type UnsentCalls struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -201,7 +201,9 @@ type UnsentCalls struct {
 	// No instance was available.
 	Unroutable uint32 `protobuf:"varint,2,opt,name=unroutable,proto3" json:"unroutable,omitempty"`
 	// The service's policy, or default deny, refused the caller.
-	Denied        uint32 `protobuf:"varint,3,opt,name=denied,proto3" json:"denied,omitempty"`
+	Denied uint32 `protobuf:"varint,3,opt,name=denied,proto3" json:"denied,omitempty"`
+	// The client gave up after an unusually long wait, and no instance was charged with the failure.
+	Abandoned     uint32 `protobuf:"varint,4,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -253,6 +255,13 @@ func (x *UnsentCalls) GetUnroutable() uint32 {
 func (x *UnsentCalls) GetDenied() uint32 {
 	if x != nil {
 		return x.Denied
+	}
+	return 0
+}
+
+func (x *UnsentCalls) GetAbandoned() uint32 {
+	if x != nil {
+		return x.Abandoned
 	}
 	return 0
 }
@@ -1583,13 +1592,14 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\x120\n" +
 	"\x06unsent\x18\a \x03(\v2\x18.fairlead.v1.UnsentCallsR\x06unsent\x126\n" +
 	"\brequests\x18\x14 \x03(\v2\x1a.fairlead.v1.RequestReportR\brequests\x129\n" +
-	"\vconvictions\x18\x1e \x03(\v2\x17.fairlead.v1.ConvictionR\vconvictions\"_\n" +
+	"\vconvictions\x18\x1e \x03(\v2\x17.fairlead.v1.ConvictionR\vconvictions\"}\n" +
 	"\vUnsentCalls\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
 	"unroutable\x18\x02 \x01(\rR\n" +
 	"unroutable\x12\x16\n" +
-	"\x06denied\x18\x03 \x01(\rR\x06denied\"\x88\x02\n" +
+	"\x06denied\x18\x03 \x01(\rR\x06denied\x12\x1c\n" +
+	"\tabandoned\x18\x04 \x01(\rR\tabandoned\"\x88\x02\n" +
 	"\fRevisionLoad\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\tR\brevision\x12\x0e\n" +

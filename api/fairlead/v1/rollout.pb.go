@@ -544,9 +544,11 @@ type RevisionSample struct {
 	ClientErrors uint64 `protobuf:"varint,6,opt,name=client_errors,json=clientErrors,proto3" json:"client_errors,omitempty"`
 	// Set if the requests are only those of the routing rules with this name.
 	Route string `protobuf:"bytes,10,opt,name=route,proto3" json:"route,omitempty"`
-	// Requests that had waited unusually long for a response when they were counted. They are among the requests only
-	// once they have ended.
-	Overdue       uint64 `protobuf:"varint,30,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	// Requests that had waited unusually long for a response when they were counted. If there are any, the quantiles
+	// are lower bounds.
+	Overdue uint64 `protobuf:"varint,30,opt,name=overdue,proto3" json:"overdue,omitempty"`
+	// The part of the requests that is not known to have ended, and so is not among the errors.
+	Unfinished    uint64 `protobuf:"varint,31,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -633,6 +635,13 @@ func (x *RevisionSample) GetRoute() string {
 func (x *RevisionSample) GetOverdue() uint64 {
 	if x != nil {
 		return x.Overdue
+	}
+	return 0
+}
+
+func (x *RevisionSample) GetUnfinished() uint64 {
+	if x != nil {
+		return x.Unfinished
 	}
 	return 0
 }
@@ -923,7 +932,7 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\x03tag\x18\x05 \x01(\tR\x03tag\x12\x1c\n" +
 	"\tinstances\x18\x06 \x01(\x05R\tinstances\x12\x18\n" +
 	"\ahealthy\x18\a \x01(\x05R\ahealthy\x12\x18\n" +
-	"\aunknown\x18\b \x01(\x05R\aunknown\"\x8d\x02\n" +
+	"\aunknown\x18\b \x01(\x05R\aunknown\"\xad\x02\n" +
 	"\x0eRevisionSample\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12\x16\n" +
 	"\x06errors\x18\x02 \x01(\x04R\x06errors\x12+\n" +
@@ -933,7 +942,10 @@ const file_fairlead_v1_rollout_proto_rawDesc = "" +
 	"\rclient_errors\x18\x06 \x01(\x04R\fclientErrors\x12\x14\n" +
 	"\x05route\x18\n" +
 	" \x01(\tR\x05route\x12\x18\n" +
-	"\aoverdue\x18\x1e \x01(\x04R\aoverdue\"-\n" +
+	"\aoverdue\x18\x1e \x01(\x04R\aoverdue\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\x1f \x01(\x04R\n" +
+	"unfinished\"-\n" +
 	"\x11GetRolloutRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\"\x87\x01\n" +
 	"\x12GetRolloutResponse\x12.\n" +
