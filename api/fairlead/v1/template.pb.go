@@ -80,8 +80,10 @@ type Template struct {
 	// A program and its arguments. It runs in a ready instance of a new revision, and must succeed before that gets traffic.
 	SmokeTest        []string             `protobuf:"bytes,42,rep,name=smoke_test,json=smokeTest,proto3" json:"smoke_test,omitempty"`
 	SmokeTestTimeout *durationpb.Duration `protobuf:"bytes,43,opt,name=smoke_test_timeout,json=smokeTestTimeout,proto3" json:"smoke_test_timeout,omitempty"` // Unset means five minutes.
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Limits the instances to calling the services of their application.
+	BlockOutbound bool `protobuf:"varint,44,opt,name=block_outbound,json=blockOutbound,proto3" json:"block_outbound,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Template) Reset() {
@@ -413,6 +415,13 @@ func (x *Template) GetSmokeTestTimeout() *durationpb.Duration {
 		return x.SmokeTestTimeout
 	}
 	return nil
+}
+
+func (x *Template) GetBlockOutbound() bool {
+	if x != nil {
+		return x.BlockOutbound
+	}
+	return false
 }
 
 // KubernetesSettings applies only on a Kubernetes runtime, whose operator must allow each value.
@@ -1528,7 +1537,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\x96\x10\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xbd\x10\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
@@ -1579,7 +1588,8 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"hostAccess\x12\x1d\n" +
 	"\n" +
 	"smoke_test\x18* \x03(\tR\tsmokeTest\x12G\n" +
-	"\x12smoke_test_timeout\x18+ \x01(\v2\x19.google.protobuf.DurationR\x10smokeTestTimeout\x1a6\n" +
+	"\x12smoke_test_timeout\x18+ \x01(\v2\x19.google.protobuf.DurationR\x10smokeTestTimeout\x12%\n" +
+	"\x0eblock_outbound\x18, \x01(\bR\rblockOutbound\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +

@@ -184,6 +184,8 @@ type Attachment struct {
 	// Application and Aliases give the instance's lookups other names for services.
 	Application string            `json:"application,omitempty"`
 	Aliases     map[string]string `json:"aliases,omitempty"`
+	// BlockOutbound means that only the names of the application's services resolve.
+	BlockOutbound bool `json:"blockOutbound,omitempty"`
 	// Tunnel says where else than to Backend the mutual TLS connections may lead.
 	Tunnel Tunnel `json:"tunnel,omitzero"`
 }

@@ -57,6 +57,7 @@ func TemplateProto(v workload.Template) *pb.Template {
 		HostAccess:       v.HostAccess,
 		SmokeTest:        v.SmokeTest,
 		SmokeTestTimeout: wire.DurationProto(v.SmokeTestTimeout),
+		BlockOutbound:    v.BlockOutbound,
 	}
 }
 
@@ -105,6 +106,7 @@ func TemplateFromProto(p *pb.Template) (v workload.Template) {
 	v.HostAccess = p.GetHostAccess()
 	v.SmokeTest = p.GetSmokeTest()
 	v.SmokeTestTimeout = p.GetSmokeTestTimeout().AsDuration()
+	v.BlockOutbound = p.GetBlockOutbound()
 	return v
 }
 

@@ -32,5 +32,17 @@ func (t Template) checkHostAccess() error {
 		return naming.Invalidf("remove it with --host-access '', or use --runtime hosts",
 			"a Kubernetes runtime cannot apply host access, because the cluster decides what its pods reach")
 	}
+	return t.checkBlockOutbound()
+}
+
+func (t Template) checkBlockOutbound() error {
+	switch {
+	case !t.BlockOutbound:
+	case len(t.HostAccess) > 0:
+		return naming.Invalidf("remove one of them", "host access cannot be combined with blocking outbound connections")
+	case t.KubernetesRuntime() != "":
+		return naming.Invalidf("use a NetworkPolicy and set blockOutbound to false, or use --runtime hosts",
+			"a Kubernetes runtime cannot block outbound connections")
+	}
 	return nil
 }

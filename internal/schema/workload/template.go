@@ -96,6 +96,8 @@ type Template struct {
 	HostSelector map[string]string `json:"hostSelector,omitempty" label:"host selector"`
 	// HostAccess lists what the instances may reach besides the network: [AccessLoopback] and [AccessMetadata].
 	HostAccess []string `json:"hostAccess,omitempty" label:"host access"`
+	// BlockOutbound limits the instances to calling the services of their application.
+	BlockOutbound bool `json:"blockOutbound,omitempty" label:"block outbound"`
 	// Runtime is [RuntimeHosts], or the name of a Kubernetes runtime. A stored template has "" for the former. In a
 	// request, that keeps the current runtime.
 	Runtime    string             `json:"runtime,omitempty"`
