@@ -7,9 +7,9 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"path"
 	"regexp"
-	"maps"
 	"slices"
 	"strings"
 )
