@@ -305,7 +305,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (Rollb
 		if !ok || unproven || r.position() >= current.position() {
 			continue
 		}
-		reason := fmt.Sprintf("it served until %s, before %s", e.Ended.UTC().Format("2006-01-02 15:04:05"), current.Name)
+		reason := fmt.Sprintf("it served until %s, before %s", e.Ended.UTC().Format("2006-01-02 15:04:05 MST"), current.Name)
 		return RollbackChoice{Revision: r.Name, Code: "ServedBefore", Reason: reason, Warm: r.isWarm(d)}, nil
 	}
 	return RollbackChoice{}, naming.Invalidf("choose a revision with --to; to list them, run: fairlead rollout history "+d.Service,

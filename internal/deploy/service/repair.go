@@ -310,7 +310,7 @@ func (s *Snapshot) RetentionReason(r Revision) string {
 		return "it is the baseline of " + rollout.Revision
 	}
 	if s.Catalog.Value.Warm == r.Name {
-		return "it is kept warm for rollback until " + s.Catalog.Value.WarmUntil.UTC().Format(time.DateTime)
+		return "it is kept warm for rollback until " + s.Catalog.Value.WarmUntil.UTC().Format(time.DateTime+" MST")
 	}
 	for _, doc := range s.Sagas {
 		switch op := &doc.Value; {

@@ -145,7 +145,7 @@ func (stop PendingStop) Text() string {
 	if n := len(stop.Instances); n > 1 {
 		subject = fmt.Sprintf("stopping %d instances", n)
 	}
-	return fmt.Sprintf("%s (%s): waiting for %s, until %s at the latest", subject, stop.Reason, stop.Callers.Text(), stop.Until.UTC().Format(time.TimeOnly))
+	return fmt.Sprintf("%s (%s): waiting for %s, until %s at the latest", subject, stop.Reason, stop.Callers.Text(), stop.Until.UTC().Format(time.TimeOnly+" MST"))
 }
 
 // GatewayListeners returns the listeners of the gateways that are reachable and not stopping. If a kind has
