@@ -10,7 +10,7 @@ func ClosedSites(sets []*Set) map[string]string {
 		if !r.closesSite() {
 			continue
 		}
-		for _, b := range r.Backends {
+		for b := range r.Destinations() {
 			closed[b.Service] = s.Name
 		}
 	}

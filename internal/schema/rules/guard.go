@@ -72,7 +72,7 @@ func Guards(sets []*Set) map[string]*Guard {
 			continue
 		}
 		whole, parts := r.forwardedMatches()
-		for _, b := range r.Backends {
+		for b := range r.Destinations() {
 			add(key{b.Service, "paths", ""}, s, r.Protection, nil, parts...)
 			add(key{b.Service, "builtIn", ""}, s, r.Protection, nil, whole...)
 			add(key{b.Service, "hosts", ""}, s, r.Protection, s.Hosts, slices.Concat(whole, parts)...)
@@ -96,7 +96,7 @@ func Guards(sets []*Set) map[string]*Guard {
 				m := e.Rule.forwarded(*e.Match)
 				m.Method, m.Headers, m.Query = c.Match.Method, c.Match.Headers, c.Match.Query
 				m.anyCase = cmp.Or(m.anyCase, m.pattern) // it may have been compiled for a rule without protection
-				for _, b := range e.Rule.Backends {
+				for b := range e.Rule.Destinations() {
 					add(key{b.Service, "builtIn", ""}, c.Set, c.Rule.Protection, nil, m)
 				}
 			}
@@ -271,7 +271,7 @@ func KeepsProtection(previous, next []*Set) bool {
 				}
 				key := Encode(&Set{Hosts: s.Hosts, Listeners: s.Listeners, Rules: []Rule{{Matches: r.Matches, Protection: r.Protection}}})
 				all[key] = true
-				for _, b := range r.Backends { // the protection extends to their built-in names
+				for b := range r.Destinations() { // the protection extends to their built-in names
 					all[key+b.Service] = true
 				}
 			}

@@ -7,11 +7,11 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
-// References returns the sorted names of the set's parents, back ends and authentication services.
+// References returns the sorted names of the set's parents, back ends, mirrors and authentication services.
 func (s *Set) References() []string {
 	names := slices.Clone(s.Services)
 	for i := range s.Rules {
-		for _, b := range s.Rules[i].Backends {
+		for b := range s.Rules[i].Destinations() {
 			names = append(names, b.Service)
 		}
 		if p := s.Rules[i].Protection; p != nil && p.ForwardAuth != nil && p.ForwardAuth.Service != "" {
@@ -75,6 +75,7 @@ func (s *Set) Forget(service string) (changed bool) {
 	for i := range s.Rules {
 		r := &s.Rules[i]
 		r.Backends = slices.DeleteFunc(r.Backends, func(b Backend) bool { return b.Service == service })
+		r.Mirrors = slices.DeleteFunc(r.Mirrors, func(m Mirror) bool { return m.Service == service })
 		if p := r.Protection; p != nil && p.ForwardAuth != nil && p.ForwardAuth.Service == service {
 			p.ForwardAuth.Service = ""
 		}

@@ -98,6 +98,7 @@ type Rule struct {
 	Matches []Match `json:"matches"`
 	// Backends divide the requests, unless there is a Redirect. Without any weight, the response is 500.
 	Backends []Backend `json:"backends,omitempty"`
+	Mirrors  []Mirror  `json:"mirrors,omitempty"`
 	Edits
 	Redirect *Redirect `json:"redirect,omitempty"`
 	Rewrite  *Rewrite  `json:"rewrite,omitempty"`
@@ -278,6 +279,9 @@ func (s *Set) Compile() error {
 		}
 		if slices.ContainsFunc(r.Backends, func(b Backend) bool { return b.Service == "" || b.Weight < 0 || b.Weight > MaxWeight }) {
 			errs = append(errs, errors.New("a back end has no service, or an invalid weight"))
+		}
+		if slices.ContainsFunc(r.Mirrors, func(m Mirror) bool { return m.Service == "" || m.Share < 0 || m.Share > 1 }) {
+			errs = append(errs, errors.New("a mirror has no service, or an invalid share"))
 		}
 		if r.Redirect != nil && r.Redirect.Status/100 != 3 {
 			errs = append(errs, fmt.Errorf("%d is not the status of a redirect", r.Redirect.Status))
