@@ -35,6 +35,7 @@ type Monitor struct {
 	past   map[string]groups[history] // by revision
 	ticks  int
 	recent recent
+	trials trials
 
 	// The history that was used last. Consecutive rows of a report usually share it.
 	last         *history
@@ -106,6 +107,7 @@ func (m *Monitor) Active() bool { return m.comparison != nil || len(m.watches) >
 func (m *Monitor) Tick(slow view.SlowThreshold) {
 	m.ticks++
 	m.recent.tick()
+	m.trials.begin(m.ticks)
 	if m.ticks-m.comparedAt > maxIdleTicks {
 		m.comparison = nil
 	}

@@ -17,6 +17,8 @@ type Report struct {
 	Rows     []Observation
 	Loads    []Load
 	Unsent   []Unsent
+
+	Convictions []Conviction
 }
 
 // Catalog tells a [Merger] which instances and services exist.
@@ -77,6 +79,8 @@ type serviceTotals struct {
 	calls     []Calls
 	routes    map[string]*routeTotals
 	routesBy  map[uint64]int // the number of routes that each identity has added
+
+	convictions []Conviction
 
 	// The remaining fields describe the report that passID identifies.
 	passID  uint64
@@ -173,7 +177,7 @@ func (m *Merger) forget(key uint64) {
 type Accepted struct {
 	Calls   CallList
 	Loads   []Load
-	Failing []string // the services with an instance that refused connections, or for which [IsFailing] holds
+	Failing []string // the services with a conviction, with an instance that refused connections, or for which [IsFailing] holds
 }
 
 // IsFailing reports whether at least one in seven requests failed. It affects no verdict.
@@ -192,6 +196,7 @@ func (m *Merger) Add(stream *Stream, r Report) *Accepted {
 	m.result = Accepted{m.result.Calls[:0], m.result.Loads[:0], m.result.Failing[:0]}
 	m.addRows(stream, r.Rows)
 	m.addLoads(stream, r.Loads)
+	m.addConvictions(stream, r.Convictions)
 	for _, u := range r.Unsent {
 		if info := m.catalog.Describe(u.Service); info != nil {
 			m.result.Calls = m.result.Calls.WithUnsent(stream.caller, u, info.Callers)
@@ -410,7 +415,7 @@ func (m *Merger) flush(s *serviceTotals, withStats bool, emit func(EncodedReport
 	} else {
 		stats = nil
 	}
-	for reports := r.Reports; len(called)+len(stats)+len(r.Revisions)+len(r.Loads)+len(r.Calls)+len(r.Routes) > 0; {
+	for reports := r.Reports; len(called)+len(stats)+len(r.Revisions)+len(r.Loads)+len(r.Calls)+len(r.Routes)+len(r.Convictions) > 0; {
 		refused := false
 		n := min(len(called), maxReportElements)
 		for _, x := range prefetch.All(called[:n]) {
@@ -449,6 +454,7 @@ func (s *serviceTotals) takeTotals(r *ServiceReport) {
 		g := &s.groups[i]
 		r.Groups = append(r.Groups, RevisionStats{g.revision.name, g.group, g.stats.take(&r.histograms)})
 	}
+	r.Convictions, s.convictions = s.convictions, nil
 	r.Reports, r.Calls = s.reports, append(r.Calls, s.calls...)
 	s.reports, s.calls, s.groups, s.numGroups = 0, s.calls[:0], s.groups[:0], 0
 }

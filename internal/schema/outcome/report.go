@@ -32,6 +32,8 @@ type ServiceReport struct {
 	Calls     []Calls         // of the last CallPeriodTicks seconds, or none
 	Routes    []RouteReport
 
+	Convictions []Conviction
+
 	// They hold the elements of the rows' samples, of the histograms and of the routes.
 	samples    SampleSet
 	histograms Histogram
@@ -85,6 +87,7 @@ const (
 	loadsSection
 	callsSection
 	routesSection
+	convictionsSection
 )
 
 // maxReportElements limits each list in a report. A Merger divides the rows of a larger service.
@@ -117,6 +120,7 @@ func (r *ServiceReport) Append(b []byte) []byte {
 		return AppendNumbers(AppendText(AppendText(b, l.Revision), l.AvoidedInstance), l.OK, l.Failed, l.InFlight, l.MilliConcurrency)
 	})
 	b = appendSection(b, routesSection, r.Routes, appendRouteReport)
+	b = appendSection(b, convictionsSection, r.Convictions, appendConviction)
 	return appendSection(b, callsSection, r.Calls, func(b []byte, c *Calls) []byte {
 		return AppendNumbers(AppendText(b, c.Caller.String()), c.Requests, c.Errors, c.Denied)
 	})
@@ -214,6 +218,8 @@ func (r *ServiceReport) decodeElement(kind byte, d *Decoder, service string) int
 		})
 	case routesSection:
 		return push(&r.Routes, r.decodeRoute(d))
+	case convictionsSection:
+		return push(&r.Convictions, d.conviction(service))
 	case callsSection:
 		return push(&r.Calls, Calls{authz.ParseCaller(d.Text()), service, d.Uint32(), d.Uint32(), d.Uint32()})
 	}

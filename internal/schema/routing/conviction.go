@@ -2,8 +2,12 @@ package routing
 
 import "fmt"
 
-// Conviction is a gateway's finding that a revision fails requests which its baseline serves. While it stands, the
-// gateway sends the revision's traffic to the baseline.
+// These bound the probability that a gateway, and the proxy of a caller, convict an innocent revision. A service has
+// far more of the latter.
+const FalseConvictions, FalseCallerConvictions = 0.001, 0.0001
+
+// Conviction is a proxy's finding that a revision fails requests which its baseline serves. While it stands, the
+// proxy sends the revision's traffic to the baseline.
 type Conviction struct {
 	Revision string `json:"revision"`
 	Baseline string `json:"baseline"`
@@ -19,8 +23,10 @@ type Conviction struct {
 	// those whose client got the failure.
 	Rescued   uint64 `json:"rescued,omitempty"`
 	Unrescued uint64 `json:"unrescued,omitempty"`
-	// Rehearsed is set if the finding comes from the gateway's own requests, before it gave the revision any traffic.
+	// Rehearsed is set if the finding comes from the proxy's own requests, before it gave the revision any traffic.
 	Rehearsed bool `json:"rehearsed,omitempty"`
+	// ID tells the repeated reports of a caller's finding from further findings.
+	ID uint64 `json:"-"`
 }
 
 // String describes the finding.
