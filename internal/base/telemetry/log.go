@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+
+	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 )
 
 // NewLogger returns a logger that writes to w. format is "text" (the default) or "json". level is
@@ -23,7 +25,7 @@ func NewLogger(w io.Writer, format, level string) (*slog.Logger, error) {
 	case "", "text":
 		return slog.New(slog.NewTextHandler(w, opts)), nil
 	case "json":
-		return slog.New(slog.NewJSONHandler(w, opts)), nil
+		return slog.New(slog.NewJSONHandler(safetext.JSONWriter{To: w}, opts)), nil
 	default:
 		return nil, fmt.Errorf("log format %q is not text or json", format)
 	}
