@@ -191,6 +191,16 @@ func (a *Attributes) IsSessionsOnly(revision string) bool {
 	return slices.ContainsFunc(a.Shares, func(s Share) bool { return s.SessionsOnly && slices.Contains(s.Revisions, revision) })
 }
 
+// Trial returns the unverified revision that has traffic, and its [Share.Baseline]. Both are empty if there is none.
+func (a *Attributes) Trial() (revision, baseline string) {
+	for _, s := range a.Shares {
+		if s.Baseline != "" && s.Percent > 0 && len(s.Revisions) > 0 {
+			return s.Revisions[0], s.Baseline
+		}
+	}
+	return "", ""
+}
+
 // ZoneStatus is the state of the fraction guard for one request group in one zone.
 type ZoneStatus struct {
 	Group string `json:"group"`

@@ -29,6 +29,8 @@ type Accusation struct {
 	Accusers []string
 	// Corroborated is set if there are several, or if nobody else calls the service.
 	Corroborated bool
+	// Lapsed is set if no proxy reports its conviction any more.
+	Lapsed bool
 }
 
 type reportedConviction struct {
@@ -99,13 +101,14 @@ func (m *Monitor) Accusation(revision, baseline string) (a Accusation) {
 			}
 		}
 	}
-	if count < convictionsNeeded(slices.Max(m.trials.reports[:])) || m.ticks-latest.reportedAt > standingTicks {
+	if count < convictionsNeeded(slices.Max(m.trials.reports[:])) {
 		return Accusation{}
 	}
 	slices.Sort(a.Accusers)
 	a.Accusers = slices.Compact(a.Accusers)
 	a.Conviction = latest.Conviction
 	a.Conviction.Rescued, a.Conviction.Unrescued = rescued, unrescued
+	a.Lapsed = m.ticks-latest.reportedAt > standingTicks
 	a.Corroborated = len(a.Accusers) > 1 || !m.hasCallerBesides(Group(a.Accusers[0]))
 	return a
 }

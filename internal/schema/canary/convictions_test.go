@@ -44,7 +44,7 @@ func TestAccusation(t *testing.T) {
 		"the other caller has left": {[]step{call("cron"), wait(currentTicks), convict("web", 1, "new")}, "[web] true 12"},
 		"two callers":               {[]step{call(Gateways), convict("web", 1, "new"), convict("cron", 2, "new")}, "[cron web] true 24"},
 		"another revision":          {[]step{convict("web", 1, "earlier")}, none},
-		"it has lapsed":             {[]step{convict("web", 1, "new"), wait(standingTicks + 1)}, none},
+		"it has lapsed":             {[]step{convict("web", 1, "new"), wait(standingTicks + 1)}, "[web] true 12, lapsed"},
 		"one of many proxies":       {[]step{proxies(50), convict("web", 1, "new"), wait(1), convict("web", 1, "new")}, none},
 		"two of many proxies":       {[]step{proxies(50), convict("web", 1, "new"), convict("web", 2, "new")}, "[web] true 24"},
 		"one of many, twice":        {[]step{convict("web", 1, "new"), wait(60), proxies(50), convict("web", 2, "new")}, "[web] true 24"},
@@ -55,7 +55,11 @@ func TestAccusation(t *testing.T) {
 			step(&m)
 		}
 		a := m.Accusation("new", "old")
-		if got := fmt.Sprint(a.Accusers, a.Corroborated, a.Conviction.Rescued); got != c.want {
+		got := fmt.Sprint(a.Accusers, a.Corroborated, a.Conviction.Rescued)
+		if a.Lapsed {
+			got += ", lapsed"
+		}
+		if got != c.want {
 			t.Errorf("%s: got %s, want %s", name, got, c.want)
 		}
 	}
