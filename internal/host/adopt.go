@@ -13,7 +13,6 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
-	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -198,7 +197,6 @@ func (sv *supervisor) adoptExited(f foundInstance) (finished *instance, err erro
 func (sv *supervisor) addAdoptedLocked(s *slot, f foundInstance) *instance {
 	inst := sv.launcher.newInstance(f.rec)
 	inst.proc, inst.adopted = f.proc, true
-	inst.pod, _ = f.proc.(*kube.Pod)
 	inst.wasLive = f.rec.Announced
 	sv.launcher.attachLog(inst)
 	sv.table.renewTokenLocked(inst, s.rec.Assignment)

@@ -1,16 +1,11 @@
 package host
 
 import (
-	"cmp"
-	"net/netip"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
-	"github.com/fairlead-platform/fairlead/internal/host/kube"
-	"github.com/fairlead-platform/fairlead/internal/host/process"
-	"github.com/fairlead-platform/fairlead/internal/host/sockdiag"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
@@ -28,9 +23,7 @@ func (sv *supervisor) withdrawLocked(inst *instance, drain time.Duration, reason
 	if inst.hasPort() {
 		sv.credits.Withdraw(inst.rec.ID, drain, sv.table.delaysHandoverLocked(inst, reason))
 	}
-	if inst.pod != nil {
-		inst.pod.SetReady(false)
-	}
+	inst.site().withdraw()
 	sv.launcher.queues.Drain(inst.rec.ID)
 	sv.table.pending.markChangedLocked(inst)
 }
@@ -66,18 +59,14 @@ func (sv *supervisor) drainAndStop(inst *instance, timeout time.Duration, reason
 	} else if !sv.awaitConnectionsClosed(inst, reason, started, limit) {
 		sv.log.Warn("drain timed out; clients still have open connections", "instance", inst.rec.ID, "drain", limit)
 	}
-	// A lack of connections does not show that clients have heard of the stop: a pod's connections are not visible,
-	// and callers of a TCP service keep none open between calls. So allow time for a view to reach them.
-	briefPodHold := inst.pod != nil && kube.Hold(inst.rec.Assignment.Template) <= time.Second
-	tcpHandover := inst.pod == nil && inst.rec.Assignment.Template.Protocol == view.TCP && sv.table.delaysHandover(inst, reason)
-	if (briefPodHold || tcpHandover) && sv.table.mayAwaitConnections(inst, reason) {
+	if inst.site().hidesClients(sv.table.delaysHandover(inst, reason)) && sv.table.mayAwaitConnections(inst, reason) {
 		retry.Sleep(sv.ctx, time.Until(started.Add(handoverConnectionWait)))
 	}
 	if sv.ctx.Err() != nil {
 		return // the next host process resumes the stop
 	}
 	sv.disconnectClients(inst)
-	stop, held := inst.proc.Terminate, inst.pod != nil && kube.Hold(inst.rec.Assignment.Template) > time.Second
+	stop, held := inst.proc.Terminate, inst.site().holdsBeforeTerminating()
 	awaited := held && sv.table.delaysHandover(inst, reason)
 	sv.table.mu.Lock()
 	if awaited || held && inst.failedCheck != "" { // requests wait for its successor, or it has none
@@ -101,21 +90,6 @@ func (sv *supervisor) disconnectClients(inst *instance) {
 	}
 }
 
-// hasConnection reports whether a client is connected to a process. A pod's clients get its [kube.Hold] instead.
-func (inst *instance) hasConnection() bool {
-	if inst.pod != nil {
-		return false
-	}
-	if inst.hasLocalClient(sockdiag.Established) {
-		return true
-	}
-	if inst.rec.hasOwnTunnelPort() && process.HasConnection(inst.tunnelAddr()) {
-		return true
-	}
-	former := netip.AddrPortFrom(cmp.Or(inst.rec.IP, inst.addr.Addr()), inst.addr.Port())
-	return process.HasConnection(inst.addr) || former != inst.addr && process.HasConnection(former)
-}
-
 // awaitDrained waits until gateways have finished their requests to the instance, and returns false
 // at the deadline. It stops waiting early if only disconnected gateways remain and the instance has
 // no connections, or if too many revisions are draining.
@@ -124,7 +98,7 @@ func (sv *supervisor) awaitDrained(inst *instance, deadline time.Time) bool {
 		if sv.credits.AwaitDrained(inst.rec.ID, min(sv.cfg.Timing.CheckInterval, time.Until(deadline))) {
 			return true
 		}
-		if _, connected := sv.credits.OutstandingCredits(inst.rec.ID); !connected && !inst.hasConnection() {
+		if _, connected := sv.credits.OutstandingCredits(inst.rec.ID); !connected && !inst.site().hasConnection() {
 			sv.log.Info("instance has no open connections; not waiting for disconnected gateways to finish draining it", "instance", inst.rec.ID)
 			return true
 		}
@@ -153,7 +127,7 @@ const (
 // limit has passed since the drain started.
 func (sv *supervisor) awaitConnectionsClosed(inst *instance, reason string, started time.Time, limit time.Duration) bool {
 	deadline := started.Add(limit)
-	for sv.table.mayAwaitConnections(inst, reason) && inst.hasConnection() && !sv.table.exceedsDrainLimit(inst) {
+	for sv.table.mayAwaitConnections(inst, reason) && inst.site().hasConnection() && !sv.table.exceedsDrainLimit(inst) {
 		if !time.Now().Before(deadline) {
 			return false
 		}

@@ -35,7 +35,6 @@ type instance struct {
 	redactor redactor        // applied to all output that is reported
 	adopted  bool            // started by an earlier host process
 	proc     driver.Instance // nil if it never started
-	pod      *kube.Pod       // proc, if that is a pod
 	recheck  chan struct{}   // requests an immediate readiness check
 	done     chan struct{}   // closed when the process and its descendants have exited
 
@@ -85,11 +84,7 @@ func (inst *instance) hasPort() bool { return inst.rec.Assignment.Template.HasPo
 // needs table.mu.
 func (sv *supervisor) startMonitoring(inst *instance) {
 	ctx, cancel := context.WithCancel(sv.ctx)
-	if inst.pod != nil {
-		sv.followPodLocked(ctx, inst)
-	} else {
-		sv.startServingLocked(ctx, inst)
-	}
+	inst.site().monitorLocked(ctx, sv)
 	sv.workers.Go(func() {
 		defer cancel()
 		if exit, err := inst.proc.Wait(sv.ctx); err == nil { // if the host stops first, the instance is left running
@@ -107,14 +102,7 @@ func (sv *supervisor) startServingLocked(ctx context.Context, inst *instance) {
 			Token:     inst.assignmentToken, Recheck: func() { notify.Signal(inst.recheck) },
 		}, inst.wasLive)
 	}
-	if t := inst.rec.Assignment.Template; t.Kind == workload.JobWorkload && len(t.Sidecars) > 0 && inst.pod == nil {
-		inst.state = fleet.InstanceLive
-		sv.workers.Go(func() { sv.startTaskContainers(ctx, inst) })
-	} else if inst.rec.Assignment.RunsTasks() || inst.rec.OneOff && inst.pod != nil {
-		inst.state = fleet.InstanceLive
-	} else {
-		sv.workers.Go(func() { sv.runProbes(ctx, inst) })
-	}
+	inst.site().startChecksLocked(ctx, sv)
 }
 
 // handleExit records an instance's exit and notifies the gateways, the leader and the slot.

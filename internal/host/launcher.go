@@ -214,7 +214,6 @@ func (l *launcher) start(ctx context.Context, inst *instance) (err error) {
 		return err
 	}
 	inst.rec.Pid = inst.proc.PID()
-	inst.pod, _ = inst.proc.(*kube.Pod)
 	return nil
 }
 

@@ -1,7 +1,6 @@
 package host
 
 import (
-	"context"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -54,14 +53,10 @@ func (l *launcher) attachLog(inst *instance) {
 	if inst.rec.OneOff || a.Service == "" {
 		return
 	}
-	var fetch func(context.Context, bool) error
-	if inst.pod != nil {
-		fetch = inst.pod.CopyLog
-	}
 	inst.log = l.logs.Attach(logs.Instance{
 		ID: inst.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, WorkloadUID: a.UserNumber.WorkloadUID,
 		IsTask: a.RunsTasks(), Task: inst.rec.Task.Index, Attempt: inst.rec.Task.Attempt,
-	}, logs.Source{File: inst.output, Token: inst.assignmentToken, Redact: inst.redactor.forLogs(), Fetch: fetch})
+	}, logs.Source{File: inst.output, Token: inst.assignmentToken, Redact: inst.redactor.forLogs(), Fetch: inst.site().logFetcher()})
 }
 
 // recordExitInLogLocked ends the log of an exited instance, with the reason unless it was stopped on purpose.

@@ -8,23 +8,17 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
-	"strings"
-	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
-	"github.com/fairlead-platform/fairlead/internal/host/probes"
-	"github.com/fairlead-platform/fairlead/internal/host/shim"
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
-	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
-// This file has what differs if the host is a Kubernetes runtime. A pod takes time to start, has an address of its
-// own, can be taken away, and outlives the host's state directory. See docs/adr/0104.
+// This file gives ports to the pods of a Kubernetes runtime, and finds them again, since they outlive the host's state
+// directory. See docs/adr/0104.
 
 // podBootID stands in for the machine's boot ID, because pods outlive a reboot.
 const podBootID = "kubernetes"
@@ -76,12 +70,6 @@ func (sv *supervisor) nodePort() int {
 	}
 	sv.lastNodePort = port
 	return port
-}
-
-// probeAddr returns the address at which a pod that has started accepts plaintext.
-func (inst *instance) probeAddr() netip.AddrPort {
-	status, _ := inst.pod.Status()
-	return netip.AddrPortFrom(status.IP, uint16(cmp.Or(inst.rec.BackendPort, inst.rec.Port)))
 }
 
 // findPods is like findInstances. It adds the slots that only the pods still know of to lostSlots.
@@ -188,126 +176,11 @@ func (t *slotTable) podTokens() map[*kube.Pod]string {
 	defer t.mu.Unlock()
 	tokens := map[*kube.Pod]string{}
 	for _, inst := range t.instances {
-		if inst.pod != nil && inst.running() {
-			tokens[inst.pod] = cmp.Or(inst.pod.SavedToken(), inst.rec.Assignment.Token)
+		if pod, ok := inst.proc.(*kube.Pod); ok && inst.running() {
+			tokens[pod] = cmp.Or(pod.SavedToken(), inst.rec.Assignment.Token)
 		}
 	}
 	return tokens
-}
-
-// followPodLocked applies the pod's status to its instance, now and until ctx is done.
-func (sv *supervisor) followPodLocked(ctx context.Context, inst *instance) {
-	status, changed := inst.pod.Status()
-	sv.applyPodStatusLocked(ctx, inst, status)
-	sv.workers.Go(func() { sv.reportPodOutput(ctx, inst) })
-	sv.workers.Go(func() {
-		for {
-			select {
-			case <-changed:
-			case <-ctx.Done():
-				return
-			}
-			status, changed = inst.pod.Status()
-			sv.table.mu.Lock()
-			if inst.running() {
-				sv.applyPodStatusLocked(ctx, inst, status)
-			}
-			sv.table.mu.Unlock()
-		}
-	})
-}
-
-// reportPodOutput reports the end of a pod's log while it is unready, at growing intervals.
-func (sv *supervisor) reportPodOutput(ctx context.Context, inst *instance) {
-	const first, longest = 2 * time.Second, 16 * time.Second
-	for delay := first; retry.Sleep(ctx, delay); delay = min(2*delay, longest) {
-		sv.table.mu.Lock()
-		unready := inst.state.Unready()
-		if sv.table.mu.Unlock(); !unready {
-			delay = first / 2
-			continue
-		}
-		err := inst.pod.CopyLog(ctx, false)
-		lines := inst.output.LastLines(reportedLogLines)
-		if err != nil {
-			lines = append(lines, shim.NotePrefix+strings.ToValidUTF8(err.Error(), "?"))
-		}
-		sv.table.mu.Lock()
-		if inst.state.Unready() && len(lines) > 0 && !slices.Equal(lines, inst.lastLines) {
-			inst.lastLines = lines
-			sv.table.pending.markChangedLocked(inst)
-		}
-		sv.table.mu.Unlock()
-	}
-}
-
-func (sv *supervisor) applyPodStatusLocked(ctx context.Context, inst *instance, status kube.Status) {
-	old, t := inst.podStatus, inst.rec.Assignment.Template
-	if status == old {
-		return
-	}
-	inst.podStatus = status
-	if status.Disruption != "" {
-		sv.disruptLocked(inst, status.Disruption)
-	}
-	if status.Deleted && !old.Deleted { // half of the time is for its successor to start, and half to drain it
-		sv.workers.Go(func() {
-			if retry.Sleep(ctx, kube.Hold(t)/2) {
-				sv.table.mu.Lock()
-				defer sv.table.mu.Unlock()
-				inst.overdue = true
-				sv.table.notifyChangeLocked(inst)
-			}
-		})
-	}
-	switch {
-	case inst.stopping:
-	case !status.IP.IsValid():
-		inst.detail = status.Detail
-	case !old.IP.IsValid():
-		inst.addr, inst.detail = netip.AddrPortFrom(status.IP, inst.addr.Port()), ""
-		if inst.rec.BackendPort != 0 {
-			inst.addr = netip.AddrPortFrom(status.NodeIP, inst.addr.Port())
-		}
-		sv.startServingLocked(ctx, inst)
-	case status.ContainersReady != old.ContainersReady:
-		notify.Signal(inst.recheck)
-	}
-	sv.table.notifyChangeLocked(inst)
-}
-
-// disruptLocked makes the slot replace an instance, without counting a restart.
-func (sv *supervisor) disruptLocked(inst *instance, cause string) {
-	if inst.disruption != "" || inst.stopping {
-		return
-	}
-	sv.log.Info("replacing a disrupted pod", "instance", inst.rec.ID, "slot", inst.slotID(), "cause", cause)
-	inst.disruption = cause
-	sv.disruptions.Inc()
-	if s := sv.table.slots[inst.slotID()]; s != nil && !inst.wasLive { // a node may reject one pod after another
-		s.backoff = retry.Double(s.backoff, sv.cfg.Timing.InitialBackoff, sv.cfg.Timing.MaxBackoff)
-		s.notBefore = time.Now().Add(s.backoff)
-	}
-}
-
-// podVerdictLocked combines the result of the host's probes with that of the kubelet's.
-func (sv *supervisor) podVerdictLocked(inst *instance, status probes.Status) probes.Status {
-	// A failed connection alone may be the runtime's own fault, and a node that is not ready may still serve.
-	nodeLost := inst.podStatus.NodeNotReady && !inst.rec.Assignment.Template.Exclusive()
-	switch {
-	case status.Unreachable && inst.wasLive && (status.Restart != "" || nodeLost):
-		sv.disruptLocked(inst, status.Detail)
-		sv.table.notifyChangeLocked(inst)
-		status.Restart = ""
-	case inst.podStatus.NodeNotReady && !inst.hasPort(): // Kubernetes evicts it, unless the node returns
-		status = probes.Status{Detail: "node " + inst.podStatus.Node + " is not ready"}
-	case status.Ready && !inst.podStatus.ContainersReady:
-		status = probes.Status{Detail: "the kubelet reports that a container is not ready", AwaitsReadiness: true}
-	}
-	if !inst.stopping {
-		inst.pod.SetReady(status.Ready)
-	}
-	return status
 }
 
 // paused returns why the host cannot start or stop pods, or "".
@@ -328,21 +201,4 @@ func (t *slotTable) awakeSlots() (all []workload.Assignment) {
 		}
 	}
 	return all
-}
-
-// taskTimeLeft returns how much of its timeout an attempt has left once that has passed since its launch. The time
-// that a pod needed to start does not count, unless it never does.
-func (w *taskWorker) taskTimeLeft(inst *instance) time.Duration {
-	if inst.pod == nil {
-		return 0
-	}
-	status, _ := inst.pod.Status()
-	timeout := inst.rec.Assignment.Tasks.Timeout
-	switch {
-	case status.IP.IsValid():
-		return time.Until(status.Started.Add(timeout))
-	case w.launcher.paused() != "", status.Wait == fleet.WaitStarting && time.Since(inst.rec.Task.Started) < workload.MaxPodDelay:
-		return time.Second
-	}
-	return 0
 }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
-	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -25,10 +24,9 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 	defer cancel()
 	logRead, announce := time.Now(), sync.OnceFunc(func() { sv.files.recordAnnounced(inst) })
 	var listeners listenerCheck
-	addr, template := sv.launcher.ref(inst.rec).Addr, inst.rec.Assignment.Template
-	if inst.pod != nil {
-		addr, template.Probes, template.Sidecars = inst.probeAddr(), kube.HostProbes(template), nil
-	}
+	site := inst.site()
+	addr, template := site.probeTarget(sv)
+	logIsLocal := site.logFetcher() == nil
 	probes.Run(ctx, probes.Config{
 		Instance: inst.proc, Addr: addr, Template: template, WasReady: inst.rec.Announced,
 		SocketInterval: sv.cfg.Timing.CheckInterval, NotListeningTimeout: sv.cfg.Timing.NotListeningTimeout,
@@ -42,14 +40,12 @@ func (sv *supervisor) runProbes(ctx context.Context, inst *instance) {
 			if status.Ready {
 				announce()
 				sv.table.checkListeners(inst, &listeners)
-			} else if inst.pod == nil && time.Since(logRead) >= reportedLogInterval {
+			} else if logIsLocal && time.Since(logRead) >= reportedLogInterval {
 				lines, logRead = inst.output.LastLines(reportedLogLines), time.Now()
 			}
 			sv.table.mu.Lock()
 			defer sv.table.mu.Unlock()
-			if inst.pod != nil {
-				status = sv.podVerdictLocked(inst, status)
-			}
+			status = site.verdictLocked(sv, status)
 			switch {
 			case inst.stopping || !inst.running():
 				cancel()
@@ -97,9 +93,7 @@ func (t *slotTable) checkListeners(inst *instance, check *listenerCheck) {
 func (sf *slotFiles) recordAnnounced(inst *instance) {
 	defer sf.lock(inst.slotID())()
 	r := inst.rec
-	if inst.pod != nil {
-		r.Pod = inst.pod.Location()
-	}
+	r.Pod = inst.site().location()
 	if r.Announced && r.Pod == inst.rec.Pod || notify.IsClosed(inst.done) { // the record of an exited instance may have been removed
 		return
 	}

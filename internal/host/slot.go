@@ -112,7 +112,7 @@ func (s *slot) nextActionLocked(hostStopping bool, now time.Time) slotAction {
 		running++
 		other := !sameRevisionUID(inst.rec.Assignment, s.rec.Assignment)
 		switch {
-		case inst.stopping && inst.pod != nil: // it lingers for its hold
+		case inst.stopping && !inst.site().sharesMachine(): // it lingers for its hold
 			limit = min(limit+1, fleet.MaxProcessesPerSlot)
 		case inst.stopping:
 			portBusy = portBusy || inst.failedProbe()
@@ -179,7 +179,7 @@ func (s *slot) keptInstanceLocked() *instance {
 
 // hasReplacementLocked reports whether inst is a process that has served, and another one runs in its slot, as in a restart.
 func (s *slot) hasReplacementLocked(inst *instance) bool {
-	return inst.pod == nil && inst.wasLive && s.rec.Stop == nil &&
+	return inst.site().sharesMachine() && inst.wasLive && s.rec.Stop == nil &&
 		slices.ContainsFunc(s.instances, func(other *instance) bool { return other != inst && other.running() && !other.stopping })
 }
 

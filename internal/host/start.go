@@ -36,7 +36,7 @@ func (sv *supervisor) startInstance(s *slot) {
 		}
 		return
 	}
-	if r.Assignment.Template.HasMainPort() && inst.pod == nil {
+	if r.Assignment.Template.HasMainPort() && inst.site().sharesMachine() {
 		inst.detail = process.NotListeningMessage(cmp.Or(inst.rec.BackendPort, inst.rec.Port))
 	}
 	inst.earlyExits = s.earlyExits
@@ -177,7 +177,7 @@ func (sf *slotFiles) savePorts(s *slot, a workload.Assignment, change func(*slot
 
 // reservePortLocked keeps other programs off a crashed instance's port until it is restarted.
 func (s *slot) reservePortLocked(crashed *instance) {
-	if !crashed.hasPort() || crashed.pod != nil || crashed.stopping && !crashed.failedProbe() || crashed.rec.Port != s.rec.Port {
+	if !crashed.hasPort() || !crashed.site().sharesMachine() || crashed.stopping && !crashed.failedProbe() || crashed.rec.Port != s.rec.Port {
 		return
 	}
 	s.releaseReservedPortLocked()

@@ -128,7 +128,7 @@ func (w *taskWorker) launchTask(attempt workload.TaskAttempt) {
 		Task: taskRecord{TaskAttempt: attempt, Started: time.Now()},
 	}, nil)
 	if err == nil {
-		if inst.pod == nil { // a node may yet reject it
+		if !inst.site().mayRejectLater() {
 			w.launchBackoff = 0
 		}
 		w.files.recordAnnounced(inst) // from here on, the attempt counts even if its exit status is lost
@@ -178,7 +178,7 @@ func (w *taskWorker) finish(inst *instance) bool {
 	if inst.hostError && !taken || inst.exitReason == fleet.ExitDisrupted {
 		w.launchBackoff = retry.Double(w.launchBackoff, w.cfg.Timing.InitialBackoff, w.cfg.Timing.MaxBackoff)
 		w.slot.wait(w.ctx, w.launchBackoff)
-	} else if inst.pod != nil {
+	} else if inst.site().mayRejectLater() {
 		w.launchBackoff = 0
 	}
 	return true
@@ -206,7 +206,7 @@ func (w *taskWorker) awaitResult(inst *instance) (_ taskResult, ok bool) {
 		case <-inst.done:
 		case <-w.slot.wake:
 		case <-deadline.C:
-			left := w.taskTimeLeft(inst)
+			left := inst.site().taskTimeLeft(w.launcher)
 			if timedOut = left <= 0; !timedOut {
 				deadline.Reset(left)
 			}
