@@ -105,10 +105,11 @@ func TestKubernetes_HealthDecisions(t *testing.T) {
 			p.SetReady(i == primary)
 		}
 		awaitServing(pods[primary])
-		e := explain()
-		if h := e.GetHealth(); h.GetState() != pb.HealthState_HEALTH_STATE_READY || h.GetStandby() != 2 || e.GetSummary().GetReason() != "InstanceHealth" {
-			t.Errorf("with the primary %d: %v", primary, e)
-		}
+		eventually(t, fmt.Sprint("explain shows the primary ", primary, " and two standbys"), func() bool {
+			e := explain()
+			h := e.GetHealth()
+			return h.GetState() == pb.HealthState_HEALTH_STATE_READY && h.GetStandby() == 2 && e.GetSummary().GetReason() == "InstanceHealth"
+		})
 	}
 	t.Log(c.must("explain", "web").stdout, c.must("instances", "web").stdout)
 
