@@ -18,6 +18,8 @@ const (
 	burstFactor = 2
 	// SettleTime is a Spec.SettleTime that allows for reports that arrive once a second.
 	SettleTime = 2500 * time.Millisecond
+	// ShedTime is how long a revision with a [Spec.Yielded] share takes to shed the instances that it no longer needs.
+	ShedTime = 2 * MeanWindow
 	// A queue is draining while it falls below this fraction of its length within Spec.SettleTime.
 	drainingFraction = 0.9
 )
@@ -33,6 +35,9 @@ type Spec struct {
 	IdleTimeout time.Duration
 	// SettleTime is how long the first instances get to shorten the queue that formed while they started.
 	SettleTime time.Duration
+	// Yielded is the percentage of the traffic that a rollout with a surge limit has taken away. That demand will not
+	// return, so ScaleDownDelay does not apply for [ShedTime] after it changes.
+	Yielded int
 }
 
 // Instances returns the number of instances that demand needs, ignoring Min and Max.
@@ -97,6 +102,9 @@ type Scaler struct {
 	burstEnd time.Duration
 	// queue is the demand that built up during a start, as of its last clear drop. It is zero otherwise.
 	queue Sample
+	// yielded is the last Spec.Yielded, and shedEnd the time at which demand fully reflects it.
+	yielded int
+	shedEnd time.Duration
 }
 
 type peak struct {
@@ -108,6 +116,7 @@ type peak struct {
 // order and at regular intervals.
 func (s *Scaler) Decide(spec Spec, current int, sample Sample) Decision {
 	now, measured := sample.At, sample.Demand
+	spec.ScaleDownDelay = s.scaleDownDelay(spec, now)
 	queued := s.isStartQueue(spec, current, sample)
 	if queued {
 		sample.Demand = spec.Capacity(current)
@@ -146,6 +155,17 @@ func (s *Scaler) Decide(spec Spec, current int, sample Sample) Decision {
 		d.Reason, d.Wait = ScaleDownDelayed, wait
 	}
 	return d
+}
+
+func (s *Scaler) scaleDownDelay(spec Spec, now time.Duration) time.Duration {
+	if spec.Yielded > s.yielded {
+		s.shedEnd = now + ShedTime
+	}
+	s.yielded = spec.Yielded
+	if now < s.shedEnd {
+		return min(spec.ScaleDownDelay, SettleTime)
+	}
+	return spec.ScaleDownDelay
 }
 
 // isStartQueue reports whether demand is above capacity only because the first instances are starting,

@@ -16,7 +16,7 @@ func TestSurge_HoldsWhenAutoscalingIsTurnedOnDuringACanary(t *testing.T) {
 		r.release("two", strategy)
 		r.awaitShare(time.Minute, rev2, 25)
 		r.write("hello", func(d *service.Desired) { d.Autoscaling = service.Autoscaling{Min: 4, Max: 10} })
-		r.awaitStatus(3*time.Minute, service.PhaseWatching, service.ReasonWatching)
+		r.awaitStatus(time.Minute+15*time.Second, service.PhaseWatching, service.ReasonWatching)
 		if got := stop(); got.maxProcesses > 5 || !slices.Equal(got.shares, []int{25, 50, 75, 100}) {
 			t.Errorf("%d instances ran at once, with the shares %v; want at most 5, and a quarter at a time", got.maxProcesses, got.shares)
 		}

@@ -11,10 +11,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 )
 
-// autoscaledSurgeDelay is the time between the steps of a surge-limited rollout of an autoscaled service.
-// It lets the autoscaler remove the baseline's surplus instances.
-const autoscaledSurgeDelay = autoscale.ScaleDownDelay + 2*autoscale.MeanWindow
-
 // StrategyAtHandover returns the strategy with which a revision whose instances are ready should get traffic.
 // If that skips steps, it also says why. requested is the strategy that the desired state has now, and retried
 // is whether an earlier attempt to deploy the revision failed.
@@ -133,9 +129,13 @@ func (r *release) shifting() {
 	r.explain(service.ReasonShifting, "Moving %d%% of the traffic to %s.", r.Percent, r.Revision)
 }
 
+// awaitsAutoscaler reports whether the baseline may still shed instances, which a surge limit counts.
 func (r *release) awaitsAutoscaler(elapsed time.Duration) bool {
-	limited := r.Strategy.MaxSurge != "" && r.s.Scaling().Autoscaled()
-	return limited && elapsed < autoscaledSurgeDelay && len(r.revision(r.Baseline).Slots) > 1
+	if r.Strategy.MaxSurge == "" || !r.s.Scaling().Autoscaled() {
+		return false
+	}
+	baseline := r.revision(r.Baseline)
+	return elapsed < autoscale.ShedTime && len(baseline.Slots) > r.s.Scaling().ScalingSpec(baseline).Min
 }
 
 // runtimePause says why the revision's runtime cannot act, or returns "".

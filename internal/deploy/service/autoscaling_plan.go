@@ -70,7 +70,12 @@ func (s Scaling) Autoscaled() bool {
 
 // ScalingSpec returns the autoscaling settings of an active revision.
 func (s Scaling) ScalingSpec(r Revision) autoscale.Spec {
-	return s.EffectiveDesired().Autoscaling.spec(r.Template, PercentOf(s.Catalog.Value.Traffic, r.Name))
+	v := s.CurrentRollout()
+	spec := s.EffectiveDesired().Autoscaling.spec(r.Template, v.Serving(r.Name))
+	if v.Phase == PhaseProgressing && v.surrenders(r.Name) {
+		spec.Yielded = v.Serving(v.Revision)
+	}
+	return spec
 }
 
 // InstanceCount returns how many instances an active revision should have.
