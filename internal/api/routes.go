@@ -263,7 +263,7 @@ func (d *deps) readTarget(ctx context.Context, name string, tx *records.Tx) (t r
 	for _, target := range s.Desired.Value.Traffic {
 		t.tags = append(t.tags, target.Tag)
 	}
-	if c := s.Catalog.Value; c.ObservedGeneration >= s.Desired.Value.TrafficGeneration { // otherwise they are being replaced
+	if c := s.Catalog.Value; !s.Desired.Value.SplitChangedSince(c.ObservedGeneration) { // otherwise they are being replaced
 		for _, share := range c.Traffic {
 			t.tags = append(t.tags, share.Tag)
 		}

@@ -65,7 +65,7 @@ func (d *deps) readDeployment(ctx context.Context, name string) (deployment, err
 	c, _, _, catalogErr := records.Get(ctx, d.Store, service.KindCatalog, name)
 	return deployment{
 		exists: found && !desired.Deleted, changedAt: desired.At, paused: desired.Paused,
-		busy: found && !desired.Deleted && (c.ObservedGeneration < desired.Generation || c.Rollout.SetsTraffic()),
+		busy: found && !desired.Deleted && (!desired.IsApplied(&c) || c.Rollout.SetsTraffic()),
 	}, cmp.Or(err, catalogErr)
 }
 

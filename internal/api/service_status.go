@@ -162,7 +162,7 @@ func deploymentState(d service.Desired, r saga.Record) string {
 		return string(saga.Running)
 	case r.State == saga.Parked:
 		return string(saga.Failed)
-	case r.State == saga.Failed && !d.BlockedBy(r) && (r.Code == "" || r.Generation <= d.AbortedGeneration):
+	case r.State == saga.Failed && !d.BlockedBy(r) && (r.Code == "" || d.StandingOf(r.Generation) == service.Aborted):
 		return "aborted"
 	}
 	return string(r.State)

@@ -115,7 +115,7 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 	}
 	r.SetText("%s", text)
 	if p.Changed() {
-		r.Stage(putRevision(service.Doc[service.Revision]{Value: placed, Version: rev.Version}))
+		r.Stage(putSlots(rev, placed))
 	}
 	return nil
 }

@@ -117,8 +117,7 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work servic
 	if work.SagaVersion == 0 {
 		e.op.uid = e.op.writer.ids.next()
 		rec = d.NewRecord(saga.Identity{Owner: s.Service, Kind: work.Kind, Subject: work.Revision, UID: e.op.uid}, s.Desired.Value.Generation)
-	} else if rec.State == saga.Waiting && s.Desired.Value.Generation > rec.Generation &&
-		s.Operations().SupersededReason(rec) == "" && s.Operations().AbortReason(rec) == "" {
+	} else if rec.State == saga.Waiting && s.Desired.Value.StandingOf(rec.Generation) != service.Current && s.Operations().CancelReason(rec) == "" {
 		rec.Generation, rec.Backoff = s.Desired.Value.Generation, 0 // a new generation resets the backoff
 	}
 	engine := saga.Engine{

@@ -49,11 +49,12 @@ func (rp *repairer) renumberSlots(ctx context.Context, work service.Work) error 
 	if err := rp.op.recovery.withholdRestoredRoutes(ctx, rp.op.snapshot()); err != nil {
 		return err
 	}
-	rev, changed := rp.op.snapshot().Revision(work.Revision), false
-	if rev.Value, changed = rev.Value.RenumberSlots(rp.op.clusterState()); !changed {
+	rev := rp.op.snapshot().Revision(work.Revision)
+	renumbered, changed := rev.Value.RenumberSlots(rp.op.clusterState())
+	if !changed {
 		return nil
 	}
-	return rp.op.commit(ctx, putRevision(rev), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; chose other slot IDs", work.Reason)))
+	return rp.op.commit(ctx, putSlots(rev, renumbered), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; chose other slot IDs", work.Reason)))
 }
 
 // keepReplacements precedes the resumption of a saga, which may be from a restored backup. It waits until a new leader knows

@@ -229,7 +229,8 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 
 // withdrawFailedCommand discards an operator's failed rollback or traffic command, so that the rollout can move traffic.
 func (w *rolloutWriter) withdrawFailedCommand(ctx context.Context, s *service.Snapshot) error {
-	d := s.WithoutFailedCommand().Desired.Value
+	withdrawal, _ := s.Withdrawal()
+	d := withdrawal.Desired
 	d.SetAuthor(service.Author{By: service.AutomaticAuthor, At: time.Now()})
 	event := w.writer.eventWrite(s.Service, saga.Record{Generation: d.Generation}, "rollout",
 		alert.New("TrafficChangeWithdrawn", "the failed traffic change is withdrawn, because the serving revision must be checked or rolled back"))

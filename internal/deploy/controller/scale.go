@@ -128,9 +128,9 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	s := sc.op.snapshot()
 	for _, rev := range s.ActiveRevisions() {
 		if len(rev.Value.AwaitingReplacement)+len(rev.Value.DrainedFrom) > 0 {
-			rev.Value = rev.Value.Withdraw(rev.Value.Leaving)
-			rev.Value.DrainedFrom = nil
-			r.Stage(putRevision(rev))
+			next := rev.Value.Withdraw(rev.Value.Leaving)
+			next.DrainedFrom = nil
+			r.Stage(putSlots(rev, next))
 		}
 	}
 	c := s.Catalog

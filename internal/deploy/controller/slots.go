@@ -43,9 +43,15 @@ func (x *slotExecutor) due(op service.SlotOp, revision string) []service.Slot {
 	return x.op.snapshot().Revision(revision).Value.In(x.op.clusterState()).Due(op)
 }
 
-// putPlacement returns the write that stores p, unless its revision has changed since s.
+// putSlots returns the write that replaces a stored revision by next, which has other slots. It fails if the revision has
+// changed since it was read. Every change of a service's or a pool's slots is written here.
+func putSlots(stored service.Doc[service.Revision], next service.Revision) store.Write {
+	return putRevision(service.Doc[service.Revision]{Value: next, Version: stored.Version})
+}
+
+// putPlacement is [putSlots] for a placement that was computed from s.
 func putPlacement(s *service.Snapshot, p service.Placement) store.Write {
-	return putRevision(service.Doc[service.Revision]{Value: p.Revision, Version: s.Revision(p.Revision.Name).Version})
+	return putSlots(s.Revision(p.Revision.Name), p.Revision)
 }
 
 // store commits p, which was computed from s, together with the other writes.
@@ -264,8 +270,7 @@ func (x *slotExecutor) withdraw(ctx context.Context, revision string, slots []se
 		return nil
 	}
 	doc := x.op.snapshot().Revision(revision)
-	doc.Value = doc.Value.Withdraw(slots)
-	return x.op.commit(ctx, putRevision(doc))
+	return x.op.commit(ctx, putSlots(doc, doc.Value.Withdraw(slots)))
 }
 
 // stop stops the withdrawn slots of the named revision once no client uses them, and removes them from its record.

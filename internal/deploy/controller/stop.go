@@ -170,8 +170,7 @@ func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reas
 		st.op.log.Info("not stopping a revision that may still receive requests", "revision", revision, "reason", blocker)
 		return nil
 	}
-	rev.Value = rev.Value.Shrink(0)
-	err := st.op.commit(ctx, putRevision(rev),
+	err := st.op.commit(ctx, putSlots(rev, rev.Value.Shrink(0)),
 		requireUnchanged(service.KindCatalog, st.op.service, s.Catalog), requireUnchanged(service.KindRoutes, st.op.service, s.Routes))
 	if err != nil {
 		return err
@@ -187,8 +186,8 @@ func (st *stopper) stopAndRemoveLeaving(ctx context.Context, r *saga.Run, rev se
 	if doc.Value.UID != rev.UID || len(left.Leaving) == len(rev.Leaving) {
 		return err
 	}
-	doc.Value = doc.Value.RemoveLeaving(service.SlotsExcept(rev.Leaving, left.Leaving))
-	return errors.Join(err, st.op.commit(ctx, putRevision(doc)))
+	stopped := service.SlotsExcept(rev.Leaving, left.Leaving)
+	return errors.Join(err, st.op.commit(ctx, putSlots(doc, doc.Value.RemoveLeaving(stopped))))
 }
 
 // evictWhenUnrouted waits until no gateway may route to the revision, then marks its slots to stop.
@@ -219,27 +218,28 @@ func (st *stopper) evictWhenUnrouted(ctx context.Context, r *saga.Run, revision 
 	if len(rev.Value.Slots) == 0 {
 		return nil
 	}
-	rev.Value = rev.Value.Shrink(0).ServeUntilStopped(rev.Value.Slots)
-	return st.op.commit(ctx, putRevision(rev), requireUnchanged(service.KindRoutes, st.op.service, s.Routes))
+	evicted := rev.Value.Shrink(0).ServeUntilStopped(rev.Value.Slots)
+	return st.op.commit(ctx, putSlots(rev, evicted), requireUnchanged(service.KindRoutes, st.op.service, s.Routes))
 }
 
 // stopWhenUnrouted waits until no gateway may route to a deleted service's revision, then stops it.
-func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, reason string) (err error) {
+func (st *stopper) stopWhenUnrouted(ctx context.Context, r *saga.Run, revision, reason string) error {
 	if err := st.evictWhenUnrouted(ctx, r, revision); err != nil {
 		return err
 	}
 	rev := st.op.snapshot().Revision(revision)
-	if rev.Value, err = st.withdrawAndStop(ctx, r, rev.Value, reason); err != nil {
+	left, err := st.withdrawAndStop(ctx, r, rev.Value, reason)
+	if err != nil {
 		return err
 	}
 	if !rev.Value.Template.WritesNetworkVolume() { // the volume's next writer needs the stop confirmed
-		rev.Value = st.forgetStopsOnLostHosts(rev.Value)
+		left = st.forgetStopsOnLostHosts(left)
 	}
-	if err := st.op.commit(ctx, putRevision(rev)); err != nil {
+	if err := st.op.commit(ctx, putSlots(rev, left)); err != nil {
 		return err
 	}
-	if len(rev.Value.Leaving) > 0 {
-		return unconfirmedStopError(rev.Value.Leaving[0].Host, rev.Value.Leaving[0].ID)
+	if len(left.Leaving) > 0 {
+		return unconfirmedStopError(left.Leaving[0].Host, left.Leaving[0].ID)
 	}
 	return nil
 }
@@ -431,8 +431,7 @@ func (st *stopper) confirmExits(ctx context.Context, r *saga.Run, rev service.Re
 			return unconfirmedStopError(running[0].Host, running[0].ID)
 		}
 		if len(stopped) > 0 {
-			old.Value = old.Value.RemoveLeaving(stopped)
-			writes = append(writes, putRevision(old))
+			writes = append(writes, putSlots(old, old.Value.RemoveLeaving(stopped)))
 		}
 	}
 	return st.op.commit(ctx, writes...)

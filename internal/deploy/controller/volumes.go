@@ -154,15 +154,16 @@ func (o *observer) movedTo(name string, stored service.Volume) string {
 
 // followVolumes moves the slots of work.Revision to the host that has its volumes, or their replacements.
 func (rp *repairer) followVolumes(ctx context.Context, work service.Work) error {
-	rev, cs, host := rp.op.snapshot().Revision(work.Revision), rp.op.clusterState(), ""
-	if rev.Value, host = rev.Value.FollowVolumes(cs); host == "" {
+	rev, cs := rp.op.snapshot().Revision(work.Revision), rp.op.clusterState()
+	moved, host := rev.Value.FollowVolumes(cs)
+	if host == "" {
 		return nil
 	}
 	// This comes first, because recording the slots removes the evidence that observer.movedTo relies on.
 	if err := rp.op.writer.bindVolumes(ctx, rev.Value.Template, host, cs); err != nil {
 		return err
 	}
-	return rp.op.commit(ctx, putRevision(rev), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; its instances run there", work.Reason)))
+	return rp.op.commit(ctx, putSlots(rev, moved), rp.op.serviceEventWrite("repair", alert.New("SlotsMoved", "{cause}; its instances run there", work.Reason)))
 }
 
 // pinNewVolumes chooses the host of t's new volumes, and of the new ones that other workloads mount with them. That

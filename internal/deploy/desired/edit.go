@@ -66,7 +66,7 @@ func isScalingTo(d service.Desired, sagas []saga.Record, instances int) bool {
 		return false
 	}
 	return slices.ContainsFunc(sagas, func(r saga.Record) bool {
-		return r.Kind == service.WorkScale && r.Generation == d.Generation && r.Open()
+		return r.Kind == service.WorkScale && r.Open() && d.StandingOf(r.Generation) == service.Current
 	})
 }
 
@@ -298,7 +298,7 @@ func (s rolloutState) checkTrafficInEffect(d service.Desired) error {
 func (s rolloutState) rolledBackAutomatically(d service.Desired) bool {
 	switch r := s.catalog.Rollout; r.Phase {
 	case service.PhaseRollingBack:
-		return r.Generation > d.AbortedGeneration
+		return d.StandingOf(r.Generation) != service.Aborted
 	case service.PhaseRolledBack:
 		return r.Unanswered(d) || slices.ContainsFunc(s.sagas, func(x saga.Record) bool { return x.Subject == r.Revision && d.BlockedBy(x) })
 	}

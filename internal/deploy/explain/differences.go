@@ -39,7 +39,7 @@ func (e *explainer) differences() (out alert.List) {
 	d, c := e.stored.Desired.Value, e.stored.Catalog.Value
 	if r, failed := e.stored.Operations().FailedRelease(); failed {
 		out.Add("GenerationFailed", "Generation {generation} was not rolled out because the release failed ({code}).", r.Generation, r.Code)
-	} else if e.stored.Desired.Exists() && c.ObservedGeneration < d.Generation {
+	} else if e.stored.Desired.Exists() && !d.IsApplied(&c) {
 		out.Add("GenerationPending", "Generation {generation} has not been rolled out yet.", d.Generation)
 		out[0] = out[0].AppendIf(c.ObservedGeneration > 0, " Generation {applied} stays in effect.", c.ObservedGeneration)
 	}

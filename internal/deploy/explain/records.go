@@ -37,7 +37,7 @@ func (e *explainer) describeDesiredState() (out alert.List) {
 		out.Add("PreviousSettings", "The previous settings apply until this is deployed: instances {instances}; traffic {traffic}; host names {host_names}.",
 			describeCount(now), formatTrafficSplit(now.Traffic), now.AllHostNames())
 	}
-	if d.AbortedGeneration > 0 {
+	if d.AbortHolds() {
 		out.Add("Aborted", "Rollouts up to generation {generation} are aborted.", d.AbortedGeneration)
 	}
 	if t := d.Template; len(t.ReleaseCommand) > 0 {

@@ -46,7 +46,7 @@ type Decision struct {
 	Verified string
 	Working  []string
 	// Withdraw is set if the rollout must move traffic, and an operator's failed command is in the way. The desired
-	// state of [service.Snapshot.WithoutFailedCommand] must then be stored, instead of the decision.
+	// state of the [service.Withdrawal] must then be stored, instead of the decision.
 	Withdraw bool
 	// Changed is set if the decision differs from the catalog in more than its explanation, and must be stored.
 	// It is also set while there is a [service.Operations.ObsoleteTrafficFailure] to discard.
@@ -62,7 +62,7 @@ type Decision struct {
 // Unsettled reports whether the service has a revision to watch or traffic to move. If not, [Evaluate] only
 // describes the stored rollout, and uses neither the cluster's state nor the observer.
 func Unsettled(s *service.Snapshot) bool {
-	s = s.WithoutFailedCommand()
+	s = s.AfterWithdrawal()
 	c := &s.Catalog.Value
 	if c.Rollout.Revision == "" || s.Desired.Value.Deleted || s.Routes.Value.Withheld || !s.Desired.Exists() {
 		return false
@@ -81,7 +81,7 @@ func inOvertime(s *service.Snapshot) bool {
 // Evaluate decides on the service's rollout. A rollback or traffic command that has failed has moved no traffic,
 // so the revisions that still serve are judged as if it had not been given.
 func Evaluate(stored *service.Snapshot, cs *service.ClusterState, o Observer) Decision {
-	s := stored.WithoutFailedCommand()
+	s := stored.AfterWithdrawal()
 	c := &s.Catalog.Value
 	old := c.Rollout
 	d := Decision{Rollout: old, Serving: service.PercentOf(c.Traffic, old.Revision), Verified: c.Verified, Working: c.Working}

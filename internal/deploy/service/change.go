@@ -67,19 +67,27 @@ type changeRule struct {
 	// A change is about some subjects, and ends the open changes that are about any subject that it replaces.
 	about, replaces subjects
 	// saga is the kind of saga that carries it out alone, beside any deploy. Otherwise it needs whichever the planner finds.
-	saga string
-	// afresh clears a pause and an earlier abort.
-	afresh bool
+	saga  string
+	abort abortEffect
 }
+
+// abortEffect is what a change does to an earlier abort. One that has an effect also ends a pause.
+type abortEffect int
+
+const (
+	keepsAbort abortEffect = iota
+	beginsAbort
+	endsAbort
+)
 
 // changeRules says what a new change does to the open ones. One that replaces the release also answers a failed
 // release, which may then be deployed again.
 var changeRules = map[ChangeKind]changeRule{
-	ChangeDeploy:       {about: release, replaces: everything, afresh: true},
-	ChangeRollback:     {about: release | split, replaces: everything, afresh: true},
-	ChangeRetry:        {about: release, replaces: everything, afresh: true},
+	ChangeDeploy:       {about: release, replaces: everything, abort: endsAbort},
+	ChangeRollback:     {about: release | split, replaces: everything, abort: endsAbort},
+	ChangeRetry:        {about: release, replaces: everything, abort: endsAbort},
 	ChangeDelete:       {about: release, replaces: everything},
-	ChangeAbort:        {about: course, replaces: everything},
+	ChangeAbort:        {about: course, replaces: everything, abort: beginsAbort},
 	ChangeTraffic:      {about: split, replaces: split | course, saga: WorkTraffic},
 	ChangeScale:        {about: size, replaces: size | course, saga: WorkScale},
 	ChangeRestart:      {about: processes, replaces: course, saga: WorkRestart},
@@ -99,28 +107,21 @@ const MaxChanges = 20
 
 // Next returns the next generation of d, which records a change of the given kind. The caller then edits the settings.
 func (d Desired) Next(kind ChangeKind, author Author) Desired {
-	rule := changeRules[kind]
+	return d.nextBy(changeRules[kind], kind, author)
+}
+
+// nextBy is like [Desired.Next], for a change that affects the earlier ones as rule says.
+func (d Desired) nextBy(rule changeRule, kind ChangeKind, author Author) Desired {
 	n := d
 	n.Generation++
 	n.By, n.At = author.By, author.At
 	n.Template, n.HostNames, n.Traffic = d.Template.Clone(), slices.Clone(d.HostNames), slices.Clone(d.Traffic)
 
-	n.RequestedGeneration = d.RolloutGeneration()
-	if rule.replaces&release != 0 {
-		n.RequestedGeneration = 0
-	}
-	if rule.about&split != 0 {
-		n.TrafficGeneration = n.Generation
-	}
-	if rule.afresh {
-		n.Paused, n.AbortedGeneration = false, 0
-	}
-	if kind == ChangeAbort {
-		n.Paused, n.AbortedGeneration = false, d.Generation
-	}
+	n.ChangeIndex = d.ChangeIndex.with(rule, d.Generation)
+	n.Paused = d.Paused && rule.abort == keepsAbort
 
 	n.Changes = filter(d.Changes, func(c Change) bool {
-		return c.Generation > n.Generation-MaxChanges || c.Generation == n.RolloutGeneration()
+		return c.Generation > n.Generation-MaxChanges || c.Generation == n.lastRequest()
 	})
 	n.Changes = append(n.Changes, Change{Generation: n.Generation, Kind: kind, By: author.By, At: author.At})
 	return n

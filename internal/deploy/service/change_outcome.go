@@ -113,8 +113,8 @@ func (l ChangeLog) successor(c Change) (Change, bool) {
 	if next, found := find(d.Changes, func(next Change) bool { return next.Generation > c.Generation && next.ends(c) }); found {
 		return next, true
 	}
-	if d.RolloutGeneration() > c.Generation { // an earlier release of Fairlead did not record it
-		return d.ChangeAt(d.RolloutGeneration(), ""), true
+	if !d.StandingOf(c.Generation).SameRelease() { // an earlier release of Fairlead did not record it
+		return d.ChangeAt(d.lastRequest(), ""), true
 	}
 	if c.Kind == ChangeTraffic && rollout.RollbackGeneration >= c.Generation { // it is recorded only when it has finished
 		return Change{Generation: rollout.RollbackGeneration + 1, Kind: ChangeAutoRollback}, true
@@ -156,7 +156,7 @@ func (p changeProgress) isCarriedBy(r saga.Record) bool {
 	case r.Open() && p.isAbout(release) && p.Catalog.ObservedGeneration >= p.Generation:
 		return false // it is later upkeep
 	}
-	return sameGeneration || r.Kind == WorkTraffic && p.isAbout(release) && p.Desired.TrafficGeneration <= p.Generation
+	return sameGeneration || r.Kind == WorkTraffic && p.isAbout(release) && !p.Desired.SplitChangedSince(p.Generation)
 }
 
 // waitsFor reports whether r belongs to a change that was open when this one was made, and that this one steers or continues.
@@ -216,7 +216,7 @@ func (p changeProgress) bySaga() (_ Outcome, decided bool) {
 		retriedToTheEnd := r.Kind == WorkDelete
 		return p.failure(ChangeStalled), !retriedToTheEnd && !p.ended && !p.waitsBehindDeploy()
 	case saga.Superseded:
-		plannedAgain := p.rule.saga != "" && !p.ended && p.Desired.Generation > r.Generation
+		plannedAgain := p.rule.saga != "" && !p.ended && p.Desired.StandingOf(r.Generation) != Current
 		return p.replaced(), !plannedAgain
 	}
 	return Outcome{}, false
@@ -224,7 +224,7 @@ func (p changeProgress) bySaga() (_ Outcome, decided bool) {
 
 // waitsBehindDeploy reports whether the change's saga is an earlier deploy, which has taken on its generation while it awaits a retry.
 func (p changeProgress) waitsBehindDeploy() bool {
-	return p.saga.Kind == WorkDeploy && p.saga.State == saga.Waiting && p.own && !p.ended && p.Desired.RolloutGeneration() < p.Generation
+	return p.saga.Kind == WorkDeploy && p.saga.State == saga.Waiting && p.own && !p.ended && p.Desired.lastRequest() < p.Generation
 }
 
 // blocker returns the failed deploy that keeps the change from taking effect, if any.
@@ -234,7 +234,7 @@ func (p changeProgress) blocker() (saga.Record, bool) {
 	}
 	failed, found := newestSaga(p.Sagas, p.Desired.BlockedBy)
 	nothingServes := p.Catalog.Latest == ""
-	sharesItsGeneration := !p.own && p.Generation == p.Desired.RolloutGeneration()
+	sharesItsGeneration := !p.own && p.Generation == p.Desired.lastRequest()
 	return failed, found && !p.ended && (nothingServes || sharesItsGeneration)
 }
 
@@ -289,6 +289,11 @@ func (p changeProgress) replaced() Outcome {
 		o.Reason = fmt.Sprintf("superseded by generation %d, requested by %s", by.Generation, author)
 	}
 	return o
+}
+
+// rollsBackWith reports whether the rollout is being rolled back, and s is a traffic change that has begun since.
+func (r Rollout) rollsBackWith(s saga.Record) bool {
+	return r.Phase == PhaseRollingBack && s.Kind == WorkTraffic && s.Generation >= r.RollbackGeneration
 }
 
 // withRollbackRecorded returns the next generation of the log's desired state, which records that r has been rolled back.

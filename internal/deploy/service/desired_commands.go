@@ -315,7 +315,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (Rollb
 // deployUnfinished reports whether d asks for a new revision that has neither been deployed nor failed for good.
 func (d Desired) deployUnfinished(c Catalog, revs []Revision) bool {
 	return d.rolloutPending(c, revs) && !slices.ContainsFunc(revs, func(r Revision) bool {
-		failed := IsReleaseFailure(saga.Code(r.Code)) && r.Generation >= d.RolloutGeneration()
+		failed := IsReleaseFailure(saga.Code(r.Code)) && d.StandingOf(r.Generation).SameRelease()
 		restored := d.pinsAllTrafficTo(r.Name) && r.State != RevisionPending // by a rollback
 		return (failed || restored) && r.Force == d.Force && r.Template.Equal(d.Template)
 	})
@@ -405,94 +405,6 @@ func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desi
 		next.Template, next.Force, next.CopyOf = target.Template.Clone(), target.Force, target.CopyOf
 	}
 	return next
-}
-
-// PendingChanges returns the kinds of saga, such as [WorkDeploy], that d requires and the controller has
-// not started, in the order in which it will. It returns nil if a requested change is under way or has failed.
-func (d Desired) PendingChanges(c Catalog, revs []Revision, sagas []saga.Record) []string {
-	started := func(r saga.Record) bool { return r.Open() && r.Kind != WorkCollect || d.BlockedBy(r) }
-	if d.Deleted || c.Latest == "" || c.ObservedGeneration >= d.Generation || slices.ContainsFunc(sagas, started) {
-		return nil
-	}
-	var kinds []string
-	add := func(kind string, required bool) {
-		ended := func(r saga.Record) bool {
-			return r.Kind == kind && r.Generation >= d.Generation && r.State != saga.Superseded
-		}
-		if required && !slices.ContainsFunc(sagas, ended) {
-			kinds = append(kinds, kind)
-		}
-	}
-	if d.deployUnfinished(c, revs) {
-		add(WorkDeploy, true)
-		return kinds // the other settings are part of the deploy
-	}
-	add(WorkTraffic, d.rolloutPending(c, revs) || d.TrafficGeneration > max(c.ObservedGeneration, d.AbortedGeneration))
-	add(WorkScale, d.Instances != c.Instances || d.Autoscaling != c.Autoscaling)
-	add(WorkRestart, d.RestartGeneration > c.RestartGeneration)
-	return kinds
-}
-
-// Abort returns a desired state that cancels the changes that are pending or in progress, and discards a
-// failed deploy. Their sagas are undone and not retried. The settings that they were changing are reset to
-// their last applied values.
-func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired, error) {
-	if err := d.checkExists(); err != nil {
-		return Desired{}, err
-	}
-	if next, ok, err := d.abortRollout(c, revs); ok {
-		return next, err
-	}
-	kinds, aborting := map[string]bool{}, false
-	for _, r := range sagas {
-		switch {
-		case d.BlockedBy(r):
-			kinds[r.Kind] = true
-		case !r.Open() || r.Kind != WorkDeploy && r.Kind != WorkTraffic && r.Kind != WorkScale && r.Kind != WorkRestart:
-		case r.Generation <= d.AbortedGeneration:
-			aborting = true
-		default:
-			kinds[r.Kind] = true
-		}
-	}
-	// A change may be waiting for an aborted saga to be undone.
-	notAborted := slices.DeleteFunc(slices.Clone(sagas), func(r saga.Record) bool { return r.Generation <= d.AbortedGeneration })
-	if len(kinds) == 0 && (d.AbortedGeneration == 0 || d.Generation > d.AbortedGeneration+1) {
-		for _, kind := range d.PendingChanges(c, revs, notAborted) {
-			kinds[kind] = true
-		}
-	}
-	// A release command outlasts a deploy that a rollback has replaced.
-	releasing := slices.ContainsFunc(revs, func(r Revision) bool { return r.Release.State == ReleaseRunning && !d.abortedRelease(r) })
-	if len(kinds) == 0 && !releasing {
-		if aborting {
-			return Desired{}, naming.Invalidf("", "the operation on service %s is already being aborted", d.Service)
-		}
-		return Desired{}, naming.Invalidf("to see whether there is a revision to roll back to, run: "+
-			"fairlead rollout history "+d.Service, "service %s has no operation in progress to abort", d.Service)
-	}
-	hadCount := c.Instances > 0 || c.Latest != ""
-	if kinds[WorkScale] && len(kinds) == 1 && (!hadCount || c.Instances == d.Instances && c.Autoscaling == d.Autoscaling) {
-		return Desired{}, naming.Invalidf("set the instance count explicitly: "+d.Template.Kind.Command("scale")+" "+d.Service+" N",
-			"cannot abort scaling service %s to %d instances: there is no previous count to restore", d.Service, d.Instances)
-	}
-	next := d.Next(ChangeAbort, Author{})
-	if kinds[WorkDeploy] || d.rolloutPending(c, revs) {
-		next.Release.Aborted = !d.Release.withdrawn()
-	}
-	if latest, ok := findRevision(revs, c.Latest); ok && (kinds[WorkDeploy] || d.rolloutPending(c, revs)) {
-		next = next.revertedTo(latest)
-	}
-	if kinds[WorkScale] && hadCount {
-		next.Instances, next.Autoscaling = c.Instances, c.Autoscaling
-	}
-	if kinds[WorkTraffic] && len(c.Traffic) > 0 {
-		next.Traffic = c.trafficTargets()
-	}
-	if kinds[WorkRestart] {
-		next.RestartGeneration = c.RestartGeneration
-	}
-	return next, next.Validate()
 }
 
 // trafficTargets expresses the last applied traffic split as a value for Desired.Traffic. Unless that divides the

@@ -284,12 +284,12 @@ func TestRequestedAt_IgnoresScaleRestartAndTraffic(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if moved.Generation != 7 || moved.RolloutGeneration() != 4 {
-		t.Errorf("generation = %d, RolloutGeneration = %d; want 7, 4", moved.Generation, moved.RolloutGeneration())
+	if moved.Generation != 7 || moved.lastRequest() != 4 {
+		t.Errorf("generation = %d, last request = %d; want 7, 4", moved.Generation, moved.lastRequest())
 	}
 	again, err := Deploy(&moved, "s", DeployEdit{Template: d.Template}, Catalog{}, nil)
-	if err != nil || again.RolloutGeneration() != 8 {
-		t.Errorf("RolloutGeneration after Deploy = %d, %v; want 8", again.RolloutGeneration(), err)
+	if err != nil || again.lastRequest() != 8 {
+		t.Errorf("last request after Deploy = %d, %v; want 8", again.lastRequest(), err)
 	}
 }
 

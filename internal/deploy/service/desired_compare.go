@@ -17,7 +17,7 @@ func UpToDate(current *Desired, requested Desired, catalog Catalog, revs []Revis
 	if current == nil || current.Deleted || catalog.NeedsOperator != "" {
 		return false
 	}
-	if !sameIntent(*current, requested) || catalog.ObservedGeneration != current.Generation {
+	if !sameIntent(*current, requested) || !current.IsApplied(&catalog) {
 		return false
 	}
 	serves := func(name string) bool {
@@ -40,11 +40,11 @@ func InProgress(current *Desired, requested Desired, catalog Catalog, sagas []sa
 	if current == nil || !sameIntent(*current, requested) || requested.StrategyOverride.Immediate && !current.StrategyOverride.Immediate {
 		return false
 	}
-	if catalog.ObservedGeneration >= current.Generation && catalog.Rollout.Phase != PhaseProgressing {
+	if current.IsApplied(&catalog) && catalog.Rollout.Phase != PhaseProgressing {
 		return false
 	}
 	failed := func(r saga.Record) bool { return current.failedAndNotRetried(r) || r.Open() && !r.RetryAt.IsZero() }
-	return catalog.NeedsOperator == "" && current.AbortedGeneration == 0 && !slices.ContainsFunc(sagas, failed)
+	return catalog.NeedsOperator == "" && !current.AbortHolds() && !slices.ContainsFunc(sagas, failed)
 }
 
 // sameIntent reports whether a and b request the same state, ignoring author and generation.

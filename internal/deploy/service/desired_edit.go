@@ -1,7 +1,6 @@
 package service
 
 import (
-	"cmp"
 	"regexp"
 	"slices"
 	"strings"
@@ -288,9 +287,6 @@ func (d Desired) Delete(author Author) Desired {
 	next.Deleted = true
 	return next
 }
-
-// RolloutGeneration returns the generation of the last deploy, rollback, retry or abort.
-func (d Desired) RolloutGeneration() int32 { return cmp.Or(d.RequestedGeneration, d.Generation) }
 
 // Settings is the part of the desired state that can change without creating a new revision.
 type Settings struct {

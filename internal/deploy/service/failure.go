@@ -86,13 +86,13 @@ func FailedReleaseHint(service string, code saga.Code) string {
 // failedAndNotRetried reports whether saga r failed because of the deployed program or its settings,
 // and no deploy, rollback, retry or abort has been requested since.
 func (d Desired) failedAndNotRetried(r saga.Record) bool {
-	return r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= d.RolloutGeneration()
+	return r.State == saga.Failed && IsReleaseFailure(r.Code) && d.StandingOf(r.Generation).SameRelease()
 }
 
 // BlockedBy reports whether saga r is a failed rollout that the operator must retry, replace or
 // abort. Only failures caused by the deployed program or its settings count.
 func (d Desired) BlockedBy(r saga.Record) bool {
-	return d.failedAndNotRetried(r) && (r.Kind == WorkDeploy || r.Generation >= d.TrafficGeneration)
+	return d.failedAndNotRetried(r) && (r.Kind == WorkDeploy || !d.SplitChangedSince(r.Generation))
 }
 
 // Operations has the rules about the service's sagas: which are running, have failed, or must stop.
@@ -114,15 +114,25 @@ func (s Operations) IsFailedRelease(revision string) bool {
 	})
 }
 
-// failedGeneration returns the newest generation that failed because of the program or its settings,
-// or zero. It ignores failures from before the last deploy, rollback, retry or abort.
-func (s Operations) failedGeneration() (generation int32) {
-	for _, r := range s.Sagas {
-		if s.Desired.Value.failedAndNotRetried(r.Value) && !(r.Value.Kind == WorkTraffic && s.CurrentRollout().yieldsToFix()) {
-			generation = max(generation, r.Value.Generation)
+// standingFailure returns the last saga that failed because of the program or its settings, unless a release has been
+// requested since. No deploy begins while there is one.
+func (s Operations) standingFailure() (saga.Record, bool) {
+	return s.lastSaga(func(r saga.Record) bool {
+		if !s.Desired.Value.failedAndNotRetried(r) {
+			return false
+		}
+		return r.Kind != WorkTraffic || !s.CurrentRollout().yieldsToFix()
+	})
+}
+
+// lastSaga returns the matching saga that belongs to the newest change.
+func (s Operations) lastSaga(match func(saga.Record) bool) (last saga.Record, found bool) {
+	for i := range s.Sagas {
+		if r := &s.Sagas[i].Value; r.Generation >= last.Generation && match(*r) {
+			last, found = *r, true
 		}
 	}
-	return generation
+	return last, found
 }
 
 // FailedTrafficChange returns the failed traffic change that awaits an operator, if any.
@@ -136,44 +146,6 @@ func (s Operations) FailedTrafficChange() (Doc[saga.Record], bool) {
 func (s Operations) FailedTrafficCommand() (saga.Record, bool) {
 	failed, ok := s.FailedTrafficChange()
 	return failed.Value, ok && !s.CurrentRollout().startedTrafficChange()
-}
-
-// WithoutFailedCommand returns the snapshot that results from withdrawing a [Operations.FailedTrafficCommand]: its
-// desired state asks for the traffic split that is in effect. If there is no such command, it returns s.
-func (s *Snapshot) WithoutFailedCommand() *Snapshot {
-	if _, failed := s.Operations().FailedTrafficCommand(); !failed {
-		return s
-	}
-	out, c := *s, s.Catalog.Value
-	d := s.ChangeLog().Settled().Next(ChangeAutoRollback, Author{})
-	d.LastChange().Summary = "withdrawal of the failed traffic change"
-	if latest := s.Revision(c.Latest).Value; s.EffectiveLatestRevision() != c.Latest {
-		d = d.LastSuccessful(c, []Revision{latest})
-		d.RequestedGeneration, d.TrafficGeneration, out.DesiredDigest = 0, 0, latest.Digest
-	} else {
-		d.TrafficGeneration = d.Generation
-	}
-	out.Desired.Value = d.withAppliedTraffic(c)
-	return &out
-}
-
-// WithoutFailedSplit returns d without a split that an operator requested and that has failed. A new deploy must
-// not inherit it, or the traffic would move once the failed revision recovers.
-func (d Desired) WithoutFailedSplit(c Catalog, revs []Revision, sagas []saga.Record) Desired {
-	gains := func(t Target) bool { return t.Percent > PercentOf(c.Traffic, cmp.Or(t.Revision, c.Latest)) }
-	failed := func(r saga.Record) bool { return r.Kind == WorkTraffic && d.BlockedBy(r) }
-	if c.Rollout.SetsTraffic() || !slices.ContainsFunc(sagas, failed) || !slices.ContainsFunc(targetsOrLatest(d.LastSuccessful(c, revs).Traffic), gains) {
-		return d
-	}
-	return d.withAppliedTraffic(c)
-}
-
-func (d Desired) withAppliedTraffic(c Catalog) Desired {
-	if d.Traffic = c.trafficTargets(); d.PreviousSettings != nil {
-		before := *d.PreviousSettings
-		before.Traffic, d.PreviousSettings = c.trafficTargets(), &before
-	}
-	return d
 }
 
 // CrashingSlots returns the slots of r that have been restarted and have no live process.
@@ -193,7 +165,7 @@ func Retry(d Desired, sagas []saga.Record) (Desired, error) {
 	}
 	if !slices.ContainsFunc(sagas, func(r saga.Record) bool {
 		rollout := r.Kind == WorkDeploy || r.Kind == WorkTraffic
-		backingOff := r.Open() && !r.RetryAt.IsZero() && r.Generation > d.AbortedGeneration
+		backingOff := r.Open() && !r.RetryAt.IsZero() && d.StandingOf(r.Generation) != Aborted
 		return d.BlockedBy(r) || rollout && backingOff
 	}) {
 		return Desired{}, naming.Invalidf("run `fairlead status "+d.Service+"` to see its rollout",

@@ -65,7 +65,7 @@ func temporarily(targets, explicit []Target) []Target {
 
 // WithRollbackPinMarked returns d with the pin of its rollback marked as temporary, which release 0.1.0 did not store.
 func (d Desired) WithRollbackPinMarked() Desired {
-	if d.Release.Rollback || d.TrafficGeneration == d.RolloutGeneration() {
+	if d.Release.Rollback || d.lastRequestSetSplit() {
 		d.Traffic = temporarily(d.Traffic, nil)
 	}
 	return d

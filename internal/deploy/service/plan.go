@@ -141,7 +141,7 @@ func (p planner) planDelete() (work Work, blocking bool) {
 		if reason := p.cluster.CannotResumeReason(r.Value); reason != "" {
 			return Work{NeedsOperator: reason}, true
 		}
-		newer := p.snapshot.Desired.Value.Generation > r.Value.Generation
+		newer := p.snapshot.Desired.Value.StandingOf(r.Value.Generation) != Current
 		if r.Value.State == saga.Running || newer || p.cluster.RetryDue(r.Value) {
 			return newResumeSagaWork(r, "the service is being deleted"), true
 		}
@@ -169,121 +169,6 @@ func (p planner) planLeftovers() Work {
 	return p.planStopStrays()
 }
 
-// planResumeSaga selects an unfinished saga to resume. If blocking is true, nothing else may run.
-func (p planner) planResumeSaga() (work Work, blocking bool) {
-	for _, doc := range p.snapshot.Sagas {
-		r := doc.Value
-		if !r.Open() {
-			continue
-		}
-		if reason := p.cluster.CannotResumeReason(r); reason != "" {
-			return Work{NeedsOperator: reason}, true
-		}
-		cancelReason := cmp.Or(p.snapshot.Operations().AbortReason(r), p.snapshot.Operations().SupersededReason(r))
-		switch {
-		case cancelReason != "" && r.State != saga.Compensating:
-			return newResumeSagaWork(doc, cancelReason), true
-		case r.Suspended && p.snapshot.Operations().PauseReason(r) != "":
-			return newResumeSagaWork(doc, "the pause must be recorded"), true
-		case r.State != saga.Compensating && p.snapshot.Operations().PauseReason(r) != "" && p.snapshot.Routes.Value.Saga != r.ID:
-			continue // paused; maintenance of the serving revisions continues
-		case r.State != saga.Compensating && p.snapshot.Operations().PauseReason(r) != "":
-			return Work{}, true // paused after publishing routes, which must not be repaired
-		case p.snapshot.Operations().YieldsToRollout(r, p.cluster):
-			continue
-		case r.Suspended && r.CurrentStep() == StepDepends:
-			if r.Step(StepDepends).Text == p.snapshot.Hold.Waiting {
-				continue
-			}
-			return newResumeSagaWork(doc, "a workload that it waits for has changed"), true
-		case r.Suspended && p.snapshot.Hold.Code == "" && p.stillWaits(r):
-			continue
-		case r.State == saga.Running:
-			return newResumeSagaWork(doc, "the operation is in progress"), true
-		case r.State == saga.Compensating:
-			if r.RetryAt.IsZero() || r.Effects["undo"] == "" || p.cluster.RetryDue(r) {
-				return newResumeSagaWork(doc, "a failed attempt must be undone"), true
-			}
-			needs := fmt.Sprintf("cleanup after attempt %d of operation %s failed: %s; retrying automatically", r.Attempt, r.ID, r.Effects["undo"])
-			return Work{NeedsOperator: needs}, true
-		case p.snapshot.Desired.Value.Generation > r.Generation && p.snapshot.Desired.Value.RolloutGeneration() <= r.Generation && r.Kind == WorkDeploy:
-			work := newResumeSagaWork(doc, fmt.Sprintf("generation %d does not affect the waiting deploy", p.snapshot.Desired.Value.Generation))
-			work.Kind = WorkAdopt
-			return work, true
-		case p.snapshot.Desired.Value.Generation > r.Generation:
-			return newResumeSagaWork(doc, fmt.Sprintf("generation %d requests a retry", p.snapshot.Desired.Value.Generation)), true
-		case r.Code == FailureNoCapacity && p.canPlace():
-			return newResumeSagaWork(doc, "a host can now take the instances"), true
-		case p.cluster.RetryDue(r):
-			return newResumeSagaWork(doc, fmt.Sprintf("the retry delay after attempt %d has elapsed", r.Attempt)), true
-		}
-	}
-	return Work{}, false
-}
-
-// newResumeSagaWork returns a work item that makes the controller resume the stored saga.
-func newResumeSagaWork(doc Doc[saga.Record], reason string) Work {
-	return Work{Kind: doc.Value.Kind, Saga: doc.Value, SagaVersion: doc.Version, Revision: doc.Value.Subject, Reason: reason}
-}
-
-// AbortReason returns a message if an operator aborted the saga, or "" otherwise.
-func (s Operations) AbortReason(r saga.Record) string {
-	switch r.Kind {
-	case WorkDeploy, WorkTraffic, WorkScale, WorkRestart:
-		if d := s.Desired.Value; d.AbortedGeneration > 0 && r.Generation <= d.AbortedGeneration {
-			return fmt.Sprintf("requested by an operator in generation %d", d.AbortedGeneration+1)
-		}
-	}
-	return ""
-}
-
-// PauseReason returns a message if saga r must wait because an operator paused the rollout, or "".
-func (s Operations) PauseReason(r saga.Record) string {
-	if !s.Desired.Value.Paused || r.Kind != WorkDeploy && r.Kind != WorkTraffic {
-		return ""
-	}
-	switch at := r.CurrentStep(); {
-	case r.Kind == WorkTraffic && s.CurrentRollout().startedTrafficChange():
-		return "" // a pause holds the rollout's next step, and must not delay its rollback
-	case at == "finalize" || at == "record" || at == "", s.Routes.Value.Queueing():
-		// The final step only records the published routes, and queued requests must not wait.
-		return ""
-	default:
-		return fmt.Sprintf("paused before the %s step; to continue, run: fairlead rollout resume %s", at, s.Service)
-	}
-}
-
-// SupersededReason describes the newer request that replaces an open saga, or returns "".
-func (s Operations) SupersededReason(r saga.Record) string {
-	if r.Kind == WorkDelete || !s.Desired.Exists() {
-		return ""
-	}
-	d := s.Desired.Value
-	if d.Deleted {
-		return fmt.Sprintf("generation %d deletes the service", d.Generation)
-	}
-	switch r.Kind {
-	case WorkDeploy:
-		rev := s.Revision(r.Subject)
-		if rev.Exists() && !s.matchesDesired(rev.Value) {
-			return fmt.Sprintf("generation %d requests a different release", d.Generation)
-		}
-	case WorkTraffic:
-		// A newer generation with the same traffic does not supersede the saga.
-		if recorded := r.Effects[EffectDesiredTraffic]; recorded != "" && recorded != s.Routing().DesiredTrafficKey() {
-			return fmt.Sprintf("generation %d requests different traffic settings", d.Generation)
-		}
-		if s.CurrentRollout().overtakes(r) {
-			return fmt.Sprintf("generation %d does not wait for the rollback", d.Generation)
-		}
-	case WorkScale, WorkRestart:
-		if d.Generation > r.Generation {
-			return fmt.Sprintf("generation %d changed the service", d.Generation)
-		}
-	}
-	return ""
-}
-
 // matchesDesired reports whether r has the desired template, with no forced redeploy since.
 func (s *Snapshot) matchesDesired(r Revision) bool {
 	return r.Digest == s.DesiredDigest && r.Force == s.Desired.Value.Force
@@ -294,7 +179,7 @@ func (p planner) planDeploy() Work {
 	if latest := p.snapshot.Revision(p.snapshot.EffectiveLatestRevision()); latest.Exists() && p.snapshot.matchesDesired(latest.Value) {
 		return Work{}
 	}
-	if p.snapshot.Operations().failedGeneration() > 0 {
+	if _, failed := p.snapshot.Operations().standingFailure(); failed {
 		return Work{}
 	}
 	if r := p.snapshot.Catalog.Value.Rollout; p.snapshot.Releases().rollingBack() && p.snapshot.matchesDesired(p.snapshot.Revision(r.Baseline).Value) {
@@ -307,21 +192,13 @@ func (p planner) planDeploy() Work {
 		}
 		rev := p.snapshot.Revision(r.Subject)
 		same := rev.Exists() && p.snapshot.matchesDesired(rev.Value)
-		if same && (r.Open() || r.State == saga.Failed && r.Generation <= d.AbortedGeneration) {
-			return Work{} // awaiting a retry, or aborted
+		aborted := r.State == saga.Failed && d.StandingOf(r.Generation) == Aborted
+		if same && (r.Open() || aborted) {
+			return Work{}
 		}
 	}
 	name := workload.RevisionName(p.snapshot.Service, p.snapshot.NextRevisionNumber(p.cluster))
 	return Work{Kind: WorkDeploy, Revision: name, Reason: fmt.Sprintf("generation %d requires a new revision", d.Generation)}
-}
-
-// hasWaitingSaga reports whether a saga of the given kind is paused, or awaits a retry for the
-// current generation.
-func (p planner) hasWaitingSaga(kind string) bool {
-	return slices.ContainsFunc(p.snapshot.Sagas, func(d Doc[saga.Record]) bool {
-		return d.Value.Kind == kind && d.Value.Open() && (d.Value.Generation >= p.snapshot.Desired.Value.Generation || d.Value.Suspended ||
-			p.snapshot.Operations().PauseReason(d.Value) != "")
-	})
 }
 
 // planTrafficChange plans a saga to apply a changed traffic split, latest revision or list of host names.
@@ -352,8 +229,8 @@ func (p planner) planTrafficChange() Work {
 // deployReplacesTrafficCommand reports whether a deploy that has yet to start was requested after the last
 // traffic command. It applies that command itself, whose failure would otherwise count as the deploy's.
 func (p planner) deployReplacesTrafficCommand() bool {
-	d := p.snapshot.Desired.Value
-	return d.TrafficGeneration < d.RolloutGeneration() && !p.snapshot.CurrentRollout().startedTrafficChange() && p.planDeploy().Kind == WorkDeploy
+	deployCameLater := !p.snapshot.Desired.Value.splitStanding().SameRelease()
+	return deployCameLater && !p.snapshot.CurrentRollout().startedTrafficChange() && p.planDeploy().Kind == WorkDeploy
 }
 
 // ActiveRevisions returns the latest revision and those in the traffic split. If a revision is
@@ -410,26 +287,20 @@ func (p planner) planRestart() Work {
 // restartInterrupted reports whether the last restart gave way to a change that leaves it requested, such as scaling.
 // It reads the sagas, because an exclusive revision is marked as restarted before its new instances are ready.
 func (p planner) restartInterrupted() bool {
-	var last saga.Record
-	for _, doc := range p.snapshot.Sagas {
-		if doc.Value.Kind == WorkRestart && doc.Value.Generation >= last.Generation {
-			last = doc.Value
-		}
-	}
-	d := &p.snapshot.Desired.Value
-	return last.State == saga.Superseded && last.Generation > d.AbortedGeneration && last.Generation >= d.RolloutGeneration()
+	last, _ := p.snapshot.Operations().lastSaga(func(r saga.Record) bool { return r.Kind == WorkRestart })
+	return last.State == saga.Superseded && p.snapshot.Desired.Value.StandingOf(last.Generation).SameRelease()
 }
 
 // planMarkApplied plans to mark the desired state as applied once it needs no further work.
 func (p planner) planMarkApplied() Work {
 	c, d := p.snapshot.Catalog.Value, p.snapshot.Desired.Value
-	if c.Latest == "" || c.ObservedGeneration >= d.Generation {
+	if c.Latest == "" || d.IsApplied(&c) {
 		return Work{}
 	}
 	latest := p.snapshot.Revision(c.Latest)
 	met := latest.Exists() && p.snapshot.matchesDesired(latest.Value)
-	if failed := p.snapshot.Operations().failedGeneration(); failed > 0 {
-		met = d.Generation > failed // later edits apply to the serving revision
+	if failure, failed := p.snapshot.Operations().standingFailure(); failed {
+		met = d.StandingOf(failure.Generation) == Adjusted // later edits apply to the serving revision
 	}
 	if !met || p.snapshot.Operations().hasUnfinishedSaga() {
 		return Work{}

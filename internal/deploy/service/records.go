@@ -33,8 +33,7 @@ var (
 	KindVolumeLimit = kind.New[int64]("volume-limit")
 )
 
-// Desired is the requested state of a service. Every [Change] increments Generation. AbortedGeneration,
-// RequestedGeneration and TrafficGeneration each point to one of them; see [Desired.Next].
+// Desired is the requested state of a service. Every [Change] increments Generation.
 type Desired struct {
 	Service    string `json:"service"`
 	Generation int32  `json:"generation"`
@@ -94,19 +93,12 @@ type Desired struct {
 	Force string `json:"force,omitempty"`
 	// Paused suspends the rollout before its next step.
 	Paused bool `json:"paused,omitempty"`
-	// AbortedGeneration is the last generation that an operator aborted, or zero. Attempts up to that generation
-	// are undone and not retried.
-	AbortedGeneration int32 `json:"aborted,omitempty"`
-	// RequestedGeneration is the generation of the last deploy, rollback, retry or abort. Scaling,
-	// restarts and traffic changes do not advance it. Zero means the current generation.
-	RequestedGeneration int32 `json:"requestedGeneration,omitempty"`
-	// TrafficGeneration is the generation of the last traffic or rollback command.
-	TrafficGeneration int32 `json:"trafficGeneration,omitempty"`
 	// PreviousSettings holds the [Settings] as they were before the requested deploy.
 	// The old values apply until the deploy finishes, and an abort restores them. Nil means unchanged.
 	PreviousSettings *Settings `json:"previousSettings,omitempty"`
 	// Changes lists the last commands, oldest first. The slice is shared between copies.
 	Changes []Change `json:"changes,omitempty"`
+	ChangeIndex
 	// By and At are the author and time of this generation, for display only.
 	By string    `json:"by,omitempty"`
 	At time.Time `json:"at"`

@@ -213,7 +213,7 @@ func (s *Snapshot) ReleaseCancelled(r Revision) bool {
 }
 
 func (d Desired) abortedRelease(r Revision) bool {
-	return max(r.Generation, r.Release.Generation) <= d.AbortedGeneration
+	return d.StandingOf(max(r.Generation, r.Release.Generation)) == Aborted
 }
 
 // MayStartRelease reports whether the host of r's release command may start it, given that it has not yet.

@@ -44,7 +44,8 @@ func (d Desired) WithRenewal(r Renewal, before Desired, revision string, revs []
 	original, _ := findRevision(revs, revision)
 	d.Template, d.CopyOf = r.Template.Clone(), original.position()
 	d.Template.Metadata.Name = "" // a name belongs to one revision
-	d.Traffic, d.TrafficGeneration = unpinned(d.Traffic, revision), before.TrafficGeneration
+	d.Traffic = unpinned(d.Traffic, revision)
+	d.ChangeIndex = before.ChangeIndex.with(changeRules[ChangeDeploy], before.Generation)
 	d.StrategyOverride = Strategy{Immediate: true, AutoRollback: new(false)}
 	return d
 }

@@ -111,7 +111,10 @@ func (r Rollout) SetsTraffic() bool {
 // Unanswered reports whether r was rolled back automatically, and d has had no deploy or traffic command since.
 // It also covers a revision that was not the desired release, whose rollback leaves no failed release.
 func (r Rollout) Unanswered(d Desired) bool {
-	return r.Reason != ReasonAborted && r.Phase == PhaseRolledBack && max(d.RolloutGeneration(), d.TrafficGeneration) <= r.EndGeneration
+	if r.Phase != PhaseRolledBack || r.Reason == ReasonAborted {
+		return false
+	}
+	return d.StandingOf(r.EndGeneration).SameRelease() && !d.SplitChangedSince(r.EndGeneration)
 }
 
 // RolloutStatus is a [Rollout] with its current Reason, Message and Analysis.

@@ -186,7 +186,7 @@ func (s Releases) FinishRollback(r Rollout, now time.Time) RollbackRecords {
 		if rec := &doc.Value; rec.Kind == WorkDeploy && rec.Subject == r.Revision {
 			rec.State, rec.Code, rec.Error, rec.FailedStep, rec.Ended = saga.Failed, code, r.Message, "rollout", now
 			if s.matchesDesired(out.Revision.Value) {
-				rec.Generation = max(rec.Generation, d.RolloutGeneration()) // later edits apply to the baseline
+				rec.Generation = max(rec.Generation, d.lastRequest()) // later edits apply to the baseline
 			}
 			out.Deploy = doc
 		}

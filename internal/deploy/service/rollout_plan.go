@@ -1,7 +1,6 @@
 package service
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -29,7 +28,7 @@ func (s Releases) RolloutMustMoveTraffic(cs *ClusterState) bool {
 func (s Operations) YieldsToRollout(r saga.Record, cs *ClusterState) bool {
 	v := s.CurrentRollout()
 	if r.Kind != WorkDeploy || r.State != saga.Running && r.State != saga.Waiting || v.Phase == PhaseProgressing ||
-		!v.startedTrafficChange() || s.takesOver(r) || cmp.Or(s.AbortReason(r), s.SupersededReason(r)) != "" {
+		!v.startedTrafficChange() || s.takesOver(r) || s.CancelReason(r) != "" {
 		return false
 	}
 	if s.HasOpenSaga(WorkTraffic) {

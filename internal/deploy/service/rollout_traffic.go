@@ -183,8 +183,15 @@ func (v RolloutView) Serving(revision string) int {
 // InEffect reports whether Percent limits the revision's share. A split that an operator requests
 // replaces the steps and ends a check, but stops a rollback only if that has failed.
 func (v RolloutView) InEffect() bool {
-	return v.Phase == PhaseRollingBack && !v.Overruled() || v.Phase == PhaseProgressing && v.Requested() == 100 ||
-		v.Phase == PhaseConfirming && v.Requested() == v.CheckedAt && v.s.Desired.Value.TrafficGeneration <= v.CheckGeneration
+	switch v.Phase {
+	case PhaseProgressing:
+		return v.Requested() == 100
+	case PhaseConfirming:
+		return v.Requested() == v.CheckedAt && !v.s.Desired.Value.SplitChangedSince(v.CheckGeneration)
+	case PhaseRollingBack:
+		return !v.Overruled()
+	}
+	return false
 }
 
 // rollbackStalled reports whether the rollout is being rolled back, and its baseline has failed to take the
@@ -197,8 +204,7 @@ func (v RolloutView) rollbackStalled() bool {
 
 // awaitsBaseline reports whether r is a traffic change of the rollback that has not got past starting the baseline.
 func (v RolloutView) awaitsBaseline(r saga.Record) bool {
-	return v.Phase == PhaseRollingBack && r.Kind == WorkTraffic && r.Generation >= v.RollbackGeneration &&
-		!r.Started.Before(v.Since) && r.CurrentStep() == "capacity"
+	return v.rollsBackWith(r) && !r.Started.Before(v.Since) && r.CurrentStep() == "capacity"
 }
 
 // overtakes reports whether saga r waits for the rollback's baseline, and an operator has since deployed a fix or
@@ -206,15 +212,20 @@ func (v RolloutView) awaitsBaseline(r saga.Record) bool {
 // which three revisions at once would exceed.
 func (v RolloutView) overtakes(r saga.Record) bool {
 	d := &v.s.Desired.Value
-	return v.awaitsBaseline(r) && (d.TrafficGeneration > r.Generation && v.keptByOperator() ||
-		d.RolloutGeneration() > r.Generation && v.fixRequested() && d.Strategy.With(d.StrategyOverride).MaxSurge == "")
+	switch {
+	case !v.awaitsBaseline(r):
+		return false
+	case d.SplitChangedSince(r.Generation) && v.keptByOperator():
+		return true
+	}
+	fixDeployed := !d.StandingOf(r.Generation).SameRelease() && v.fixRequested()
+	return fixDeployed && d.Strategy.With(d.StrategyOverride).MaxSurge == ""
 }
 
 // rollbackFailed reports whether the rollout is being rolled back, and its baseline has failed to take the traffic.
 func (v RolloutView) rollbackFailed() bool {
 	return v.Phase == PhaseRollingBack && slices.ContainsFunc(v.s.Sagas, func(d Doc[saga.Record]) bool {
-		r := d.Value
-		return r.Kind == WorkTraffic && r.State == saga.Failed && IsReleaseFailure(r.Code) && r.Generation >= v.RollbackGeneration
+		return v.rollsBackWith(d.Value) && d.Value.State == saga.Failed && IsReleaseFailure(d.Value.Code)
 	})
 }
 
@@ -225,8 +236,11 @@ func (v RolloutView) Overruled() bool { return v.rollbackStalled() && v.keptByOp
 // rollback began.
 func (v RolloutView) keptByOperator() bool {
 	d := &v.s.Desired.Value
-	return d.TrafficGeneration > v.RollbackGeneration && v.Requested() > 0 && (d.Promotion == Promotion{v.Revision, 100} ||
-		slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision != "" && t.Percent > 0 }))
+	if !d.SplitChangedSince(v.RollbackGeneration) || v.Requested() == 0 {
+		return false
+	}
+	pinned := slices.ContainsFunc(d.Traffic, func(t Target) bool { return t.Revision != "" && t.Percent > 0 })
+	return pinned || d.Promotion == Promotion{v.Revision, 100}
 }
 
 // fixRequested reports whether the desired release is neither of the rollout's.

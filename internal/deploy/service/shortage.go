@@ -75,7 +75,7 @@ func (p planner) canPlace() bool {
 // again, and keep repairs and cleanup from running. A request still gets a saga to report its failure.
 func (p planner) planScaleIfPossible() Work {
 	work := p.planScale()
-	requested := p.snapshot.Catalog.Value.ObservedGeneration < p.snapshot.Desired.Value.Generation
+	requested := !p.snapshot.Desired.Value.IsApplied(&p.snapshot.Catalog.Value)
 	if work.Kind != WorkNone && !requested && p.snapshot.Scaling().Shortage(p.cluster) != nil {
 		return Work{}
 	}

@@ -181,7 +181,7 @@ func (s Scaling) slotToSpread(r Revision, cs *ClusterState) []Slot {
 		return nil
 	}
 	running, c := r.In(cs), s.Catalog.Value
-	changing := s.Operations().hasUnfinishedSaga() || c.Rollout.SetsTraffic() || c.ObservedGeneration < s.Desired.Value.Generation
+	changing := s.Operations().hasUnfinishedSaga() || c.Rollout.SetsTraffic() || !s.Desired.Value.IsApplied(&c)
 	moving := len(r.AwaitingReplacement) > 0 || r.HasStoppableSlots(cs) || s.HasExitingProcess(cs)
 	impaired := slices.ContainsFunc(r.Slots, func(slot Slot) bool { return !running.ready(slot) || running.slotEjected(slot) })
 	if changing || moving || impaired {

@@ -36,11 +36,12 @@ func (s *Snapshot) ExcessHistory() ExcessHistory {
 		}
 	}
 	// The record of a release failure is what prevents its retry.
-	newest, failed := s.Operations().newestDeploy(), s.Operations().failedGeneration()
+	newest := s.Operations().newestDeploy()
+	failure, _ := s.Operations().standingFailure()
 	for _, r := range s.Sagas {
 		watched := r.Value.Kind == WorkDeploy && (c.Rollout.Active() && r.Value.Subject == c.Rollout.Revision ||
 			c.Serves(r.Value.Subject) && s.Releases().AwaitsVerification(r.Value.Subject))
-		if !r.Value.Open() && !watched && r.Value.ID != newest && !(r.Value.State == saga.Failed && r.Value.Generation == failed) {
+		if !r.Value.Open() && !watched && r.Value.ID != newest && !(r.Value.State == saga.Failed && r.Value.Generation == failure.Generation) {
 			e.Sagas = append(e.Sagas, r)
 		}
 	}

@@ -40,16 +40,16 @@ func ProgressState(d service.Desired, c service.Catalog, sagas []saga.Record) st
 			r, known = s, true
 		}
 	}
-	current := known && r.Generation == d.Generation
+	current := known && d.StandingOf(r.Generation) == service.Current
 	switch {
 	case c.NeedsOperator != "" || current && r.State == saga.Parked:
 		return "needs-operator"
 	case d.Deleted:
 		return "deleting"
 	case current && (r.State == saga.Failed || r.State == saga.Waiting), blocked,
-		c.Latest == "" && d.AbortedGeneration > 0: // the first deploy was aborted
+		c.Latest == "" && d.AbortHolds(): // the first deploy was aborted
 		return "failed"
-	case c.ObservedGeneration < d.Generation || current && r.Open(), c.Rollout.SetsTraffic():
+	case !d.IsApplied(&c) || current && r.Open(), c.Rollout.SetsTraffic():
 		return "deploying"
 	}
 	return "complete"

@@ -218,7 +218,7 @@ func (wt *watcher) deletionProgress() Progress {
 // awaitedDeploy returns the open-ended steps of the earlier deploy after which a change without a saga of its own is applied.
 func (wt *watcher) awaitedDeploy(c service.Change) (deploy saga.Record) {
 	for _, r := range wt.sagas {
-		goesOn := r.Generation < c.Generation && r.Generation >= wt.desired.Value.RolloutGeneration()
+		goesOn := r.Generation < c.Generation && wt.desired.Value.StandingOf(r.Generation).SameRelease()
 		if r.Kind == service.WorkDeploy && goesOn && r.Compare(deploy) > 0 {
 			deploy = r
 		}

@@ -1,0 +1,74 @@
+package service
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+)
+
+// A rollback or traffic command that has failed stays requested, so that an operator can retry it. It is withdrawn only
+// when it is in the way of a new deploy, or of a rollout that must move traffic.
+
+// Withdrawal is the change that takes back an [Operations.FailedTrafficCommand].
+type Withdrawal struct {
+	// Desired asks for the release and the split that are in effect. It has no author yet.
+	Desired Desired
+	digest  string // of Desired.Template
+}
+
+// Withdrawal returns the change that would take back a failed command. ok is false if there is no such command.
+func (s *Snapshot) Withdrawal() (w Withdrawal, ok bool) {
+	if _, failed := s.Operations().FailedTrafficCommand(); !failed {
+		return Withdrawal{}, false
+	}
+	d, c := s.ChangeLog().Settled(), s.Catalog.Value
+	if wasRollback := s.EffectiveLatestRevision() != c.Latest; wasRollback {
+		latest := s.Revision(c.Latest).Value
+		d = d.nextBy(changeRule{replaces: release}, ChangeAutoRollback, Author{}).LastSuccessful(c, []Revision{latest})
+		d.TrafficGeneration = 0 // the rollback has not chosen a split after all
+		w.digest = latest.Digest
+	} else {
+		d = d.nextBy(changeRule{about: split}, ChangeAutoRollback, Author{})
+		w.digest = s.DesiredDigest
+	}
+	d.LastChange().Summary = "withdrawal of the failed traffic change"
+	w.Desired = d.withAppliedTraffic(c)
+	return w, true
+}
+
+// AfterWithdrawal is a dry run of the [Withdrawal]: it returns the records as that would leave them. If no command has
+// failed, it returns s.
+func (s *Snapshot) AfterWithdrawal() *Snapshot {
+	w, ok := s.Withdrawal()
+	if !ok {
+		return s
+	}
+	after := *s
+	after.Desired.Value, after.DesiredDigest = w.Desired, w.digest
+	return &after
+}
+
+// WithoutFailedSplit returns d without a split that an operator requested and that has failed. A new deploy must
+// not inherit it, or the traffic would move once the failed revision recovers.
+func (d Desired) WithoutFailedSplit(c Catalog, revs []Revision, sagas []saga.Record) Desired {
+	failed := func(r saga.Record) bool { return r.Kind == WorkTraffic && d.BlockedBy(r) }
+	if c.Rollout.SetsTraffic() || !slices.ContainsFunc(sagas, failed) {
+		return d
+	}
+	gains := func(t Target) bool { return t.Percent > PercentOf(c.Traffic, cmp.Or(t.Revision, c.Latest)) }
+	if !slices.ContainsFunc(targetsOrLatest(d.LastSuccessful(c, revs).Traffic), gains) {
+		return d
+	}
+	return d.withAppliedTraffic(c)
+}
+
+func (d Desired) withAppliedTraffic(c Catalog) Desired {
+	d.Traffic = c.trafficTargets()
+	if d.PreviousSettings != nil {
+		before := *d.PreviousSettings
+		before.Traffic = c.trafficTargets()
+		d.PreviousSettings = &before
+	}
+	return d
+}

@@ -1,0 +1,203 @@
+package service
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+)
+
+// This file decides what becomes of an open saga: whether a later change ends it, and when it gets the service's worker.
+
+// sagaTurn says what the service's worker does about an open saga.
+type sagaTurn struct {
+	action sagaAction
+	reason string // for holdWorker, a problem that needs an operator, if any
+}
+
+type sagaAction int
+
+const (
+	setAside   sagaAction = iota // other work goes on meanwhile
+	resumeSaga                   // the worker runs it, if only to cancel it
+	adoptSaga                    // it goes on waiting, on behalf of the newest generation
+	holdWorker                   // it cannot run, and nothing else may
+)
+
+func resume(format string, args ...any) sagaTurn {
+	return sagaTurn{resumeSaga, fmt.Sprintf(format, args...)}
+}
+
+// planResumeSaga selects an unfinished saga to resume. If blocking is true, nothing else may run.
+func (p planner) planResumeSaga() (work Work, blocking bool) {
+	for _, doc := range p.snapshot.Sagas {
+		if !doc.Value.Open() {
+			continue
+		}
+		switch turn := p.turnOf(doc.Value); turn.action {
+		case resumeSaga:
+			return newResumeSagaWork(doc, turn.reason), true
+		case adoptSaga:
+			work := newResumeSagaWork(doc, turn.reason)
+			work.Kind = WorkAdopt
+			return work, true
+		case holdWorker:
+			return Work{NeedsOperator: turn.reason}, true
+		}
+	}
+	return Work{}, false
+}
+
+func (p planner) turnOf(r saga.Record) sagaTurn {
+	if problem := p.cluster.CannotResumeReason(r); problem != "" {
+		return sagaTurn{holdWorker, problem}
+	}
+	if r.State == saga.Compensating {
+		return p.turnOfUndo(r)
+	}
+	ops := p.snapshot.Operations()
+	if reason := ops.CancelReason(r); reason != "" {
+		return sagaTurn{resumeSaga, reason}
+	}
+	switch {
+	case ops.PauseReason(r) != "":
+		return p.turnOfPaused(r)
+	case ops.YieldsToRollout(r, p.cluster):
+		return sagaTurn{action: setAside}
+	case r.Suspended:
+		return p.turnOfSuspended(r)
+	case r.State == saga.Running:
+		return resume("the operation is in progress")
+	}
+	return p.turnOfFailedAttempt(r)
+}
+
+// turnOfUndo finishes an undo before anything else, whatever has been commanded since.
+func (p planner) turnOfUndo(r saga.Record) sagaTurn {
+	failure := r.Effects["undo"]
+	if failure == "" || r.RetryAt.IsZero() || p.cluster.RetryDue(r) {
+		return resume("a failed attempt must be undone")
+	}
+	problem := fmt.Sprintf("cleanup after attempt %d of operation %s failed: %s; retrying automatically", r.Attempt, r.ID, failure)
+	return sagaTurn{holdWorker, problem}
+}
+
+func (p planner) turnOfPaused(r saga.Record) sagaTurn {
+	switch {
+	case r.Suspended:
+		return resume("the pause must be recorded")
+	case p.snapshot.Routes.Value.Saga == r.ID:
+		return sagaTurn{action: holdWorker} // or the routes that it has published would be repaired
+	}
+	return sagaTurn{action: setAside}
+}
+
+func (p planner) turnOfSuspended(r saga.Record) sagaTurn {
+	hold := p.snapshot.Hold
+	if r.CurrentStep() == StepDepends {
+		if r.Step(StepDepends).Text == hold.Waiting {
+			return sagaTurn{action: setAside}
+		}
+		return resume("a workload that it waits for has changed")
+	}
+	if hold.Code == "" && p.stillWaits(r) {
+		return sagaTurn{action: setAside}
+	}
+	return resume("the operation is in progress")
+}
+
+// turnOfFailedAttempt decides when a saga is tried again. A new change cuts its delay short, unless the saga is a deploy
+// and the change is about something else.
+func (p planner) turnOfFailedAttempt(r saga.Record) sagaTurn {
+	d := &p.snapshot.Desired.Value
+	switch standing := d.StandingOf(r.Generation); {
+	case standing == Adjusted && r.Kind == WorkDeploy:
+		return sagaTurn{adoptSaga, fmt.Sprintf("generation %d does not affect the waiting deploy", d.Generation)}
+	case standing != Current:
+		return resume("generation %d requests a retry", d.Generation)
+	case r.Code == FailureNoCapacity && p.canPlace():
+		return resume("a host can now take the instances")
+	case p.cluster.RetryDue(r):
+		return resume("the retry delay after attempt %d has elapsed", r.Attempt)
+	}
+	return sagaTurn{action: setAside}
+}
+
+// newResumeSagaWork returns a work item that makes the controller resume the stored saga.
+func newResumeSagaWork(doc Doc[saga.Record], reason string) Work {
+	return Work{Kind: doc.Value.Kind, Saga: doc.Value, SagaVersion: doc.Version, Revision: doc.Value.Subject, Reason: reason}
+}
+
+// hasWaitingSaga reports whether a saga of the given kind has been set aside, so that a second one must not begin.
+func (p planner) hasWaitingSaga(kind string) bool {
+	s := p.snapshot
+	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
+		r := d.Value
+		if r.Kind != kind || !r.Open() {
+			return false
+		}
+		return r.Suspended || s.Desired.Value.StandingOf(r.Generation) == Current || s.Operations().PauseReason(r) != ""
+	})
+}
+
+// CancelReason describes the later change that ends the open saga r, or returns "".
+func (s Operations) CancelReason(r saga.Record) string {
+	return cmp.Or(s.AbortReason(r), s.SupersededReason(r))
+}
+
+// AbortReason returns a message if an operator aborted the saga, or "" otherwise.
+func (s Operations) AbortReason(r saga.Record) string {
+	d := &s.Desired.Value
+	if d.StandingOf(r.Generation) != Aborted || !slices.Contains(abortable, r.Kind) {
+		return ""
+	}
+	return fmt.Sprintf("requested by an operator in generation %d", d.abortGeneration())
+}
+
+// PauseReason returns a message if saga r must wait because an operator paused the rollout, or "".
+func (s Operations) PauseReason(r saga.Record) string {
+	if !s.Desired.Value.Paused || r.Kind != WorkDeploy && r.Kind != WorkTraffic {
+		return ""
+	}
+	switch at := r.CurrentStep(); {
+	case r.Kind == WorkTraffic && s.CurrentRollout().startedTrafficChange():
+		return "" // a pause holds the rollout's next step, and must not delay its rollback
+	case at == "finalize" || at == "record" || at == "", s.Routes.Value.Queueing():
+		// The final step only records the published routes, and queued requests must not wait.
+		return ""
+	default:
+		return fmt.Sprintf("paused before the %s step; to continue, run: fairlead rollout resume %s", at, s.Service)
+	}
+}
+
+// SupersededReason describes the newer request that replaces an open saga, or returns "".
+func (s Operations) SupersededReason(r saga.Record) string {
+	if r.Kind == WorkDelete || !s.Desired.Exists() {
+		return ""
+	}
+	d := &s.Desired.Value
+	if d.Deleted {
+		return fmt.Sprintf("generation %d deletes the service", d.Generation)
+	}
+	switch r.Kind {
+	case WorkDeploy:
+		rev := s.Revision(r.Subject)
+		if rev.Exists() && !s.matchesDesired(rev.Value) {
+			return fmt.Sprintf("generation %d requests a different release", d.Generation)
+		}
+	case WorkTraffic:
+		// A newer generation with the same traffic does not supersede the saga.
+		if recorded := r.Effects[EffectDesiredTraffic]; recorded != "" && recorded != s.Routing().DesiredTrafficKey() {
+			return fmt.Sprintf("generation %d requests different traffic settings", d.Generation)
+		}
+		if s.CurrentRollout().overtakes(r) {
+			return fmt.Sprintf("generation %d does not wait for the rollback", d.Generation)
+		}
+	case WorkScale, WorkRestart:
+		if d.StandingOf(r.Generation) != Current { // one that is still wanted is planned again
+			return fmt.Sprintf("generation %d changed the service", d.Generation)
+		}
+	}
+	return ""
+}
