@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
@@ -20,7 +21,7 @@ func TestDefinitions_AreValid(t *testing.T) {
 			t.Errorf("%s: %v", kind, err)
 		}
 	}
-	if _, ok := j.definition(service.WorkMarkApplied); ok {
+	if _, ok := j.definition(planner.WorkMarkApplied); ok {
 		t.Error("WorkMarkApplied has a saga definition")
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
@@ -35,48 +36,48 @@ func newActions(sh *shared, serviceName string) *actions {
 type executor struct{ *actions }
 
 // execute performs one unit of planned work.
-func (e *executor) execute(ctx context.Context, s *service.Snapshot, work service.Work) error {
+func (e *executor) execute(ctx context.Context, s *service.Snapshot, work planner.Work) error {
 	e.op.log.Debug("starting work", "service", s.Service, "work", work.Kind, "revision", work.Revision, "reason", work.Reason)
 	repair, chores := &repairer{e.actions}, &housekeeper{e.op}
 	switch work.Kind {
-	case service.WorkRepairRoutes:
+	case planner.WorkRepairRoutes:
 		return repair.repairRoutes(ctx, work)
-	case service.WorkSlots:
+	case planner.WorkSlots:
 		return e.slots.apply(ctx, work.Op, work.Revision)
-	case service.WorkRenumberSlots:
+	case planner.WorkRenumberSlots:
 		return repair.renumberSlots(ctx, work)
-	case service.WorkFollowVolumes:
+	case planner.WorkFollowVolumes:
 		return repair.followVolumes(ctx, work)
-	case service.WorkAssignBudget:
+	case planner.WorkAssignBudget:
 		return repair.assignBudget(ctx)
-	case service.WorkMarkApplied:
+	case planner.WorkMarkApplied:
 		return chores.markGenerationApplied(ctx)
-	case service.WorkExpireWarm:
+	case planner.WorkExpireWarm:
 		return chores.endRollbackWindow(ctx)
-	case service.WorkTrimHistory:
+	case planner.WorkTrimHistory:
 		return chores.trimHistory(ctx)
-	case service.WorkReleaseHostNames:
+	case planner.WorkReleaseHostNames:
 		return chores.releaseHostNames(ctx)
-	case service.WorkAdopt:
+	case planner.WorkAdopt:
 		return chores.advanceSagaGeneration(ctx, work)
-	case service.WorkNeedsOperator:
+	case planner.WorkNeedsOperator:
 		if s := e.op.snapshot(); s.Restoration().UsesOldVolume(s.Catalog.Value.Latest, e.op.clusterState()) {
 			if err := e.op.recovery.withholdRestoredRoutes(ctx, s); err != nil {
 				return err
 			}
 		}
 		return chores.recordNeedsOperator(ctx, work)
-	case service.WorkRecordExits:
+	case planner.WorkRecordExits:
 		return chores.recordExits(ctx)
-	case service.WorkStopStrays:
+	case planner.WorkStopStrays:
 		return repair.stopStrays(ctx, work)
-	case service.WorkStopRelease:
+	case planner.WorkStopRelease:
 		return (&releaser{e.actions}).stop(ctx, work.Revision)
-	case service.WorkSleep:
+	case planner.WorkSleep:
 		return (&sleeper{e.actions}).sleep(ctx)
-	case service.WorkWake:
+	case planner.WorkWake:
 		return (&sleeper{e.actions}).wake(ctx, work.Cause)
-	case service.WorkDropRoutes:
+	case planner.WorkDropRoutes:
 		return chores.deleteRoutes(ctx)
 	}
 	return e.runSaga(ctx, s, work)
@@ -103,7 +104,7 @@ func (e *executor) definition(kind string) (saga.Definition, bool) {
 }
 
 // runSaga creates or resumes a saga and runs it until it finishes, pauses or fails.
-func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work service.Work) error {
+func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work planner.Work) error {
 	d, ok := e.definition(work.Kind)
 	if !ok {
 		return fmt.Errorf("operation %s has unsupported kind %q", work.Saga.ID, work.Kind)
@@ -164,7 +165,7 @@ func (e *executor) checkInterrupted(r saga.Record) error {
 	}
 	// These sagas may wait for minutes on the very instances that a rollback removes. They are planned again.
 	yields := r.Kind == service.WorkScale || r.Kind == service.WorkRestart
-	if s := e.op.snapshot(); yields && s.Catalog.Value.Rollout.Active() && s.Releases().RolloutMustMoveTraffic(e.op.clusterState()) {
+	if s := e.op.snapshot(); yields && s.Catalog.Value.Rollout.Active() && planner.RolloutMustMoveTraffic(s, e.op.clusterState()) {
 		return fmt.Errorf("%w: %s", saga.ErrSuperseded, s.Catalog.Value.Rollout.Message)
 	}
 	return nil

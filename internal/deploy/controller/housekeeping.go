@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -28,7 +29,7 @@ func (h *housekeeper) markGenerationApplied(ctx context.Context) error {
 
 // recordNeedsOperator stores or clears the message that says why the service needs manual action, so
 // that the message survives a change of leader.
-func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work) error {
+func (h *housekeeper) recordNeedsOperator(ctx context.Context, work planner.Work) error {
 	c := h.op.snapshot().Catalog
 	a := alert.New(condition.NeedsOperator.Reason, "manual action required: {cause}", work.NeedsOperator)
 	if work.NeedsOperator == "" {
@@ -41,7 +42,7 @@ func (h *housekeeper) recordNeedsOperator(ctx context.Context, work service.Work
 
 // advanceSagaGeneration assigns the service's current generation to a saga that awaits a retry. The
 // time of the retry does not change.
-func (h *housekeeper) advanceSagaGeneration(ctx context.Context, work service.Work) error {
+func (h *housekeeper) advanceSagaGeneration(ctx context.Context, work planner.Work) error {
 	r := work.Saga
 	r.Generation = h.op.snapshot().Desired.Value.Generation
 	return h.op.commit(ctx, put(service.KindSaga, r.ID, work.SagaVersion, r))

@@ -120,7 +120,7 @@ func (sh *shared) budgetState(s *service.Snapshot, cs *service.ClusterState) (st
 	return state
 }
 
-// budgetOutdated reports whether the service needs [service.WorkAssignBudget]. That would disturb a restart.
+// budgetOutdated reports whether the service needs [planner.WorkAssignBudget]. That would disturb a restart.
 func (sh *shared) budgetOutdated(s *service.Snapshot, cs *service.ClusterState) bool {
 	state := sh.budgetState(s, cs)
 	if state == "" || s.IsPool() || s.Routes.Value.Withheld || s.Operations().HasOpenSaga(service.WorkRestart) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -82,7 +83,7 @@ func (r *reconciler) startWorkers(ctx context.Context, services []*service.Snaps
 		if r.resting.has(s, w) && !r.budgetOutdated(s, w.ClusterState) || !r.canStartWorker(s) {
 			continue
 		}
-		if work := r.planWork(s, w); work.Kind != service.WorkNone {
+		if work := r.planWork(s, w); work.Kind != planner.WorkNone {
 			r.startWorker(ctx, s.Service)
 		}
 	}
@@ -113,13 +114,13 @@ func (r *reconciler) canStartWorker(s *service.Snapshot) bool {
 }
 
 // planWork decides what to do next for the service, and tracks problems that need an operator.
-func (r *reconciler) planWork(s *service.Snapshot, w observation) service.Work {
+func (r *reconciler) planWork(s *service.Snapshot, w observation) planner.Work {
 	r.timers.clearObsolete(s)
-	work := service.Plan(s, w.ClusterState)
-	if work.Kind == service.WorkNone && r.budgetOutdated(s, w.ClusterState) {
-		work.Kind = service.WorkAssignBudget
+	work := planner.Plan(s, w.ClusterState)
+	if work.Kind == planner.WorkNone && r.budgetOutdated(s, w.ClusterState) {
+		work.Kind = planner.WorkAssignBudget
 	}
-	if work.Kind == service.WorkNone && work.NeedsOperator == "" {
+	if work.Kind == planner.WorkNone && work.NeedsOperator == "" {
 		r.resting.add(s, w)
 	}
 	r.mu.Lock()
@@ -159,11 +160,11 @@ func (r *reconciler) startWorker(ctx context.Context, name string) {
 // returns the snapshot that the last plan was based on.
 func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapshot {
 	const maxConflicts = 3
-	var last service.Work
+	var last planner.Work
 	for conflicts := 0; ; {
 		s := r.cache.snapshot(name)
 		work := r.planWork(s, r.cluster.observe())
-		if work.Kind == service.WorkNone || ctx.Err() != nil {
+		if work.Kind == planner.WorkNone || ctx.Err() != nil {
 			r.resetBackoff(name)
 			return s
 		}
@@ -175,7 +176,7 @@ func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapsh
 		err := (&executor{newActions(r.shared, name)}).execute(ctx, s, work)
 		if errors.Is(err, saga.ErrStale) && conflicts < maxConflicts {
 			// Another writer, such as the rollout's, came first. That is no reason to delay the work.
-			conflicts, last = conflicts+1, service.Work{}
+			conflicts, last = conflicts+1, planner.Work{}
 			continue
 		}
 		if err != nil {
@@ -189,7 +190,7 @@ func (r *reconciler) runWorker(ctx context.Context, name string) *service.Snapsh
 }
 
 // sameWork reports whether a and b have the same kind, operation, revision, saga ID and saga version.
-func sameWork(a, b service.Work) bool {
+func sameWork(a, b planner.Work) bool {
 	return a.Kind == b.Kind && a.Op == b.Op && a.Saga.ID == b.Saga.ID && a.Revision == b.Revision && a.SagaVersion == b.SagaVersion
 }
 
@@ -311,10 +312,10 @@ func newRestingServices(index *hostIndex) *restingServices {
 	return &restingServices{index: index, rests: map[string]rest{}}
 }
 
-// add notes that the check found nothing in s. It has no effect unless s is [service.Snapshot.AtRest].
+// add notes that the check found nothing in s. It has no effect unless s is [planner.AtRest].
 func (r *restingServices) add(s *service.Snapshot, o observation) {
 	period := min(time.Duration(countSlots(s))*restPerInstance, maxRest)
-	if period <= resyncInterval || !s.AtRest(o.ClusterState) {
+	if period <= resyncInterval || !planner.AtRest(s, o.ClusterState) {
 		return
 	}
 	r.mu.Lock()

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -140,7 +141,7 @@ func BenchmarkRegion(b *testing.B) {
 	pass := func() { t.reconciler.startWorkers(b.Context(), t.reconciler.allServices()) }
 	run("pass after 84 restarts", func() { churn(84); pass() })
 	run("pass with no service resting", func() { churn(84); clear(t.reconciler.resting.rests); pass() })
-	run("plan small service", func() { churn(1); service.Plan(t.cache.snapshot("s449"), t.cluster.clusterState()) })
+	run("plan small service", func() { churn(1); planner.Plan(t.cache.snapshot("s449"), t.cluster.clusterState()) })
 	run("spread warning", func() { t.cache.snapshot("s449").Revisions[0].Value.SpreadWarnings(t.cluster.clusterState()) })
 	run("place 3000", func() {
 		if _, err := (service.Revision{Name: "new-00001"}).Grow(3000, t.cluster.clusterState()); err != nil {

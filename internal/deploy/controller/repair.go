@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -14,7 +15,7 @@ import (
 type repairer struct{ *actions }
 
 // repairRoutes republishes the service's last successfully applied routes.
-func (rp *repairer) repairRoutes(ctx context.Context, work service.Work) error {
+func (rp *repairer) repairRoutes(ctx context.Context, work planner.Work) error {
 	s := rp.op.snapshot()
 	err := rp.op.commit(ctx,
 		rp.publisher.routesWrite(s, s.Routing().RepairedRoutes(rp.op.clusterState()), "", work.Reason),
@@ -45,7 +46,7 @@ func (rp *repairer) mayStart(ctx context.Context, revision string) (bool, error)
 
 // renumberSlots stores slot IDs for work.Revision that no running instance uses, so that it can start
 // beside the instances of a service that was recreated after the restored backup.
-func (rp *repairer) renumberSlots(ctx context.Context, work service.Work) error {
+func (rp *repairer) renumberSlots(ctx context.Context, work planner.Work) error {
 	if err := rp.op.recovery.withholdRestoredRoutes(ctx, rp.op.snapshot()); err != nil {
 		return err
 	}
@@ -71,7 +72,7 @@ func (rp *repairer) keepReplacements(ctx context.Context) error {
 			continue
 		}
 		_ = rp.stopper.awaitAllReports(ctx, nil) // the saga reports a silent host
-		if err := rp.followVolumes(ctx, service.Work{Revision: rev.Value.Name, Reason: rev.Value.Name + " has moved since the backup"}); err != nil {
+		if err := rp.followVolumes(ctx, planner.Work{Revision: rev.Value.Name, Reason: rev.Value.Name + " has moved since the backup"}); err != nil {
 			return err
 		}
 	}
@@ -79,7 +80,7 @@ func (rp *repairer) keepReplacements(ctx context.Context) error {
 }
 
 // stopStrays stops processes that are not assigned to any slot, and waits briefly for them to exit.
-func (rp *repairer) stopStrays(ctx context.Context, work service.Work) error {
+func (rp *repairer) stopStrays(ctx context.Context, work planner.Work) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout+withdrawTimeout+routing.MaxGraceExtension)
 	defer cancel()
 	if s := rp.op.snapshot(); s.Restoration().RunsLaterRevision(rp.op.clusterState()) { // a host may reveal a restore before any gateway does

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -242,7 +243,7 @@ func (w *rolloutWriter) withdrawFailedCommand(ctx context.Context, s *service.Sn
 var errYielded = errors.New("suspended for a check or rollback of the serving revision")
 
 // yieldToRollout returns a context that is canceled when the saga must yield; see
-// [service.Operations.YieldsToRollout]. As after a change of leader, nothing is undone, and the saga resumes later.
+// [planner.YieldsToRollout]. As after a change of leader, nothing is undone, and the saga resumes later.
 func (o *operation) yieldToRollout(ctx context.Context, r saga.Record) (_ context.Context, stop func()) {
 	if r.Kind != service.WorkDeploy {
 		return ctx, func() {}
@@ -253,7 +254,7 @@ func (o *operation) yieldToRollout(ctx context.Context, r saga.Record) (_ contex
 		for ctx.Err() == nil {
 			changed := o.cache.serviceChanged(o.service)
 			s := o.snapshot()
-			if s.Catalog.Value.Rollout.Revision != "" && s.Operations().YieldsToRollout(s.Saga(r.ID).Value, o.clusterState()) {
+			if s.Catalog.Value.Rollout.Revision != "" && planner.YieldsToRollout(s, s.Saga(r.ID).Value, o.clusterState()) {
 				cancel(errYielded)
 			}
 			select {

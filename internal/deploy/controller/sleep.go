@@ -8,6 +8,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -47,7 +48,7 @@ func (sl *sleeper) sleep(ctx context.Context) error {
 	for switched := time.Now(); retry.Sleep(ctx, sleepPollInterval); {
 		s, cs := sl.op.snapshot(), sl.op.clusterState()
 		switch {
-		case service.Plan(s, cs).Kind != service.WorkSleep:
+		case planner.Plan(s, cs).Kind != planner.WorkSleep:
 			return nil
 		case !sl.callersUseGateways(s, cs):
 			switched = time.Now()

@@ -13,6 +13,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -153,7 +154,7 @@ func (o *observer) movedTo(name string, stored service.Volume) string {
 }
 
 // followVolumes moves the slots of work.Revision to the host that has its volumes, or their replacements.
-func (rp *repairer) followVolumes(ctx context.Context, work service.Work) error {
+func (rp *repairer) followVolumes(ctx context.Context, work planner.Work) error {
 	rev, cs := rp.op.snapshot().Revision(work.Revision), rp.op.clusterState()
 	moved, host := rev.Value.FollowVolumes(cs)
 	if host == "" {

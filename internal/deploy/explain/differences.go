@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -18,7 +19,7 @@ func (e *explainer) nextStepLines() (out alert.List) {
 	r := e.current
 	switch {
 	case e.busy && r.State == saga.Running && r.PauseReason == "" && e.nextWork.Kind == r.Kind: // shown under "rollout"
-	case e.nextWork.Kind != service.WorkNone && e.nextWork.Kind != service.WorkNeedsOperator:
+	case e.nextWork.Kind != planner.WorkNone && e.nextWork.Kind != planner.WorkNeedsOperator:
 		out.Add("NextOperation", "Next: {kind}, because {cause}.", e.nextWork.Kind, e.nextWork.Reason)
 	case e.busy && r.State == saga.Waiting:
 		out.Add("NextRetry", "Next: retry {kind} at {retry_at}.", r.Kind, r.RetryAt)
@@ -88,7 +89,7 @@ func (e *explainer) routeDifferences() (out alert.List) {
 		differ("RoutesRollingBack", "They will be reverted before the new instances stop.")
 	case e.busy && r.State != saga.Waiting:
 		differ("RoutesChanging", "A rollout is in progress; they are reverted if it fails.")
-	case e.nextWork.Kind == service.WorkRepairRoutes:
+	case e.nextWork.Kind == planner.WorkRepairRoutes:
 		differ("RoutesRepairPending", "That rollout's routes will be republished.")
 	case len(e.blockers) == 0:
 		differ("RoutesUnverified", "Nothing changes until all hosts have reported their instances.")

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -68,7 +69,7 @@ type explainer struct {
 	Input
 	stored          *service.Snapshot
 	cluster         *service.ClusterState
-	nextWork        service.Work              // the controller's next action
+	nextWork        planner.Work              // the controller's next action
 	reach           service.Reachability      // revisions that may still receive requests
 	openSagas       []saga.Record             // unfinished sagas
 	current         saga.Record               // the first of them that does not clean up revisions
@@ -103,7 +104,7 @@ func newExplainer(input Input) *explainer {
 		revisions[i] = r.Value
 	}
 	e.strandedCredits = service.FindStrandedCredits(w.InstancesOf(e.stored.Service), revisions, e.cluster)
-	e.nextWork, e.reach = service.Plan(e.stored, e.cluster), e.stored.Routing().Reachability(e.cluster)
+	e.nextWork, e.reach = planner.Plan(e.stored, e.cluster), e.stored.Routing().Reachability(e.cluster)
 	e.blockers = slices.DeleteFunc(slices.Clone(e.Problems), func(a alert.Alert) bool { return slices.Contains(symptoms, a.Reason) })
 	if i := slices.IndexFunc(e.blockers, func(a alert.Alert) bool { return a.Reason == condition.NeedsOperator.Reason }); i > 0 {
 		e.blockers = e.blockers[i:] // it is the likely cause of the more severe ones
@@ -156,7 +157,7 @@ func (e *explainer) summary() alert.Alert {
 
 // describeSleep explains why a service that may scale to zero is asleep or awake.
 func (e *explainer) describeSleep() alert.List {
-	if c, ok := e.stored.Scaling().SleepCondition(e.cluster); ok && e.IsLeader {
+	if c, ok := planner.SleepCondition(e.stored, e.cluster); ok && e.IsLeader {
 		return alert.List{c}
 	}
 	return nil

@@ -146,7 +146,7 @@ func (s *Snapshot) Member() *Member {
 		m.LastRelease = max(m.LastRelease, s.Revisions[i].Value.PartOf.Number)
 	}
 	r, latest := c.Rollout, s.EffectiveLatestRevision()
-	undoing := s.Releases().rollingBack() && latest == r.Revision
+	undoing := s.Releases().RollingBack() && latest == r.Revision
 	if m.History = s.history(latest); undoing {
 		m.History, m.Undoing = s.history(r.Baseline), !s.CurrentRollout().rollbackStalled()
 	}

@@ -157,12 +157,12 @@ func (r RunningRevision) BusySlots() []Slot {
 // start during an exclusive handover, so only the service's worker starts an exclusive revision, or one
 // that an exclusive revision may be replacing.
 func (s Scaling) AutoscalerPlaces(r Revision) bool {
-	return s.Autoscaled() && s.Catalog.Value.Referenced(r.Name) && !r.Exclusive() && !s.mustStayStopped(r) && !s.mayHandOverToExclusive()
+	return s.Autoscaled() && s.Catalog.Value.Referenced(r.Name) && !r.Exclusive() && !s.MustStayStopped(r) && !s.MayHandOverToExclusive()
 }
 
-// mayHandOverToExclusive reports whether an unfinished saga may stop the serving revisions to start an
+// MayHandOverToExclusive reports whether an unfinished saga may stop the serving revisions to start an
 // exclusive one. A traffic saga does not record its targets, so any exclusive revision counts for it.
-func (s Scaling) mayHandOverToExclusive() bool {
+func (s Scaling) MayHandOverToExclusive() bool {
 	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
 		r := d.Value
 		return r.Open() && slices.ContainsFunc(s.Revisions, func(rev Doc[Revision]) bool {
@@ -180,19 +180,19 @@ func (s Scaling) AutoscalingSuspended(cs *ClusterState) bool {
 // RolloutRunning reports whether a deploy or traffic change occupies the service's worker, which then
 // cannot repair the serving revisions.
 func (s Operations) RolloutRunning() bool {
-	return s.anySagaRunning(func(r saga.Record) bool { return r.Kind == WorkDeploy || r.Kind == WorkTraffic })
+	return s.AnySagaRunning(func(r saga.Record) bool { return r.Kind == WorkDeploy || r.Kind == WorkTraffic })
 }
 
 // InstancesInUseBySaga reports whether a running saga may be waiting for, or replacing, the instances
 // of the serving revisions. None of them may be scaled away meanwhile.
 func (s Operations) InstancesInUseBySaga() bool {
-	return s.anySagaRunning(func(r saga.Record) bool {
+	return s.AnySagaRunning(func(r saga.Record) bool {
 		preparing := r.Kind == WorkDeploy && r.CurrentStep() != "routes" && r.CurrentStep() != "finalize"
 		return !preparing && r.Kind != WorkCollect
 	})
 }
 
-func (s Operations) anySagaRunning(match func(saga.Record) bool) bool {
+func (s Operations) AnySagaRunning(match func(saga.Record) bool) bool {
 	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
 		r := d.Value
 		return r.Open() && r.State != saga.Waiting && r.PauseReason == "" && !r.Suspended && match(r)

@@ -112,7 +112,7 @@ func (d Desired) requiredWork(c Catalog, revs []Revision) (kinds []string) {
 	if d.deployUnfinished(c, revs) {
 		return []string{WorkDeploy} // which applies the other settings too
 	}
-	splitPending := d.SplitChangedSince(c.ObservedGeneration) && d.splitStanding() != Aborted
+	splitPending := d.SplitChangedSince(c.ObservedGeneration) && d.SplitStanding() != Aborted
 	if splitPending || d.rolloutPending(c, revs) {
 		kinds = append(kinds, WorkTraffic)
 	}

@@ -13,7 +13,7 @@ import (
 // the first step of a gradual rollout.
 func (s *Snapshot) Preview(cs *ClusterState) (ops alert.List) {
 	latest := s.EffectiveLatestRevision()
-	if r := s.Revision(latest); !r.Exists() || !s.matchesDesired(r.Value) {
+	if r := s.Revision(latest); !r.Exists() || !s.MatchesDesired(r.Value) {
 		return s.previewDeploy(cs)
 	}
 	ops = s.previewTraffic(latest)

@@ -63,8 +63,8 @@ func (d *Desired) StandingOf(generation int32) Standing {
 // SplitChangedSince reports whether a traffic command or a rollback has followed the given generation.
 func (d *Desired) SplitChangedSince(generation int32) bool { return generation < d.TrafficGeneration }
 
-// splitStanding returns the standing of the last traffic command or rollback.
-func (d *Desired) splitStanding() Standing { return d.StandingOf(d.TrafficGeneration) }
+// SplitStanding returns the standing of the last traffic command or rollback.
+func (d *Desired) SplitStanding() Standing { return d.StandingOf(d.TrafficGeneration) }
 
 // IsApplied reports whether the catalog records that every change has taken effect.
 func (d *Desired) IsApplied(c *Catalog) bool { return c.ObservedGeneration >= d.Generation }

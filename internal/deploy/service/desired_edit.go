@@ -337,7 +337,7 @@ func (d Desired) servingSettings(c Catalog, revs []Revision) *Settings {
 // pending, other revisions keep the previous instance count, host names and traffic split.
 func (s *Snapshot) DesiredFor(revision string) Desired {
 	d := s.Desired.Value
-	if r := s.Revision(revision); r.Exists() && !s.matchesDesired(r.Value) {
+	if r := s.Revision(revision); r.Exists() && !s.MatchesDesired(r.Value) {
 		return d.withSettings(d.PreviousSettings)
 	}
 	return d

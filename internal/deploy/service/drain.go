@@ -69,7 +69,7 @@ func (r Revision) takesRefugeOn(host string, cs *ClusterState) bool {
 func (s *Snapshot) FallbackHosts(cs *ClusterState) (hosts []string) {
 	for _, doc := range s.ActiveRevisions() {
 		r := doc.Value
-		if len(r.DrainedFrom) > 0 && !s.Stopped() && (s.Operations().hasUnfinishedSaga() || r.In(cs).ServingObstacle() != "") {
+		if len(r.DrainedFrom) > 0 && !s.Stopped() && (s.Operations().HasUnfinishedSaga() || r.In(cs).ServingObstacle() != "") {
 			hosts = append(hosts, r.DrainedFrom...)
 		}
 	}

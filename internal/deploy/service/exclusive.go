@@ -11,9 +11,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
-// mustStayStopped reports whether r is forbidden to run alongside the revision that has the most
+// MustStayStopped reports whether r is forbidden to run alongside the revision that has the most
 // traffic. That is the case if either one uses [workload.HandoverExclusive].
-func (s *Snapshot) mustStayStopped(r Revision) bool {
+func (s *Snapshot) MustStayStopped(r Revision) bool {
 	primary := Primary(s.Catalog.Value.Traffic)
 	return primary != "" && primary != r.Name && (r.Exclusive() || s.Revision(primary).Value.Exclusive())
 }
@@ -54,7 +54,7 @@ const exclusiveStrayGracePeriod = 2 * time.Second
 // strayGracePeriod returns how long process i, which has no slot, may run before it is stopped.
 func (s *Snapshot) strayGracePeriod(i fleet.Instance, cs *ClusterState) time.Duration {
 	switch primary := s.Revision(Primary(s.Catalog.Value.Traffic)).Value; {
-	case s.Restoration().startBlockedByRestore(primary, cs):
+	case s.Restoration().StartBlockedByRestore(primary, cs):
 		return 0 // requests are queued until the strays have stopped
 	case s.Desired.Value.Deleted && s.Restoration().Unknown(i, cs):
 		return 0 // it would count as orphaned once the deletion has finished
@@ -187,39 +187,6 @@ func (d Desired) UnpinCommand() string {
 		}
 	}
 	return command
-}
-
-// planLostExclusive alerts the operator if an instance on an unreachable or revoked host cannot be
-// replaced. With [workload.HandoverExclusive], a replacement must not start while the instance may still run.
-func (p planner) planLostExclusive() Work {
-	r := p.snapshot.Revision(Primary(p.snapshot.Catalog.Value.Traffic)).Value
-	if !r.Exclusive() {
-		return Work{}
-	}
-	for _, slot := range slices.Concat(r.Slots, r.Leaving) {
-		local := filter(r.Template.VolumeNames(), func(name string) bool {
-			return p.cluster.Volume(name).Managed || slices.Contains(r.Template.LocalVolumes(), name)
-		})
-		switch expired := p.cluster.Expired[slot.Host]; {
-		case p.cluster.IsRetired(slot.Host):
-		case p.cluster.Revoked[slot.Host]:
-			return Work{NeedsOperator: fmt.Sprintf(
-				"the exclusive instance %s may still run, so it is not replaced: %s", slot.ID, RevokedHostAdvice(slot.Host))}
-		case expired && p.snapshot.Stopped():
-			return Work{NeedsOperator: fmt.Sprintf(
-				"host %s is unreachable, so instance %s cannot be stopped, and may still run. Restore the host", slot.Host, slot.ID)}
-		case expired && len(local) > 0:
-			return Work{NeedsOperator: fmt.Sprintf(
-				"host %s is unreachable and has the data of volume %s, so instance %s is not replaced. Restore the host",
-				slot.Host, local[0], slot.ID)}
-		case expired:
-			return Work{NeedsOperator: fmt.Sprintf(
-				"host %s is unreachable and may still run the exclusive instance %s, so it is not "+
-					"replaced. Restore the host, or shut it down and run `fairlead cluster hosts retire %[1]s`",
-				slot.Host, slot.ID)}
-		}
-	}
-	return Work{}
 }
 
 // EffectQueueUntil is a key in saga.Record.Effects. It is set when gateways must queue requests while

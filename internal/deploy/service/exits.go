@@ -127,20 +127,3 @@ func lastExitText(i fleet.Instance) string {
 	}
 	return i.PreviousExit
 }
-
-// planExitEvents plans to add unexpected process exits to the service's event history.
-// Some instance of a large service is always exiting, so its exits are collected for a while.
-func (p planner) planExitEvents() Work {
-	instances := p.cluster.InstancesOf(p.snapshot.Service)
-	period := min(time.Duration(len(instances)/10)*10*time.Second, ExitEventInterval)
-	if p.cluster.RecentExitEvents(p.snapshot.Service, period) {
-		return Work{}
-	}
-	if !slices.ContainsFunc(instances, func(i fleet.Instance) bool { return i.Restarts > 0 || i.State == fleet.InstanceExited }) {
-		return Work{} // fast path
-	}
-	if exits := p.snapshot.UnrecordedExits(p.cluster); len(exits) > 0 {
-		return Work{Kind: WorkRecordExits, Revision: exits[0].Revision.Name, Reason: exits[0].Text()}
-	}
-	return Work{}
-}

@@ -114,19 +114,19 @@ func (s Operations) IsFailedRelease(revision string) bool {
 	})
 }
 
-// standingFailure returns the last saga that failed because of the program or its settings, unless a release has been
+// StandingFailure returns the last saga that failed because of the program or its settings, unless a release has been
 // requested since. No deploy begins while there is one.
-func (s Operations) standingFailure() (saga.Record, bool) {
-	return s.lastSaga(func(r saga.Record) bool {
+func (s Operations) StandingFailure() (saga.Record, bool) {
+	return s.LastSaga(func(r saga.Record) bool {
 		if !s.Desired.Value.failedAndNotRetried(r) {
 			return false
 		}
-		return r.Kind != WorkTraffic || !s.CurrentRollout().yieldsToFix()
+		return r.Kind != WorkTraffic || !s.CurrentRollout().YieldsToFix()
 	})
 }
 
-// lastSaga returns the matching saga that belongs to the newest change.
-func (s Operations) lastSaga(match func(saga.Record) bool) (last saga.Record, found bool) {
+// LastSaga returns the matching saga that belongs to the newest change.
+func (s Operations) LastSaga(match func(saga.Record) bool) (last saga.Record, found bool) {
 	for i := range s.Sagas {
 		if r := &s.Sagas[i].Value; r.Generation >= last.Generation && match(*r) {
 			last, found = *r, true
@@ -145,7 +145,7 @@ func (s Operations) FailedTrafficChange() (Doc[saga.Record], bool) {
 // FailedTrafficCommand returns the saga of an operator's rollback or traffic command that has failed, if any.
 func (s Operations) FailedTrafficCommand() (saga.Record, bool) {
 	failed, ok := s.FailedTrafficChange()
-	return failed.Value, ok && !s.CurrentRollout().startedTrafficChange()
+	return failed.Value, ok && !s.CurrentRollout().StartedTrafficChange()
 }
 
 // CrashingSlots returns the slots of r that have been restarted and have no live process.

@@ -208,18 +208,6 @@ func (r Revision) withSlots(slots []Slot) Revision {
 	return r
 }
 
-// planFollowVolumes plans to move slots whose volumes or instances turn out to be elsewhere, as they may after a restore.
-func (p planner) planFollowVolumes() Work {
-	for i := range p.snapshot.Revisions {
-		if r := &p.snapshot.Revisions[i].Value; len(r.Slots) > 0 && p.snapshot.Catalog.Value.KeepsRunning(r.Name) {
-			if _, host := r.FollowVolumes(p.cluster); host != "" {
-				return Work{Kind: WorkFollowVolumes, Revision: r.Name, Reason: fmt.Sprintf("the data or an instance of %s is on host %s", r.Name, host)}
-			}
-		}
-	}
-	return Work{}
-}
-
 // VolumeGroup returns the named volumes, and those that must be on one host with them, because the templates
 // mount them together, directly or through others. host is that of the first member whose host is not retired.
 func (cs *ClusterState) VolumeGroup(names []string, templates []workload.Template) (group []string, host string) {

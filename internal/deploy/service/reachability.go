@@ -58,10 +58,10 @@ func (g KnownGateway) HasUnknownTable(cs *ClusterState) bool {
 	return unknown
 }
 
-// oldestTableFor returns the version counter of the oldest route table that the gateway may use for
+// OldestTableFor returns the version counter of the oldest route table that the gateway may use for
 // the service. It is zero (any table) if the gateway rejected the service's route. unknown is true if
 // the store has no record of the gateway's routes.
-func (g KnownGateway) oldestTableFor(service string, cs *ClusterState) (counter uint64, unknown bool) {
+func (g KnownGateway) OldestTableFor(service string, cs *ClusterState) (counter uint64, unknown bool) {
 	if g.drifted() {
 		return 0, true
 	}
@@ -131,7 +131,7 @@ func (s Routing) Reachability(cs *ClusterState) Reachability {
 		reach.addRoute(s.guessCachedRoute(cs), "")
 	}
 	for _, g := range cs.Gateways {
-		floor, unknown := g.oldestTableFor(s.Service, cs)
+		floor, unknown := g.OldestTableFor(s.Service, cs)
 		if unknown {
 			return Reachability{All: true, unknownGateway: g.Name}
 		}
@@ -149,7 +149,7 @@ func (s Routing) CheckRoutesSaved(revision string, cs *ClusterState) error {
 		if g.State == nil || g.State.PersistError == "" || s.IsPool() {
 			continue
 		}
-		floor, unknown := g.oldestTableFor(s.Service, cs)
+		floor, unknown := g.OldestTableFor(s.Service, cs)
 		reach := reachOf(append(s.routesSince(floor), s.Routes.Value.Current), g.Name)
 		if _, reached := reach.MayRouteToRevision(revision); reached || unknown {
 			return fmt.Errorf("gateway %s cannot save its routes (%s) and would route to %s after a restart; "+
@@ -259,7 +259,7 @@ func (s Routing) NextRoutesRecord(route routing.Route, sagaID, reason string, cs
 func (s Routing) formerRoutesInUse(cs *ClusterState) []PublishedRoute {
 	n := 0
 	for _, g := range cs.Gateways {
-		floor, _ := g.oldestTableFor(s.Service, cs) // zero if unknown
+		floor, _ := g.OldestTableFor(s.Service, cs) // zero if unknown
 		n = max(n, len(s.routesSince(floor)))
 	}
 	return slices.Clone(s.Routes.Value.Earlier[:n])

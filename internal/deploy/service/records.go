@@ -1,7 +1,7 @@
-// Package service defines the records of a deployed service and the rules that reconcile them.
+// Package service defines the records of a deployed service and the rules that read and change them.
 // [Desired] is the requested state, [Revision] a release and its placement, [Routes] the published
-// routing, and [Catalog] the last successfully applied state. [Plan] compares them to choose the next
-// action. The package uses no clock, I/O or goroutines.
+// routing, and [Catalog] the last successfully applied state. Package planner compares them to choose the next
+// work. The package uses no clock, I/O or goroutines.
 package service
 
 import (

@@ -46,7 +46,7 @@ func (s *Snapshot) ReleaseToRun(op saga.Record) Doc[Revision] {
 // wantsRelease reports whether the desired state still needs r's release command.
 func (s *Snapshot) wantsRelease(r Revision) bool {
 	if r.State == RevisionPending || !r.ReleaseDeferred {
-		return s.matchesDesired(r)
+		return s.MatchesDesired(r)
 	}
 	due, _ := s.DueRelease(s.EffectiveLatestRevision())
 	return due.Value.Name == r.Name || s.Desired.Value.pinsTrafficTo(r.Name)

@@ -17,8 +17,8 @@ const (
 	StepRelease = "release"
 
 	releaseSlotInfix = ".release."
-	// releaseLaunchTimeout is how long a host may take to report a command that it was allowed to start.
-	releaseLaunchTimeout = 5 * time.Minute
+	// ReleaseLaunchTimeout is how long a host may take to report a command that it was allowed to start.
+	ReleaseLaunchTimeout = 5 * time.Minute
 	maxReleaseFailure    = 8 << 10 // bytes
 )
 
@@ -135,8 +135,8 @@ func (r Revision) lacksRelease() bool {
 	return len(r.Template.ReleaseCommand) > 0 && r.Release.State != ReleaseSucceeded
 }
 
-// runningRelease returns the revision whose release command may have a process. There is at most one.
-func (s *Snapshot) runningRelease() (Revision, bool) {
+// RunningRelease returns the revision whose release command may have a process. There is at most one.
+func (s *Snapshot) RunningRelease() (Revision, bool) {
 	for i := range s.Revisions {
 		if r := &s.Revisions[i].Value; r.Release.MayRun() {
 			return *r, true
@@ -147,7 +147,7 @@ func (s *Snapshot) runningRelease() (Revision, bool) {
 
 // NeedsReleaseStep reports whether a deploy that starts now has a release command to run or to wait for.
 func (s *Snapshot) NeedsReleaseStep() bool {
-	_, running := s.runningRelease()
+	_, running := s.RunningRelease()
 	_, due := s.DueRelease("")
 	return running || due || len(s.Desired.Value.Template.ReleaseCommand) > 0
 }
@@ -167,13 +167,13 @@ func (s *Snapshot) ReleasedAs(r Revision) string {
 
 // ReleaseWait describes the running release command that holds up the deploy of r, or returns "".
 func (s *Snapshot) ReleaseWait(r Revision, cs *ClusterState) string {
-	if running, ok := s.runningRelease(); ok {
+	if running, ok := s.RunningRelease(); ok {
 		text := "running " + r.ReleaseText()
 		if running.Name != r.Name {
 			text = fmt.Sprintf("waiting for the release command of %s to end; to stop it, run `fairlead abort %s`", running.Name, s.Service)
 		}
 		if cs.Lost(running.Release.Slot.Host) {
-			text += "; " + running.lostReleaseAdvice()
+			text += "; " + running.LostReleaseAdvice()
 		} else if delay := cmp.Or(cs.PauseReason(running.Release.Slot.Host), running.ReleasePodWait(cs).Text); delay != "" {
 			text += "; " + delay
 		}
@@ -201,7 +201,7 @@ func (r Revision) ReleasePodWait(cs *ClusterState) PodWait {
 	return PodWait{}
 }
 
-func (r Revision) lostReleaseAdvice() string {
+func (r Revision) LostReleaseAdvice() string {
 	return fmt.Sprintf("host %s is unreachable and may still run the release command of %s; if it is shut down permanently, "+
 		"run `fairlead cluster hosts retire %[1]s`", r.Release.Slot.Host, r.Name)
 }
@@ -218,33 +218,8 @@ func (d Desired) abortedRelease(r Revision) bool {
 
 // MayStartRelease reports whether the host of r's release command may start it, given that it has not yet.
 func (s *Snapshot) MayStartRelease(r Revision) bool {
-	if _, running := s.runningRelease(); r.Release.State == ReleaseAssigned {
+	if _, running := s.RunningRelease(); r.Release.State == ReleaseAssigned {
 		return !running && !s.ReleaseCancelled(r) && s.wantsRelease(r)
 	}
 	return r.Release.State == ReleaseRunning
-}
-
-// planStopRelease plans to end a release command that is cancelled, or whose result can no longer arrive.
-func (p planner) planStopRelease() Work {
-	r, ok := p.snapshot.runningRelease()
-	if !ok {
-		return Work{}
-	}
-	run, cs := r.Release, p.cluster
-	due := cs.Hosts[run.Slot.Host].Reachable()
-	if run.State == ReleaseRunning {
-		launched := cs.Now.Sub(run.StartedAt) >= releaseLaunchTimeout || cs.LostPeriod.EndedAfter(run.StartedAt)
-		due = p.snapshot.ReleaseCancelled(r) || launched && run.Absent(cs)
-		if w := r.ReleasePodWait(cs); w.Blocked() && cs.PauseReason(run.Slot.Host) == "" {
-			blocked := cs.StrayDuration(SlotKey(run.Slot.ID+string(w.Reason), r.UID))
-			due = due || blocked >= r.Template.EffectiveReadyTimeout() && (!w.Expected || blocked >= workload.MaxPodDelay)
-		}
-	}
-	switch {
-	case due, run.HostGone(cs):
-		return Work{Kind: WorkStopRelease, Revision: r.Name, Reason: "the release command is cancelled, or its result is lost"}
-	case cs.Lost(run.Slot.Host):
-		return Work{NeedsOperator: r.lostReleaseAdvice()}
-	}
-	return Work{}
 }

@@ -11,33 +11,17 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
-// planRepairRoutes plans to restore the last applied route if the published one differs. It alerts
-// the operator instead when that would replace a working route with one that has no live instances.
-func (p planner) planRepairRoutes() Work {
-	want, published := p.snapshot.Routing().AppliedRoute(), p.snapshot.Routes.Value.Current
-	switch p.snapshot.Routing().comparePublishedToApplied(p.cluster) {
-	case routesKeepPublished:
-		return Work{NeedsOperator: p.routeMismatchMessage(published, want)}
-	case routesUnknown: // change nothing until the hosts report
-		return Work{NeedsOperator: p.snapshot.Catalog.Value.NeedsOperator}
-	case routesRepublish:
-		return Work{Kind: WorkRepairRoutes, Reason: fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s)",
-			RouteText(published), RouteText(want))}
-	}
-	return Work{}
-}
-
 // routeComparison is the result of comparing the published route with the last applied one.
 type routeComparison int
 
 const (
 	routesAgree         routeComparison = iota // the published route matches the last applied one
-	routesKeepPublished                        // they differ, and only the published route has live instances
-	routesUnknown                              // they differ, and hosts have yet to report which has live instances
-	routesRepublish                            // they differ, and the last applied route must be republished
+	RoutesKeepPublished                        // they differ, and only the published route has live instances
+	RoutesUnknown                              // they differ, and hosts have yet to report which has live instances
+	RoutesRepublish                            // they differ, and the last applied route must be republished
 )
 
-func (s Routing) comparePublishedToApplied(cs *ClusterState) routeComparison {
+func (s Routing) ComparePublishedToApplied(cs *ClusterState) routeComparison {
 	if !s.Catalog.Exists() || s.IsPool() {
 		return routesAgree
 	}
@@ -51,20 +35,20 @@ func (s Routing) comparePublishedToApplied(cs *ClusterState) routeComparison {
 	}
 	switch canServe := s.canServe(want, cs); {
 	case !canServe && s.canServe(published, cs) && !s.awaitingReports(want, cs):
-		return routesKeepPublished
+		return RoutesKeepPublished
 	case !canServe && (s.canServe(published, cs) || s.awaitingReports(published, cs)):
-		return routesUnknown
+		return RoutesUnknown
 	}
 	if s.Routes.Exists() && routing.SameRouting(published, s.RepairedRoutes(cs)) {
 		return routesAgree // requests are queued until an instance is live
 	}
-	return routesRepublish
+	return RoutesRepublish
 }
 
 // RoutesMayBeCorrupt reports whether the stored routes differ from the last applied ones, with no
 // running saga to explain it. It is also true if they are unreadable and have no fallback.
 func (s Routing) RoutesMayBeCorrupt(cs *ClusterState) bool {
-	if !s.Desired.Exists() || s.Desired.Value.Deleted || s.corruptRecordMessage() != "" {
+	if !s.Desired.Exists() || s.Desired.Value.Deleted || s.CorruptRecordMessage() != "" {
 		return false
 	}
 	if _, known := s.FallbackRoute(); s.routesCorrupt() && !known {
@@ -76,8 +60,8 @@ func (s Routing) RoutesMayBeCorrupt(cs *ClusterState) bool {
 	if slices.ContainsFunc(s.Sagas, inFlight) {
 		return false
 	}
-	c := s.comparePublishedToApplied(cs)
-	return c == routesUnknown || c == routesRepublish
+	c := s.ComparePublishedToApplied(cs)
+	return c == RoutesUnknown || c == RoutesRepublish
 }
 
 // RepairedRoutes returns the last successfully applied routes, set to queue requests if one of their
@@ -107,21 +91,6 @@ func (s Routing) UnavailableRevision(r routing.Route, cs *ClusterState, matters 
 	return ""
 }
 
-// routeMismatchMessage tells the operator that the published route was kept because the last applied
-// one has no live instances, and what to do about it.
-func (p planner) routeMismatchMessage(published, applied routing.Route) string {
-	move := "fairlead traffic " + p.snapshot.Service
-	for _, split := range published.Splits {
-		if split.Percent > 0 {
-			move += fmt.Sprintf(" %s=%d", split.Revision, split.Percent)
-		}
-	}
-	return fmt.Sprintf("the routes (%s) differ from the last successful rollout (%s) and were left unchanged "+
-		"because that rollout's revision has no live instances. "+
-		"Run `%s` to accept these routes, deploy a new release, or fix that revision",
-		RouteText(published), RouteText(applied), move)
-}
-
 // awaitingReports reports whether a host that route r relies on has yet to list its instances.
 func (s Routing) awaitingReports(r routing.Route, cs *ClusterState) bool {
 	return slices.ContainsFunc(r.Splits, func(split routing.Split) bool {
@@ -133,19 +102,6 @@ func (s Routing) awaitingReports(r routing.Route, cs *ClusterState) bool {
 // leader. It ignores hosts that have been unreachable long enough to count as lost.
 func (r RunningRevision) awaitingReports() bool {
 	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !r.cluster.Hosts[s.Host].Reported && !r.cluster.Expired[s.Host] })
-}
-
-// planRejectedRoute raises an alert if a gateway rejected the route. Republishing would not help.
-func (p planner) planRejectedRoute() Work {
-	for _, g := range p.cluster.Gateways {
-		if g.State == nil || g.State.Rejected[p.snapshot.Service] == "" || g.HasOrphanedRoute(p.snapshot.Service) {
-			continue
-		}
-		return Work{NeedsOperator: fmt.Sprintf("gateway %s rejected the published route (%s) and still uses the previous one: "+
-			"%s; fix the error and deploy again",
-			g.Name, RouteText(p.snapshot.Routes.Value.Current), g.State.Rejected[p.snapshot.Service])}
-	}
-	return Work{}
 }
 
 // FallbackRoute returns the route to use while the routes record is corrupt: the last readable one,
@@ -227,69 +183,6 @@ func (r Revision) ProcessToKeep(old, next fleet.Instance, nextReady bool) fleet.
 	return old
 }
 
-// planDeployAfterCleanup plans a deploy, but runs overdue cleanup first, so that frequent deploys
-// cannot accumulate unused revisions and history without bound.
-func (p planner) planDeployAfterCleanup() Work {
-	work := p.planDeploy()
-	if work.Kind == WorkNone {
-		return work
-	}
-	if first, wait := p.planRoomForDeploy(); wait {
-		return first
-	}
-	if all := p.pendingCleanups(maxCollectBacklog + 1); len(all) > maxCollectBacklog {
-		return all[0]
-	}
-	if trim := p.planHistoryCleanup(); trim.Kind != WorkNone {
-		return trim
-	}
-	return work
-}
-
-// planRevisionCleanup plans to stop and retire a revision that nothing uses or routes to any more.
-func (p planner) planRevisionCleanup() Work {
-	for _, work := range p.pendingCleanups(1) {
-		return work
-	}
-	return Work{}
-}
-
-// pendingCleanups returns one Work per revision that has unused instances to stop, up to limit.
-func (p planner) pendingCleanups(limit int) (cleanups []Work) {
-	var reach *Reachability
-	for _, doc := range p.snapshot.Revisions {
-		if len(cleanups) == limit {
-			break
-		}
-		r := doc.Value
-		if p.snapshot.Catalog.Value.KeepsRunning(r.Name) {
-			continue
-		}
-		done := r.State == RevisionRetired && len(r.Slots)+len(r.Leaving) == 0
-		if done || p.snapshot.RetentionReason(r) != "" || p.cluster.UnusedDuration(r.Name) < p.snapshot.CollectDelay() {
-			continue
-		}
-		if (r.State == RevisionRetired || p.snapshot.Operations().IsFailedRelease(r.Name)) && !r.HasStoppableSlots(p.cluster) && len(r.Slots) == 0 {
-			continue // its hosts are disconnected
-		}
-		if reach == nil {
-			reach = new(p.snapshot.Routing().Reachability(p.cluster))
-		}
-		if _, reached := reach.MayRouteToRevision(r.Name); reached {
-			continue
-		}
-		callers, limit := p.snapshot.Routing().StaleCallers(r.Name, p.cluster), CollectAfter+routing.AckGracePeriod
-		if callers.Reason == "" { // the view is published, so clients expire by their own deadlines
-			limit = routing.AckGracePeriod + routing.MaxGraceExtension
-		}
-		if !callers.Empty() && p.cluster.UnusedDuration(r.Name) < limit {
-			continue // avoid blocking the service's worker on these clients
-		}
-		cleanups = append(cleanups, Work{Kind: WorkCollect, Revision: r.Name, Reason: "the revision has been unused for " + p.snapshot.CollectDelay().String()})
-	}
-	return cleanups
-}
-
 // HasStoppableSlots reports whether a stop can complete now for any leaving slot. That requires a
 // connected host, or one that an operator has removed, whose processes are assumed to have exited.
 func (r Revision) HasStoppableSlots(cs *ClusterState) bool {
@@ -327,7 +220,7 @@ func (s *Snapshot) RetentionReason(r Revision) string {
 		return "its deploy failed and can be retried"
 	}
 	pending := r.State == RevisionPending || r.State == RevisionFailed
-	if pending && s.matchesDesired(r) && r.Number == s.Catalog.Value.LastRevision && s.AbandonedReason(r) == "" {
+	if pending && s.MatchesDesired(r) && r.Number == s.Catalog.Value.LastRevision && s.AbandonedReason(r) == "" {
 		return "it is the desired release"
 	}
 	return ""
@@ -343,15 +236,6 @@ func (s *Snapshot) AbandonedReason(r Revision) string {
 		}
 	}
 	return ""
-}
-
-// planStopStrays plans to stop processes that have no slot in any revision. Typically, their host was
-// disconnected when the slot was removed.
-func (p planner) planStopStrays() Work {
-	if strays := p.snapshot.StraysToStop(p.cluster); len(strays) > 0 {
-		return Work{Kind: WorkStopStrays, Reason: fmt.Sprintf("instance %s is running on host %s but is no longer needed", strays[0].Slot, strays[0].Host)}
-	}
-	return Work{}
 }
 
 // StraysToStop returns the running or restarting processes that have no slot in any revision and are safe to stop.
@@ -386,14 +270,6 @@ func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
 
 // SlotKey joins a slot ID and its revision's UID into a key that is unique even if names are reused.
 func SlotKey(slot, uid string) string { return slot + " " + uid }
-
-// planReleaseHostNames plans to free the DNS names that the service has reserved but no longer uses.
-func (p planner) planReleaseHostNames() Work {
-	if len(p.snapshot.UnusedClaims()) == 0 {
-		return Work{}
-	}
-	return Work{Kind: WorkReleaseHostNames, Reason: "unused host names can be released"}
-}
 
 // UnusedClaims returns the DNS names that the service has reserved but that no longer appear in its
 // desired state, last applied state or published routes.

@@ -231,8 +231,8 @@ func Fits(before, placed Revision, cs *ClusterState) bool {
 	return true
 }
 
-// onOvercommittedHost reports whether r reserves a resource on a host that has less of it than is reserved.
-func onOvercommittedHost(r Revision, cs *ClusterState) bool {
+// OnOvercommittedHost reports whether r reserves a resource on a host that has less of it than is reserved.
+func OnOvercommittedHost(r Revision, cs *ClusterState) bool {
 	own := r.Template.Reserved()
 	if own.IsZero() {
 		return false

@@ -143,17 +143,6 @@ func (r Revision) RenumberSlots(cs *ClusterState) (_ Revision, changed bool) {
 	return r, r.NextIndex != before
 }
 
-// planRenumberSlots plans to make room for a restored revision beside a later one with the same name.
-// It precedes all work that assigns slots.
-func (p planner) planRenumberSlots() Work {
-	for _, doc := range p.snapshot.Revisions {
-		if _, changed := doc.Value.RenumberSlots(p.cluster); changed {
-			return Work{Kind: WorkRenumberSlots, Revision: doc.Value.Name, Reason: "instances that are newer than the backup use the name " + doc.Value.Name}
-		}
-	}
-	return Work{}
-}
-
 // RestoreProgress describes which hosts and instances are back after a restore from backup.
 type RestoreProgress struct {
 	// Elapsed is the time since the leader took over.
@@ -290,23 +279,6 @@ func (s Restoration) UsesOldVolume(revision string, cs *ClusterState) bool {
 	return r.UID < cs.LostPeriod.From && s.VolumeMove(cs).reversedBy(r.Template)
 }
 
-// planOldVolume blocks all work except a deploy that chooses a volume, while the latest revision must not
-// start. It records the move first, because the deploy stops the instance that reveals it.
-func (p planner) planOldVolume() (work Work, blocking bool) {
-	s := p.snapshot
-	if !s.Restoration().UsesOldVolume(s.Catalog.Value.Latest, p.cluster) {
-		return Work{}, false
-	}
-	switch m := s.Restoration().VolumeMove(p.cluster); {
-	case m != s.Catalog.Value.VolumeMove:
-		work = Work{Kind: WorkNeedsOperator, Reason: "the service has moved to another volume"}
-	case !m.Forbids(s.Desired.Value):
-		work = p.planDeployAfterCleanup()
-	}
-	work.NeedsOperator = s.Restoration().VolumeMove(p.cluster).Advice(s.Service)
-	return work, true
-}
-
 // guessCachedRoute returns the route that gateways are assumed to have after a restore from backup.
 // It includes every reported revision, so that none is stopped too early. It is never published.
 func (s Routing) guessCachedRoute(cs *ClusterState) routing.Route {
@@ -319,9 +291,9 @@ func (s Routing) guessCachedRoute(cs *ClusterState) routing.Route {
 	return plan
 }
 
-// startBlockedByRestore reports whether r's missing instances must wait after a restore from backup.
+// StartBlockedByRestore reports whether r's missing instances must wait after a restore from backup.
 // They wait if r is configured to run alone and a revision newer than the backup may be running.
-func (s Restoration) startBlockedByRestore(r Revision, cs *ClusterState) bool {
+func (s Restoration) StartBlockedByRestore(r Revision, cs *ClusterState) bool {
 	return r.Exclusive() && len(r.In(cs).MissingSlots()) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(cs)) > 0)
 }
 

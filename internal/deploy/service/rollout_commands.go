@@ -185,14 +185,14 @@ func (s Releases) FinishRollback(r Rollout, now time.Time) RollbackRecords {
 	for _, doc := range s.Sagas {
 		if rec := &doc.Value; rec.Kind == WorkDeploy && rec.Subject == r.Revision {
 			rec.State, rec.Code, rec.Error, rec.FailedStep, rec.Ended = saga.Failed, code, r.Message, "rollout", now
-			if s.matchesDesired(out.Revision.Value) {
+			if s.MatchesDesired(out.Revision.Value) {
 				rec.Generation = max(rec.Generation, d.lastRequest()) // later edits apply to the baseline
 			}
 			out.Deploy = doc
 		}
 	}
 	next := s.ChangeLog().withRollbackRecorded(r, code, Author{By: AutomaticAuthor, At: now})
-	pending := !s.matchesDesired(out.Revision.Value) && d.AbortedRollout != r.Revision
+	pending := !s.MatchesDesired(out.Revision.Value) && d.AbortedRollout != r.Revision
 	next.Traffic, next.Paused = r.withoutRevision(d.Traffic, !pending), false
 	if d.PreviousSettings != nil {
 		before := *d.PreviousSettings

@@ -63,7 +63,7 @@ func (v RolloutView) IsCurrent() bool {
 
 // IsDesired reports whether the named revision is the release that the desired state requests.
 func (s *Snapshot) IsDesired(revision string) bool {
-	return s.matchesDesired(s.Revision(revision).Value)
+	return s.MatchesDesired(s.Revision(revision).Value)
 }
 
 // RolloutOf returns the rollout that applies while the named revision is the latest, or a zero one. For a
@@ -248,20 +248,20 @@ func (v RolloutView) fixRequested() bool {
 	return !v.s.IsDesired(v.Baseline) && !v.s.IsDesired(v.s.EffectiveLatestRevision())
 }
 
-// yieldsToFix reports whether the rollback has stalled, and another release is requested. Its deploy then goes first.
-func (v RolloutView) yieldsToFix() bool { return v.rollbackStalled() && v.fixRequested() }
+// YieldsToFix reports whether the rollback has stalled, and another release is requested. Its deploy then goes first.
+func (v RolloutView) YieldsToFix() bool { return v.rollbackStalled() && v.fixRequested() }
 
-// baselineRecovered reports whether a rollback that was overtaken can continue at once.
-func (v RolloutView) baselineRecovered(cs *ClusterState) bool {
+// BaselineRecovered reports whether a rollback that was overtaken can continue at once.
+func (v RolloutView) BaselineRecovered(cs *ClusterState) bool {
 	r := v.s.Revision(v.Baseline).Value
 	return !v.rollbackFailed() && len(r.Slots) > 0 && !slices.ContainsFunc(r.Slots, func(s Slot) bool {
 		return !slices.ContainsFunc(r.Processes(s, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
 	})
 }
 
-// startedTrafficChange reports whether the rollout, and not an operator, is the cause of any difference
+// StartedTrafficChange reports whether the rollout, and not an operator, is the cause of any difference
 // between the desired and the applied traffic split.
-func (v RolloutView) startedTrafficChange() bool {
+func (v RolloutView) StartedTrafficChange() bool {
 	afterCheck := v.CheckedAt > 0 && (v.Phase == PhaseWatching || v.Phase == PhaseComplete)
 	return (v.InEffect() || afterCheck && v.Requested() == v.CheckedAt && v.Serving(v.Revision) < v.CheckedAt) && v.IsCurrent()
 }
@@ -366,17 +366,17 @@ func (v RolloutView) NextPercent() int {
 
 // Resized reports whether both revisions have their instance counts, so that more may be started.
 func (v RolloutView) Resized(cs *ClusterState) bool {
-	return v.Strategy.MaxSurge == "" || !v.s.Releases().awaitsExit(cs) && !slices.ContainsFunc(v.s.ActiveRevisions(), func(doc Doc[Revision]) bool {
+	return v.Strategy.MaxSurge == "" || !v.s.Releases().AwaitsExit(cs) && !slices.ContainsFunc(v.s.ActiveRevisions(), func(doc Doc[Revision]) bool {
 		r := doc.Value
 		return v.includes(r.Name) && (len(r.Slots) > v.s.Scaling().InstanceCount(r) || r.HasStoppableSlots(cs))
 	})
 }
 
-// awaitsExit reports whether a stopped process still counts towards a surge limit. Its slot is removed when
+// AwaitsExit reports whether a stopped process still counts towards a surge limit. Its slot is removed when
 // its host accepts the stop, but it runs until it has drained. A process that is overdue or on a
 // disconnected host does not count, so that it cannot block a rollback. With autoscaling, only the baseline's
 // processes count, and only between forward steps.
-func (s Releases) awaitsExit(cs *ClusterState) bool {
+func (s Releases) AwaitsExit(cs *ClusterState) bool {
 	slots, autoscaled, r := s.SlotFinder(), s.Scaling().Autoscaled(), s.Catalog.Value.Rollout
 	return slices.ContainsFunc(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
 		if autoscaled && (r.Phase != PhaseProgressing || i.Revision != r.Baseline) {

@@ -25,16 +25,12 @@ func halfwaySnapshot(phase Phase) *Snapshot {
 
 // A host acknowledges a stop before the process has exited, and the slot is then removed.
 func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
-	nextDeploy := steadySnapshot()
-	desireSecond(nextDeploy)
-	nextDeploy.Desired.Value.Strategy.MaxSurge = "1"
 	for _, step := range []struct {
 		name, stopped string
 		s             *Snapshot
 	}{
 		{"rollout", "s-00001", halfwaySnapshot(PhaseProgressing)},
 		{"rollback", "s-00002", halfwaySnapshot(PhaseRollingBack)},
-		{"deploy", "s-00001", nextDeploy},
 	} {
 		for _, tc := range []struct {
 			state    fleet.InstanceState
@@ -53,11 +49,7 @@ func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
 				fake(cs).strayDuration = func(string) time.Duration { return tc.since }
 				reports := cs.Reports("s")
 				reports.All = append(reports.All, fleet.Instance{ID: "x", Slot: step.stopped + ".9", Service: "s", Revision: step.stopped, Host: tc.host, State: tc.state})
-				proceeds := Plan(step.s, cs).Kind == WorkDeploy
-				if v := step.s.CurrentRollout(); v.Active() {
-					proceeds = v.Resized(cs)
-				}
-				if proceeds != tc.proceeds {
+				if proceeds := step.s.CurrentRollout().Resized(cs); proceeds != tc.proceeds {
 					t.Errorf("proceeds = %v, want %v", proceeds, tc.proceeds)
 				}
 			})

@@ -61,7 +61,7 @@ func (s Routing) gatewayStatus(g KnownGateway, cs *ClusterState) routing.Router 
 	if g.State != nil {
 		r.Connected, r.SinceLastSeen = g.State.Connected, g.State.SinceLastSeen
 	}
-	floor, unknown := g.oldestTableFor(s.Service, cs)
+	floor, unknown := g.OldestTableFor(s.Service, cs)
 	if unknown {
 		r.RoutesUnknown = true
 		r.StaleRevisions, r.WaitCondition = []string{"anything"}, "it applies and saves the current routes, or is retired"

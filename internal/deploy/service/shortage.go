@@ -65,19 +65,3 @@ func (cs *ClusterState) ShortageAlerts(service string) (out condition.Alerts) {
 	}
 	return out
 }
-
-func (p planner) canPlace() bool {
-	_, err := p.snapshot.Scaling().PlaceActive(p.cluster)
-	return err == nil
-}
-
-// planScaleIfPossible omits automatic scaling that cannot be placed, because it would fail again and
-// again, and keep repairs and cleanup from running. A request still gets a saga to report its failure.
-func (p planner) planScaleIfPossible() Work {
-	work := p.planScale()
-	requested := !p.snapshot.Desired.Value.IsApplied(&p.snapshot.Catalog.Value)
-	if work.Kind != WorkNone && !requested && p.snapshot.Scaling().Shortage(p.cluster) != nil {
-		return Work{}
-	}
-	return work
-}

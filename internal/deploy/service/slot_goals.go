@@ -37,7 +37,7 @@ func (s Scaling) ScaleGoal(r Revision, cs *ClusterState) SlotGoal {
 // request and interrupts nothing.
 func (s Scaling) UpkeepGoal(r Revision, cs *ClusterState) SlotGoal {
 	if !s.Catalog.Value.Referenced(r.Name) {
-		return s.warmGoal(r, cs)
+		return s.WarmGoal(r, cs)
 	}
 	g := r.SteadyGoal().Without(CauseLost, r.SlotsOnLostHosts(cs)...)
 	if s.AutoscalerPlaces(r) {
@@ -53,11 +53,11 @@ func (s Scaling) UpkeepGoal(r Revision, cs *ClusterState) SlotGoal {
 	return g.Without(CauseFailing, r.In(cs).failingSlots()...).Without(CauseCrowded, s.slotToSpread(r, cs)...)
 }
 
-// warmGoal is the goal of the revision that is kept for a fast rollback. It leaves a draining host only once no gateway
+// WarmGoal is the goal of the revision that is kept for a fast rollback. It leaves a draining host only once no gateway
 // may route to it.
-func (s *Snapshot) warmGoal(r Revision, cs *ClusterState) SlotGoal {
+func (s *Snapshot) WarmGoal(r Revision, cs *ClusterState) SlotGoal {
 	g := SlotGoal{Count: len(r.Slots)}
-	if s.Operations().hasUnfinishedSaga() {
+	if s.Operations().HasUnfinishedSaga() {
 		return g
 	}
 	g = g.Without(CauseLost, r.SlotsOnLostHosts(cs)...)
@@ -181,7 +181,7 @@ func (s Scaling) slotToSpread(r Revision, cs *ClusterState) []Slot {
 		return nil
 	}
 	running, c := r.In(cs), s.Catalog.Value
-	changing := s.Operations().hasUnfinishedSaga() || c.Rollout.SetsTraffic() || !s.Desired.Value.IsApplied(&c)
+	changing := s.Operations().HasUnfinishedSaga() || c.Rollout.SetsTraffic() || !s.Desired.Value.IsApplied(&c)
 	moving := len(r.AwaitingReplacement) > 0 || r.HasStoppableSlots(cs) || s.HasExitingProcess(cs)
 	impaired := slices.ContainsFunc(r.Slots, func(slot Slot) bool { return !running.ready(slot) || running.slotEjected(slot) })
 	if changing || moving || impaired {

@@ -79,6 +79,14 @@ func (g SlotGoal) Without(cause RemovalCause, slots ...Slot) SlotGoal {
 	return g
 }
 
+// ReasonToMove says why the first unwanted slot must leave, or returns "" if none must.
+func (g SlotGoal) ReasonToMove(cs *ClusterState) string {
+	if len(g.unwanted) == 0 {
+		return ""
+	}
+	return g.unwanted[0].describe(cs)
+}
+
 // Placement is a revision with the slots that come closest to a goal.
 type Placement struct {
 	Revision Revision

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
@@ -83,6 +82,12 @@ func newSlotWorld(hosts, slots string) slotWorld {
 	cs.Observer = NewReportsOnly(cs.Hosts)
 	s.Desired.Value.Instances, s.Catalog.Value.Instances = len(r.Slots), len(r.Slots)
 	return slotWorld{s, cs, r}
+}
+
+// NewSlotWorld is newSlotWorld for the tests that import the planner.
+func NewSlotWorld(hosts, slots string) (*Snapshot, *ClusterState) {
+	w := newSlotWorld(hosts, slots)
+	return w.Snapshot, w.cs
 }
 
 // placementText lists the hosts of the current slots, with * for a new one. The leaving slots follow, with ~ if they are
@@ -199,50 +204,6 @@ func TestPlace_MeetsEachGoal(t *testing.T) {
 		}
 		if fmt.Sprint(*w.rev) != before {
 			t.Errorf("%s: the stored revision was modified", tc.rule)
-		}
-	}
-}
-
-func TestSlotState_DecidesTheNextOperation(t *testing.T) {
-	t.Parallel()
-	for _, tc := range []struct {
-		rule         string
-		hosts, slots string
-		exclusive    bool
-		want         SlotState // of the first slot
-		next         SlotOp
-	}{
-		{"a host starts what it lacks", "a", "a_", false, SlotPlaced, OpStart},
-		{"unless it is out of contact", "a:silent", "a_", false, SlotUnreported, ""},
-		{"or draining", "a:draining b", "a_", false, SlotVacating, OpPlace},
-		{"the host restarts an exited process itself", "a", "ax", false, SlotRunning, ""},
-		{"an interrupted restart is ended", "a", "a2", false, SlotDoubled, OpEndRestart},
-		{"a slot waits for its replacement", "a b", "a+~ b?<0", false, SlotOutgoing, ""},
-		{"even on a lost host", "a:lost b", "a+~ b?<0", false, SlotOutgoing, ""},
-		{"but not for an unrelated slot", "a b", "a+~ b+<0 bx", false, SlotReplaced, OpWithdraw},
-		{"without a replacement, it waits for all", "a b", "a+~ b+ bx", false, SlotOutgoing, ""},
-		{"it does not wait once it is down", "a b", "ax~ b?<0", false, SlotReplaced, OpWithdraw},
-		{"an exclusive one cannot wait", "a b", "a+~ b?<0", true, SlotStopping, OpStop},
-		{"a withdrawn slot is stopped", "a b", "a+- b+", false, SlotStopping, OpStop},
-		{"once its host is back", "a:lost b", "a+- b+", false, SlotStranded, ""},
-		{"or retired", "a:retired b", "a+- b+", false, SlotStopping, OpStop},
-	} {
-		w := newSlotWorld(tc.hosts, tc.slots)
-		if tc.exclusive {
-			w.rev.Template.Handover = workload.HandoverExclusive
-		}
-		var states []SlotState
-		for state := range SlotStranded + 1 {
-			if slices.ContainsFunc(w.rev.In(w.cs).SlotsIn(state), func(s Slot) bool { return s.ID == "s-00001.0" }) {
-				states = append(states, state)
-			}
-		}
-		// A scale saga that awaits its retry leaves the slots to the service's worker.
-		if !tc.exclusive {
-			w.Sagas = []Doc[saga.Record]{{Value: saga.Record{Kind: WorkScale, State: saga.Waiting, Generation: 1}}}
-		}
-		if got := Plan(w.Snapshot, w.cs).Op; !slices.Equal(states, []SlotState{tc.want}) || got != tc.next {
-			t.Errorf("%s: states = %v, next = %q; want %v and %q", tc.rule, states, got, tc.want, tc.next)
 		}
 	}
 }

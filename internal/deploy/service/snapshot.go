@@ -1,6 +1,7 @@
 package service
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -167,4 +168,29 @@ func find[T any](list []T, match func(T) bool) (zero T, ok bool) {
 		return list[i], true
 	}
 	return zero, false
+}
+
+// CorruptRecordMessage describes a corrupt record that prevents planning, or returns "". Corrupt
+// routes are ignored, because they can be republished.
+func (s *Snapshot) CorruptRecordMessage() string {
+	for _, b := range s.Corrupt {
+		switch b.Kind {
+		case KindDesired.Name, KindCatalog.Name, KindRevision.Name, KindSaga.Name:
+			return fmt.Sprintf("cannot read %s record %s (version %d): %s; repair it or remove it from the store", b.Kind, b.Name, b.Version, b.Problem)
+		}
+	}
+	return ""
+}
+
+// MatchesDesired reports whether r has the desired template, with no forced redeploy since.
+func (s *Snapshot) MatchesDesired(r Revision) bool {
+	return r.Digest == s.DesiredDigest && r.Force == s.Desired.Value.Force
+}
+
+// ActiveRevisions returns the latest revision and those in the traffic split. If a revision is
+// configured to run alone ([workload.HandoverExclusive]), the one with the most traffic wins any conflict.
+func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
+	return filter(s.Revisions, func(r Doc[Revision]) bool {
+		return s.Catalog.Value.Referenced(r.Value.Name) && !s.MustStayStopped(r.Value)
+	})
 }

@@ -73,7 +73,7 @@ func (s *Snapshot) wasStopped() bool {
 
 // Starting reports whether the first attempt to start a stopped service is in progress.
 func (s *Snapshot) Starting() bool {
-	return s.Catalog.Value.Instances == 0 && s.Operations().anySagaRunning(func(r saga.Record) bool { return r.Kind == WorkScale && r.Attempt <= 1 })
+	return s.Catalog.Value.Instances == 0 && s.Operations().AnySagaRunning(func(r saga.Record) bool { return r.Kind == WorkScale && r.Attempt <= 1 })
 }
 
 // Size is a fixed instance count, or autoscaling settings with their minimum.

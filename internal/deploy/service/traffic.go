@@ -64,11 +64,11 @@ func checkGroupConflicts(shares []TrafficShare) error {
 // that was deployed.
 func (s *Snapshot) EffectiveLatestRevision() string {
 	latest := s.Catalog.Value.Latest
-	if r := s.Revision(latest); r.Exists() && s.matchesDesired(r.Value) {
+	if r := s.Revision(latest); r.Exists() && s.MatchesDesired(r.Value) {
 		return latest
 	}
 	for _, t := range s.Desired.Value.Traffic {
-		if r := s.Revision(t.Revision); t.Percent == 100 && r.Exists() && s.matchesDesired(r.Value) && r.Value.State != RevisionPending {
+		if r := s.Revision(t.Revision); t.Percent == 100 && r.Exists() && s.MatchesDesired(r.Value) && r.Value.State != RevisionPending {
 			return t.Revision
 		}
 	}

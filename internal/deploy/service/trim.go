@@ -3,6 +3,7 @@ package service
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 )
@@ -12,17 +13,6 @@ type ExcessHistory struct {
 	Revisions []Doc[Revision]
 	Sagas     []Doc[saga.Record]
 	Events    []Doc[string]
-}
-
-func (p planner) planHistoryCleanup() Work {
-	if len(p.snapshot.Revisions) <= MaxRetiredRevisions && len(p.snapshot.Sagas) <= MaxFinishedSagas+1 && len(p.snapshot.Events) <= MaxEvents {
-		return Work{} // fast path
-	}
-	e := p.snapshot.ExcessHistory()
-	if len(e.Revisions) <= historySlack && len(e.Sagas) <= historySlack && len(e.Events) <= eventSlack {
-		return Work{}
-	}
-	return Work{Kind: WorkTrimHistory, Reason: "history exceeds the retention limits"}
 }
 
 // ExcessHistory returns the retired revisions, finished sagas and events beyond the retention limits.
@@ -37,7 +27,7 @@ func (s *Snapshot) ExcessHistory() ExcessHistory {
 	}
 	// The record of a release failure is what prevents its retry.
 	newest := s.Operations().newestDeploy()
-	failure, _ := s.Operations().standingFailure()
+	failure, _ := s.Operations().StandingFailure()
 	for _, r := range s.Sagas {
 		watched := r.Value.Kind == WorkDeploy && (c.Rollout.Active() && r.Value.Subject == c.Rollout.Revision ||
 			c.Serves(r.Value.Subject) && s.Releases().AwaitsVerification(r.Value.Subject))
@@ -72,3 +62,12 @@ func (s Operations) newestDeploy() string {
 func allButLast[T any](list []T, keep int) []T {
 	return list[:max(0, len(list)-keep)]
 }
+
+// Cleanup delays and history limits, per service.
+const (
+	CollectAfter        = 10 * time.Second // how long a revision must be unused before it is stopped
+	StrayGracePeriod    = time.Minute      // how long a process without a slot may keep running
+	MaxRetiredRevisions = 20
+	MaxFinishedSagas    = 20
+	MaxEvents           = 500
+)

@@ -1,7 +1,6 @@
 package service
 
 import (
-	"errors"
 	"slices"
 	"time"
 
@@ -49,29 +48,4 @@ func (s Routing) StandbySplit(route routing.Route) (_ routing.Split, ok bool) {
 	split := s.BuildRoute([]TrafficShare{{Revision: warm.Name, Percent: 100, Group: warm.RequestGroup()}}, nil).Splits[0]
 	split.Percent, split.SessionsOnly = 0, true
 	return split, true
-}
-
-// planExpireWarm plans to release the warm revision once its time is up or it has no room.
-// The warm revision is the previous one, which is kept running for a fast rollback.
-func (p planner) planExpireWarm() Work {
-	s, cs := p.snapshot, p.cluster
-	name := s.Catalog.Value.Warm
-	if name == "" {
-		return Work{}
-	}
-	r := s.Revision(name).Value
-	work := Work{Kind: WorkExpireWarm, Revision: name}
-	switch {
-	case onOvercommittedHost(r, cs):
-		work.Reason = "other instances need the memory of " + name
-	case s.Stopped():
-		work.Reason = "the service is stopped"
-	case cs.WarmExpired(name):
-		work.Reason = "the fast rollback window for " + name + " has expired"
-	case errors.Is(r.Place(s.warmGoal(r, cs), cs).Shortage, ErrNoCapacity):
-		work.Reason = "no other host has room for " + name
-	default:
-		return Work{}
-	}
-	return work
 }

@@ -1,80 +1,12 @@
 package service
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 )
 
-// This file decides who may apply an operation to a revision's slots, and when. A running saga has the service's worker, and
-// applies them itself. Otherwise the worker applies whichever is due. The autoscaler works beside it.
-
-// planSlots returns the rule that plans op for the first revision that needs it.
-func (p planner) planSlots(op SlotOp) func() Work {
-	return func() Work {
-		for i := range p.snapshot.Revisions {
-			r := &p.snapshot.Revisions[i].Value
-			if len(r.Slots)+len(r.Leaving) == 0 || !p.workerMay(op, r) {
-				continue
-			}
-			if work := p.slotWork(op, r); work.Kind != WorkNone || work.NeedsOperator != "" {
-				return work
-			}
-		}
-		return Work{}
-	}
-}
-
-// workerMay reports whether the service's worker may apply op to r outside a saga.
-func (p planner) workerMay(op SlotOp, r *Revision) bool {
-	s, cs := p.snapshot, p.cluster
-	if op == OpEndRestart {
-		return !s.Operations().HasOpenSaga(WorkRestart)
-	}
-	if !s.Catalog.Value.KeepsRunning(r.Name) {
-		return false // its deploy or its cleanup looks after it
-	}
-	switch op {
-	case OpPlace:
-		return !s.mustStayStopped(*r)
-	case OpStart:
-		restoring := s.Restoration().UsesOldVolume(r.Name, cs) || s.Restoration().startBlockedByRestore(*r, cs)
-		paused := cs.PauseReason(r.Template.KubernetesRuntime()) != ""
-		return !s.mustStayStopped(*r) && !restoring && !paused && !cs.RecentlyScaled(r.Name)
-	}
-	// A handover stops the slots that it replaces in its own order.
-	handingOver := s.Operations().hasUnfinishedSaga() && (r.Exclusive() || s.Scaling().mayHandOverToExclusive())
-	return len(r.Leaving) > 0 && !handingOver && (op == OpWithdraw || !s.Scaling().AutoscalerPlaces(*r))
-}
-
-// slotWork returns the work of applying op to r, if it is due.
-func (p planner) slotWork(op SlotOp, r *Revision) Work {
-	s, cs := p.snapshot, p.cluster
-	work := Work{Kind: WorkSlots, Op: op, Revision: r.Name}
-	if op == OpPlace {
-		placement := r.Place(s.Scaling().UpkeepGoal(*r, cs), cs)
-		if !placement.Changed() {
-			return Work{}
-		}
-		work.Reason = placement.Describe(cs)
-		return work
-	}
-	due := r.In(cs).Due(op)
-	if len(due) == 0 {
-		return Work{}
-	}
-	work.Reason = op.Describe(due[0])
-	if op != OpStart {
-		return work
-	}
-	switch err := s.CheckVolumes(r.Template, "", cs); {
-	case errors.Is(err, ErrHostsReconnecting):
-		return Work{}
-	case err != nil:
-		return Work{NeedsOperator: fmt.Sprintf("instance %s is not started: %v", due[0].ID, err)}
-	}
-	return work
-}
+// A running saga has the service's worker, and applies operations to slots itself. Otherwise the worker applies whichever the
+// planner finds due. This file says what the autoscaler does beside it, and what a scale saga waits for.
 
 // Describe says why a slot is due for op.
 func (op SlotOp) Describe(s Slot) string {

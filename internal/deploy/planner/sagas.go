@@ -1,14 +1,12 @@
-package service
+package planner
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
-
-// This file decides what becomes of an open saga: whether a later change ends it, and when it gets the service's worker.
 
 // sagaTurn says what the service's worker does about an open saga.
 type sagaTurn struct {
@@ -63,7 +61,7 @@ func (p planner) turnOf(r saga.Record) sagaTurn {
 	switch {
 	case ops.PauseReason(r) != "":
 		return p.turnOfPaused(r)
-	case ops.YieldsToRollout(r, p.cluster):
+	case YieldsToRollout(p.snapshot, r, p.cluster):
 		return sagaTurn{action: setAside}
 	case r.Suspended:
 		return p.turnOfSuspended(r)
@@ -95,8 +93,8 @@ func (p planner) turnOfPaused(r saga.Record) sagaTurn {
 
 func (p planner) turnOfSuspended(r saga.Record) sagaTurn {
 	hold := p.snapshot.Hold
-	if r.CurrentStep() == StepDepends {
-		if r.Step(StepDepends).Text == hold.Waiting {
+	if r.CurrentStep() == service.StepDepends {
+		if r.Step(service.StepDepends).Text == hold.Waiting {
 			return sagaTurn{action: setAside}
 		}
 		return resume("a workload that it waits for has changed")
@@ -112,11 +110,11 @@ func (p planner) turnOfSuspended(r saga.Record) sagaTurn {
 func (p planner) turnOfFailedAttempt(r saga.Record) sagaTurn {
 	d := &p.snapshot.Desired.Value
 	switch standing := d.StandingOf(r.Generation); {
-	case standing == Adjusted && r.Kind == WorkDeploy:
+	case standing == service.Adjusted && r.Kind == service.WorkDeploy:
 		return sagaTurn{adoptSaga, fmt.Sprintf("generation %d does not affect the waiting deploy", d.Generation)}
-	case standing != Current:
+	case standing != service.Current:
 		return resume("generation %d requests a retry", d.Generation)
-	case r.Code == FailureNoCapacity && p.canPlace():
+	case r.Code == service.FailureNoCapacity && p.canPlace():
 		return resume("a host can now take the instances")
 	case p.cluster.RetryDue(r):
 		return resume("the retry delay after attempt %d has elapsed", r.Attempt)
@@ -125,79 +123,29 @@ func (p planner) turnOfFailedAttempt(r saga.Record) sagaTurn {
 }
 
 // newResumeSagaWork returns a work item that makes the controller resume the stored saga.
-func newResumeSagaWork(doc Doc[saga.Record], reason string) Work {
+func newResumeSagaWork(doc service.Doc[saga.Record], reason string) Work {
 	return Work{Kind: doc.Value.Kind, Saga: doc.Value, SagaVersion: doc.Version, Revision: doc.Value.Subject, Reason: reason}
 }
 
 // hasWaitingSaga reports whether a saga of the given kind has been set aside, so that a second one must not begin.
 func (p planner) hasWaitingSaga(kind string) bool {
 	s := p.snapshot
-	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool {
+	return slices.ContainsFunc(s.Sagas, func(d service.Doc[saga.Record]) bool {
 		r := d.Value
 		if r.Kind != kind || !r.Open() {
 			return false
 		}
-		return r.Suspended || s.Desired.Value.StandingOf(r.Generation) == Current || s.Operations().PauseReason(r) != ""
+		return r.Suspended || s.Desired.Value.StandingOf(r.Generation) == service.Current || s.Operations().PauseReason(r) != ""
 	})
 }
 
-// CancelReason describes the later change that ends the open saga r, or returns "".
-func (s Operations) CancelReason(r saga.Record) string {
-	return cmp.Or(s.AbortReason(r), s.SupersededReason(r))
-}
-
-// AbortReason returns a message if an operator aborted the saga, or "" otherwise.
-func (s Operations) AbortReason(r saga.Record) string {
-	d := &s.Desired.Value
-	if d.StandingOf(r.Generation) != Aborted || !slices.Contains(abortable, r.Kind) {
-		return ""
+// stillWaits reports whether a suspended saga has no reason to run yet.
+func (p planner) stillWaits(r saga.Record) bool {
+	if r.WaitingFor() != "" { // for a runtime, which only another try may show to be available
+		return !p.cluster.RetryDue(r)
 	}
-	return fmt.Sprintf("requested by an operator in generation %d", d.abortGeneration())
-}
-
-// PauseReason returns a message if saga r must wait because an operator paused the rollout, or "".
-func (s Operations) PauseReason(r saga.Record) string {
-	if !s.Desired.Value.Paused || r.Kind != WorkDeploy && r.Kind != WorkTraffic {
-		return ""
+	if r.CurrentStep() == service.StepRelease { // it also runs to update its text
+		return p.snapshot.ReleaseWait(p.snapshot.ReleaseToRun(r).Value, p.cluster) == r.Step(service.StepRelease).Text
 	}
-	switch at := r.CurrentStep(); {
-	case r.Kind == WorkTraffic && s.CurrentRollout().startedTrafficChange():
-		return "" // a pause holds the rollout's next step, and must not delay its rollback
-	case at == "finalize" || at == "record" || at == "", s.Routes.Value.Queueing():
-		// The final step only records the published routes, and queued requests must not wait.
-		return ""
-	default:
-		return fmt.Sprintf("paused before the %s step; to continue, run: fairlead rollout resume %s", at, s.Service)
-	}
-}
-
-// SupersededReason describes the newer request that replaces an open saga, or returns "".
-func (s Operations) SupersededReason(r saga.Record) string {
-	if r.Kind == WorkDelete || !s.Desired.Exists() {
-		return ""
-	}
-	d := &s.Desired.Value
-	if d.Deleted {
-		return fmt.Sprintf("generation %d deletes the service", d.Generation)
-	}
-	switch r.Kind {
-	case WorkDeploy:
-		rev := s.Revision(r.Subject)
-		if rev.Exists() && !s.matchesDesired(rev.Value) {
-			return fmt.Sprintf("generation %d requests a different release", d.Generation)
-		}
-	case WorkTraffic:
-		// A newer generation with the same traffic does not supersede the saga.
-		if recorded := r.Effects[EffectDesiredTraffic]; recorded != "" && recorded != s.Routing().DesiredTrafficKey() {
-			return fmt.Sprintf("generation %d requests different traffic settings", d.Generation)
-		}
-		if s.CurrentRollout().overtakes(r) {
-			return fmt.Sprintf("generation %d does not wait for the rollback", d.Generation)
-		}
-	case WorkScale, WorkRestart:
-		if d.StandingOf(r.Generation) != Current { // one that is still wanted is planned again
-			return fmt.Sprintf("generation %d changed the service", d.Generation)
-		}
-	}
-	return ""
+	return false
 }
