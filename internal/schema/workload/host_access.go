@@ -38,6 +38,8 @@ func (t Template) checkHostAccess() error {
 func (t Template) checkBlockOutbound() error {
 	switch {
 	case !t.BlockOutbound:
+	case !t.IsContainer() || t.Application == "":
+		return naming.Invalidf("give it an image and an application", "only a container in an application can have its outbound connections blocked")
 	case len(t.HostAccess) > 0:
 		return naming.Invalidf("remove one of them", "host access cannot be combined with blocking outbound connections")
 	case t.KubernetesRuntime() != "":
