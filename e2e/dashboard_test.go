@@ -112,6 +112,7 @@ func TestDashboard_EveryQueryHasData(t *testing.T) {
 	w.must("scale", "web", "2") // a first view does not count as propagation
 	w.startLoad("web", "/", 1)
 	w.startLoad("failing", "/", 1)
+	w.must("deploy", "caller", "--pool", "--", "sh", "-c", "while sleep 0.2; do curl -so /dev/null http://failing; done")
 	defer func() {
 		for query := range queries {
 			t.Errorf("no data: %s", query)

@@ -47,11 +47,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
 	"github.com/fairlead-platform/fairlead/internal/discovery/overrides"
+	"github.com/fairlead-platform/fairlead/internal/discovery/requestlog"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/discovery/timeline"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
@@ -183,6 +185,9 @@ type Config struct {
 	Published defaultaccess.Views
 	// ConsoleLink, if set, returns a link that signs in to the web console as the sender of a request.
 	ConsoleLink func(identity.Peer, http.Header) string
+	// Requests is optional. TakeTraffic is [engine.Engine.TakeTraffic], and is needed only to run [API.Timeline].
+	Requests    *requestlog.Log
+	TakeTraffic func() map[string]outcome.Stats
 	// DescribeFailover explains how a policy divides requests between regions. It may be nil.
 	DescribeFailover func(service string, p policy.Policy) []alert.Alert
 }
@@ -272,6 +277,8 @@ type API struct {
 	Users         *users.Service
 	DefaultAccess *defaultaccess.Manager
 	Overrides     *overrides.Manager
+	// Timeline records history on the leader.
+	Timeline leader.Component
 	// Kinds has the kinds that this package assembles. Register the others before serving.
 	Kinds *resource.Registry
 
@@ -295,6 +302,7 @@ type deps struct {
 	access     *accessReader
 	settings   *settingsStore
 	failover   failoverPolicies
+	timeline   *timeline.Recorder
 	forwards   callCounts
 	execs      callCounts
 	// hostNameCommit is held during a commit that changes host names, so that only other replicas can conflict with it.
@@ -307,10 +315,12 @@ func newDeps(c Config) *deps {
 	c.Revocations = cmp.Or(c.Revocations, &identity.RevocationList{})
 	c.Usage = cmp.Or[Usage](c.Usage, noUsage{})
 	c.Unlisted = cmp.Or(c.Unlisted, &defaultaccess.Observer{})
+	c.Requests = cmp.Or(c.Requests, &requestlog.Log{})
 	if c.AuditLog == nil {
 		c.AuditLog = auditlog.New(auditlog.Config{Store: c.Store, Bucket: c.Bucket, Recorder: c.Audit})
 	}
 	d := &deps{Config: c, authorizer: authorizer{store: c.Store, registry: c.ImageRegistry}, auditor: Auditor{c.Audit, c.Store}}
+	d.timeline = &timeline.Recorder{Bucket: c.Bucket, Log: c.Log}
 	d.hostNameCommit = make(chan struct{}, 1)
 	d.state = &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations, Leader: c.Leader,
@@ -368,6 +378,8 @@ func New(c Config) *API {
 	}
 	d.writer.EnsureQueue, d.writer.IsShared = a.Queues.Ensure, d.isShared
 	a.resources = &resourceAPI{deps: d, registry: a.Kinds, services: &serviceAPI{deps: d}}
+	meter := &timelineMeter{deps: d}
+	a.Timeline, d.timeline.Measure = meter, meter.measure
 	a.identity = &identityAPI{enrollment: d.enrollment}
 	a.users = users.API{Users: a.Users, URL: "https://" + c.Address, ConsoleLink: c.ConsoleLink}
 	a.Registry = &RegistryAPI{deps: d, challenges: &lease.Verifier{AllowLoopback: c.AllowLoopback, IsOwnAddress: c.IsOwnAddress, Log: d.Log}}
@@ -398,6 +410,8 @@ func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(&queueAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(&adminAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(&discoveryAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewRequestAPIServiceHandler(requestAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewTimelineAPIServiceHandler(timelineAPI{d.timeline}, opts...))
 	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(a.Overrides, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(&auditAPI{d.AuditLog, d.state}, opts...))
 	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(alerting.API{Manager: d.Alerts, CheckService: d.health.checkServiceExists}, opts...))

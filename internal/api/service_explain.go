@@ -140,6 +140,7 @@ func (a *serviceAPI) commonSections(ctx context.Context, name string) []*fairlea
 	https := a.access.https(ctx, name)
 	plaintext, _ := a.defaults.MTLS.Plaintext(ctx, name) // only informative
 	return slices.Concat(
+		section("requests", a.explainRequests(name)),
 		section("route health", a.explainRouteHealth(name)),
 		section("sources", a.explainSources(ctx, name)),
 		section("routing rules", a.routesNaming(ctx, name)),

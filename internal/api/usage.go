@@ -1,7 +1,11 @@
 package api
 
 import (
+	"cmp"
+	"slices"
+
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
@@ -17,6 +21,18 @@ type noUsage struct{}
 
 func (noUsage) InstanceUsage(_, _ string) *fairleadv1.ResourceUsage       { return nil }
 func (noUsage) WorkloadUsage(string) map[string]*fairleadv1.ResourceUsage { return nil }
+
+// hostUsage returns the sum over a host's instances and tasks, or nil if none has been measured.
+func hostUsage(usage Usage, host string, report fleet.HostState) (sum *fairleadv1.ResourceUsage) {
+	for _, i := range slices.Concat(report.Instances, report.Tasks) {
+		if u := usage.InstanceUsage(host, i.ID); u != nil {
+			sum = cmp.Or(sum, &fairleadv1.ResourceUsage{})
+			sum.MilliCpu += u.GetMilliCpu()
+			sum.MemoryBytes += u.GetMemoryBytes()
+		}
+	}
+	return sum
+}
 
 // instanceLimits returns the CPU and memory limits of a whole instance. It has a limit only if each of its
 // long-running containers does.

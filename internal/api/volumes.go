@@ -102,6 +102,16 @@ func errNoVolume(name string) error {
 
 // ListVolumes describes the volumes that exist or that workloads mount.
 func (a volumeAPI) ListVolumes(ctx context.Context, _ *pb.ListVolumesRequest) (*pb.ListVolumesResponse, error) {
+	user := a.authorizer.permissions(ctx)
+	volumes, err := a.list(ctx, measureTimeout, func(name string) (bool, error) { return user.allows(ctx, rbac.ReadServices, name) })
+	if err != nil {
+		return nil, err
+	}
+	return &pb.ListVolumesResponse{Volumes: volumes}, nil
+}
+
+// list returns the visible volumes, with the sizes that hosts report within the timeout.
+func (a volumeAPI) list(ctx context.Context, timeout time.Duration, isVisible func(name string) (bool, error)) (out []*pb.VolumeStatus, _ error) {
 	s, err := a.load(ctx)
 	if err != nil {
 		return nil, err
@@ -125,9 +135,8 @@ func (a volumeAPI) ListVolumes(ctx context.Context, _ *pb.ListVolumesRequest) (*
 		}
 	}
 	slices.Sort(names)
-	out, user := &pb.ListVolumesResponse{}, a.authorizer.permissions(ctx)
 	for _, name := range slices.Compact(names) {
-		if visible, err := user.allows(ctx, rbac.ReadServices, name); err != nil {
+		if visible, err := isVisible(name); err != nil {
 			return nil, err
 		} else if !visible { // measure only what the caller will see
 			continue
@@ -143,18 +152,20 @@ func (a volumeAPI) ListVolumes(ctx context.Context, _ *pb.ListVolumesRequest) (*
 		if status.LimitBytes, err = a.limitOf(ctx, name); err != nil {
 			return nil, err
 		}
-		out.Volumes = append(out.Volumes, status)
+		out = append(out, status)
 		for _, host := range copies[name] {
 			problem := service.VolumeUnusedCopy
 			if v.Rival != "" && (status.Problem == service.VolumeCopyConflict || status.Problem == service.VolumeHostUnreachable) {
 				problem = service.VolumeCopyConflict
 			}
 			if host != v.Host {
-				out.Volumes = append(out.Volumes, &pb.VolumeStatus{Name: name, Host: host, Managed: true, Problem: problem})
+				out = append(out, &pb.VolumeStatus{Name: name, Host: host, Managed: true, Problem: problem})
 			}
 		}
 	}
-	a.measure(ctx, s, out.Volumes)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	a.measure(ctx, s, out)
 	return out, nil
 }
 
@@ -174,10 +185,8 @@ func (s *volumeState) hostToMeasure(v *pb.VolumeStatus) string {
 	return ""
 }
 
-// measure sets the sizes that hosts can report in time.
+// measure sets the sizes that hosts report before ctx is done.
 func (a volumeAPI) measure(ctx context.Context, s *volumeState, volumes []*pb.VolumeStatus) {
-	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
-	defer cancel()
 	var group errgroup.Group
 	group.SetLimit(8)
 	for _, v := range volumes {

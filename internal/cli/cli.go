@@ -70,6 +70,8 @@ type commands struct {
 	Get         getCmd         `cmd:"" group:"Inspect" help:"List workloads or another kind, or show the configuration of one."`
 	Status      statusCmd      `cmd:"" group:"Inspect" help:"Show the state of a service, pool, job, run or other resource."`
 	Logs        logsCmd        `cmd:"" group:"Inspect" help:"Print the output of a service, pool, job or run."`
+	Top         topCmd         `cmd:"" group:"Inspect" help:"Show a service's requests, errors and latency, by path and by caller."`
+	Tap         tapCmd         `cmd:"" group:"Inspect" help:"Print a sample of a service's requests as they happen."`
 	Events      eventsCmd      `cmd:"" group:"Inspect" help:"List the recent events of a service or pool, or the runs of a job."`
 	Explain     explainCmd     `cmd:"" group:"Inspect" help:"Diagnose a service, pool, job or instance."`
 	Alerts      alertsCmd      `cmd:"" group:"Inspect" help:"List alerts, and test their delivery."`

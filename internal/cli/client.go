@@ -54,6 +54,8 @@ type client struct {
 	peering   fairleadv1connect.PeeringAPIServiceClient
 	secrets   fairleadv1connect.SecretAPIServiceClient
 	volumes   fairleadv1connect.VolumeAPIServiceClient
+	requests  fairleadv1connect.RequestAPIServiceClient
+	timelines fairleadv1connect.TimelineAPIServiceClient
 	rebuild   fairleadv1connect.RebuildAPIServiceClient
 	jobs      fairleadv1connect.JobAPIServiceClient
 	queues    fairleadv1connect.QueueAPIServiceClient
@@ -210,6 +212,8 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 		peering:                   fairleadv1connect.NewPeeringAPIServiceClient(hc, baseURL),
 		secrets:                   fairleadv1connect.NewSecretAPIServiceClient(hc, baseURL),
 		volumes:                   fairleadv1connect.NewVolumeAPIServiceClient(hc, baseURL, connect.WithCodec(new(volumeCodec))),
+		requests:                  fairleadv1connect.NewRequestAPIServiceClient(hc, baseURL),
+		timelines:                 fairleadv1connect.NewTimelineAPIServiceClient(hc, baseURL),
 		rebuild:                   fairleadv1connect.NewRebuildAPIServiceClient(hc, baseURL),
 		jobs:                      fairleadv1connect.NewJobAPIServiceClient(hc, baseURL),
 		queues:                    fairleadv1connect.NewQueueAPIServiceClient(hc, baseURL),

@@ -76,6 +76,7 @@ var immediateChanges = map[string]string{
 var otherCommands = map[string][]string{
 	"only read": {
 		"rollout status", "rollout history", "volume list", "volume export", "job runs", "queue tasks", "get", "status", "logs", "events",
+		"top", "tap",
 		"explain", "alerts list", "instances", "resolve", "diff", "cluster info", "cluster doctor", "cluster drill list", "cluster audit list",
 		"cluster ca status", "cluster ca bundle", "auth whoami", "auth context list", "auth token list", "identity show", "discovery history",
 		"discovery flaps", "discovery test", "discovery diff", "discovery bootstrap envoy", "discovery bootstrap grpc", "discovery clients",

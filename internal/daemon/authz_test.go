@@ -46,6 +46,7 @@ var rpcAccess = []struct {
 	{methods: "PrepareDrill StartDrill", control: "operator", request: `{"duration": "-1s"}`},
 	{methods: "PrepareRecompute Recompute RunRebuildDrill ListRebuildDrills", control: "operator"},
 	{methods: "GetResource ListResources WatchResources CompareWorkloads ApplyResources DeleteResource", control: "operator"},
+	{methods: "GetRequestSummary TapRequests GetServiceTimeline GetHostTimeline GetVolumeTimeline", control: "operator"},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "CopyVolumes ListBackups RunBackup RestoreVolume", control: "operator"},
 	{methods: "Exec ListVolumes SetVolumeLimit DeleteVolume ExportVolume ImportVolume RollbackApplication", control: "operator"},

@@ -43,6 +43,8 @@ var userAccess = []struct {
 	{"viewer", "any", `GetResource ListResources WatchResources CompareWorkloads`}, // see also kindAccess
 	{"deployer", "any", `ApplyResources DeleteResource RollbackApplication`},
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
+	{"viewer", "object", `GetRequestSummary TapRequests GetServiceTimeline GetVolumeTimeline`},
+	{"viewer", "cluster", `GetHostTimeline`},
 	{"viewer", "cluster", `GetFailoverStatus`},
 	{"operator", "cluster", `StartFailover RestoreFailover ConfirmFailover`},
 	{"operator", "object", `SetVolumeLimit DecideGuard ListAuditRecords AddOverride ApproveOverride RemoveOverride`},

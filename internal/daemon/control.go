@@ -40,6 +40,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/discovery/drill"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/discovery/requestlog"
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
 	"github.com/fairlead-platform/fairlead/internal/schema/federation"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -81,6 +82,7 @@ type controlRole struct {
 	peering    *peering.Manager
 	peerDiff   *peering.Reconciler
 	ingest     *ingest.Server
+	requests   *requestlog.Log
 	api        *api.API
 	drills     *drill.Runner
 

@@ -47,6 +47,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/discovery/rebuild"
+	"github.com/fairlead-platform/fairlead/internal/discovery/requestlog"
 	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sink"
 	"github.com/fairlead-platform/fairlead/internal/discovery/sinks"
@@ -59,6 +60,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/region/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/requests"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -187,9 +189,10 @@ func (c *controlRole) wireComponents() {
 		Store: c.store, Region: c.region, Federation: &c.federation, Discovery: c.discovery, Acks: tracker,
 		Defaults: c.opts.ShiftBack(), Audit: c.audit, Log: c.p.log.With("component", "evacuation"),
 	})
+	c.requests = &requestlog.Log{Services: c.discovery}
 	c.ingest = ingest.New(ingest.Config{
 		PeerName: peerName, NewClientHandler: c.newClientOutcomeHandler, Probing: c.proberHooks(),
-		NewRelaySink: func(context.Context) ingest.MergedSink { return c.discovery.NewRelayReceiver() },
+		NewRelaySink: func(context.Context) ingest.MergedSink { return relaySink{c.discovery.NewRelayReceiver(), c.requests} },
 	})
 	deploy := withCrashPoints(controller.Config{
 		Store: c.store, Hosts: c.hosts, Gateways: c.gateways, Verdicts: verdictAdapter{c.discovery}, Callers: c.discovery,
@@ -256,6 +259,7 @@ func (c *controlRole) wireComponents() {
 		OnDenied: func(error) { deniedQueries.Inc() }, Revocations: c.revoked, Credential: c.keys,
 		AllowLoopback: netip.MustParseAddrPort(c.listenAddr).Addr().IsLoopback(), IsOwnAddress: c.p.listensOn,
 		IsRelayHost: c.opts.RelayHosts.Contains, IsControlPlaneHost: c.certificateCovers,
+		Requests: c.requests, TakeTraffic: c.discovery.TakeTraffic,
 		SourceSpec: orchestrator.Records{Store: c.db, Keyring: c.keyring}.Get,
 	})
 	c.p.ops.Registry().MustRegister(telemetry.GaugeFunc(prometheus.GaugeOpts{
@@ -281,7 +285,7 @@ func (c *controlRole) wireComponents() {
 		c.discovery, leader.Func(c.runDiscovery), moves, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.DefaultAccess.MTLS, c.api.Overrides,
 		artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log), enrollment.NewACMEStore(c.store, c.keyring),
-		restoredVolumes, backupSchedules,
+		restoredVolumes, backupSchedules, c.requests, c.api.Timeline,
 		standby.ClaimServer{Elector: c.elector}, c.elector,
 	)
 	c.leaderProxy = standby.NewProxy(standby.Config{
@@ -362,10 +366,22 @@ func (c *controlRole) newClientOutcomeHandler(ctx context.Context) (func(*pb.Rep
 		return nil, err
 	}
 	newHandler := func(id string) func(*pb.ReportOutcomesRequest) bool {
-		return ingest.ClientHandler(c.discovery.NewClientReceiver(id))
+		caller, submit := authz.ParseCaller(id), ingest.ClientHandler(c.discovery.NewClientReceiver(id))
+		return func(m *pb.ReportOutcomesRequest) bool {
+			c.requests.Add(caller, m.GetRequests())
+			return submit(m)
+		}
 	}
 	return ingest.SplitByWorkload(authz.Caller{Role: role, Name: name}.String(), newHandler, c.discovery.CountDiscarded), nil
 }
+
+// relaySink passes a relay's outcomes to discovery, and its summaries of requests to their log.
+type relaySink struct {
+	*engine.RelayReceiver
+	log *requestlog.Log
+}
+
+func (s relaySink) AddRequests(reports []*pb.RequestReport) { s.log.Add(requests.Relay, reports) }
 
 func newSessionID() string { return ulid.Make().String() }
 

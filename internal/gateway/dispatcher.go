@@ -27,7 +27,7 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// DispatcherConfig configures a [Dispatcher]. Every field is required, except for Zone and MTLS.
+// DispatcherConfig configures a [Dispatcher]. Every field is required, except for Zone, MTLS and Latency.
 type DispatcherConfig struct {
 	// Zone and MTLS are as in [Config].
 	Zone string
@@ -35,6 +35,7 @@ type DispatcherConfig struct {
 	// OnRefused is called when an instance refuses a connection. It must not block.
 	OnRefused func(service, instance string)
 	Retries   prometheus.Counter
+	Latency   prometheus.Observer // of requests, in seconds
 	Log       *slog.Logger
 }
 
@@ -67,6 +68,7 @@ func NewDispatcher(cfg DispatcherConfig, v *view.Service) *Dispatcher {
 		log: cfg.Log, start: time.Now(), router: newRequestRouter(nil, cfg.Zone), forCaller: true, buffers: callerBuffers,
 		metrics: &metrics{retries: cfg.Retries, unanswered: unexportedMetrics().unanswered, handshakeFailures: unexportedMetrics().handshakeFailures},
 	}
+	g.metrics.callLatency = cfg.Latency
 	g.router.handshaker, g.router.start, g.router.onRefused = cfg.MTLS, g.start, cfg.OnRefused
 	g.aborted, g.abort = context.WithCancel(context.Background())
 	d := &Dispatcher{g: g, busy: map[string]bool{}, refusing: map[string]time.Duration{}}
@@ -240,8 +242,9 @@ func (d *Dispatcher) ServeTunnel(conn *net.TCPConn, tag string, port int, done f
 
 // Report describes a Dispatcher's calls since the previous report. A call is a request or a TCP connection.
 type Report struct {
-	Rows  []*pb.InstanceOutcomes
-	Loads []*pb.RevisionLoad
+	Rows     []*pb.InstanceOutcomes
+	Loads    []*pb.RevisionLoad
+	Requests []*pb.RequestReport
 	// Unroutable counts the Calls that found no instance, and Failed the other server errors.
 	Calls, Failed, Unroutable uint64
 }
@@ -274,6 +277,7 @@ func (d *Dispatcher) Tick(isolated bool) (r Report) {
 	for revision, mean := range means {
 		r.Loads = append(r.Loads, &pb.RevisionLoad{Service: d.service.Load().name, Revision: revision, MilliConcurrency: uint32(math.Ceil(1000 * mean))})
 	}
+	r.Requests = d.g.flushRequests()
 	calls, failed, unroutable := d.g.RequestTotals()
 	r.Calls, r.Failed, r.Unroutable = calls-d.totals[0], failed-d.totals[1], unroutable-d.totals[2]
 	d.flushed, d.totals = now, [3]uint64{calls, failed, unroutable}

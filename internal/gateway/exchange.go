@@ -114,6 +114,7 @@ func (x *exchange) finish() {
 	elapsed := time.Since(x.start)
 	x.stopCounting(x.start.Sub(x.g.start) + elapsed)
 	x.g.metrics.recordRequest(x, elapsed)
+	x.summarize(elapsed)
 	x.trace.end()
 	if l := x.g.cfg.AccessLog; l != nil {
 		x.logAccess(l, elapsed)

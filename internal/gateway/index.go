@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/requests"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
@@ -51,6 +52,7 @@ type service struct {
 	hasSources bool     // the splits include those of weighted sources
 	trial      *trial   // nil unless a revision is unverified
 	memory     *rescue.Memory
+	requests   *requests.Recorder
 	// restartWait, which only a Dispatcher sets, is how long a request waits for an instance if there is none.
 	restartWait time.Duration
 }

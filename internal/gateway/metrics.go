@@ -22,6 +22,7 @@ type metrics struct {
 	ejections       prometheus.Counter
 	unanswered      prometheus.Counter // requests abandoned at an unresponsive instance
 	tracesLimited   prometheus.Counter
+	callLatency     prometheus.Observer                             // set only in a Dispatcher
 	totals          struct{ all, failed, unroutable atomic.Uint64 } // see Gateway.RequestTotals
 
 	rejectedOffers    *prometheus.CounterVec // invalid or unauthorized instance announcements, by host
@@ -30,6 +31,9 @@ type metrics struct {
 	tcpListening      *prometheus.GaugeVec   // by service and port
 	workloadConns     *prometheus.CounterVec // by result
 }
+
+// LatencyBuckets are the bounds, in seconds, of the histograms of requests.
+var LatencyBuckets = []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
 
 // newMetrics registers the metrics with r, unless it is nil.
 func newMetrics(r prometheus.Registerer) *metrics {
@@ -45,7 +49,7 @@ func newMetrics(r prometheus.Registerer) *metrics {
 				"Completed gRPC calls, by service, revision and gRPC status.", "service", "revision", "grpc_code"),
 			latency: promauto.With(r).NewHistogramVec(prometheus.HistogramOpts{
 				Name: "fairlead_gateway_request_seconds", Help: "Request duration in seconds, including time in the queue.",
-				Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60},
+				Buckets: LatencyBuckets,
 			}, []string{"service", "revision"}),
 			series: map[seriesKey]series{},
 		},
@@ -93,6 +97,9 @@ func (m *metrics) recordRequest(x *exchange, elapsed time.Duration) {
 		}
 	}
 	if x.g.forCaller {
+		if m.callLatency != nil && x.result.status/100 != 1 { // the lifetime of a tunnel is not a latency
+			m.callLatency.Observe(elapsed.Seconds())
+		}
 		return
 	}
 	k := seriesKey{class: x.result.status / 100}

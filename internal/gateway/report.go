@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/schema/requests"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
@@ -60,17 +61,18 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 		now := time.Since(g.start)
 		loads := g.router.flushLoads(flushed, now)
 		flushed = now
+		summaries := requests.Condense(g.flushRequests())
 		// An idle gateway reports too, because the autoscaler treats silence as unknown demand. Each batch
 		// repeats the loads, since it replaces those of the previous one.
 		for first := true; first || len(rows) > 0; first = false {
 			batch := rows[:min(len(rows), maxInstancesPerBatch)]
 			rows = rows[len(batch):]
 			select {
-			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: batch, Loads: loads, Zone: g.cfg.Zone}:
+			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: batch, Loads: loads, Zone: g.cfg.Zone, Requests: summaries}:
 			default:
 				g.metrics.droppedOutcomes.Add(float64(len(batch)))
 			}
-			number++
+			number, summaries = number+1, nil
 		}
 	}
 }

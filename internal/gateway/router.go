@@ -228,6 +228,7 @@ func (rt *requestRouter) applyRouteLocked(t *appliedTable, r routing.Route) *ser
 	s, rules := newService(r, effective.Splits, v), dispatch.RulesByGroup(t.Version, effective)
 	previous := rt.index.liveService(r.Service)
 	s.bypassed, s.trial, s.memory = bypassed, newTrial(s, previous), memoryAfter(previous)
+	s.requests = recorderAfter(previous)
 	for _, split := range s.splits {
 		s.queues = append(s.queues, rt.ensureQueueLocked(dispatch.Key{Service: r.Service, Group: split.Group}))
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/requests"
 	"github.com/fairlead-platform/fairlead/internal/schema/viewdiff"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/internal/stream/ingest"
@@ -37,6 +38,8 @@ type aggregator struct {
 
 	// The requests that clients have reported, and those among them that failed or had no endpoint.
 	requests, failed, unroutable atomic.Uint64
+
+	summaries requests.Merger
 
 	inbox   inbox
 	catalog catalog
@@ -142,9 +145,13 @@ func (a *aggregator) newStreamHandler(reporterID string) func(*pb.ReportOutcomes
 
 // newReportHandler returns a handler that merges one client's outcomes under reporterID. It accepts every report.
 func (a *aggregator) newReportHandler(reporterID string) func(*pb.ReportOutcomesRequest) bool {
-	group := canary.GroupOf(authz.ParseCaller(reporterID))
+	caller := authz.ParseCaller(reporterID)
+	group := canary.GroupOf(caller)
 	r := &reporter{aggregator: a, stream: outcome.NewStream(reporterID, string(group))}
-	return func(m *pb.ReportOutcomesRequest) bool { return ingest.Submit(m, r) }
+	return func(m *pb.ReportOutcomesRequest) bool {
+		requests.Accept(caller, m.GetRequests(), &a.catalog, a.summaries.Add)
+		return ingest.Submit(m, r)
+	}
 }
 
 // reporter implements [ingest.Sink] for one client.
@@ -193,6 +200,7 @@ func (a *aggregator) flush() []*pb.ReportMergedRequest {
 	e.Reset()
 	a.calls.Tick(a.merger.AddCalls)
 	a.merger.Flush(e.Add)
+	e.AddRequests(a.summaries.Flush())
 	for _, id := range a.catalog.takeMoved() {
 		a.merger.Forget(id)
 	}

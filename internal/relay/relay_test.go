@@ -136,7 +136,8 @@ func (w *testNetwork) startControlPlane(t testing.TB, address string, e view.Epo
 // mergedSink passes on a relay's reports.
 type mergedSink chan<- *outcome.ServiceReport
 
-func (mergedSink) AddWireBytes(uint64, uint64) {}
+func (mergedSink) AddWireBytes(uint64, uint64)     {}
+func (mergedSink) AddRequests([]*pb.RequestReport) {}
 
 func (s mergedSink) Submit(_ uint64, reports []outcome.EncodedReport) bool {
 	for _, r := range reports {

@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/agent/downstream"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -21,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/requests"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -116,7 +119,7 @@ func (c *Caller) Run(ctx context.Context) {
 		case <-tick:
 		case <-ctx.Done():
 		}
-		if m := c.tick(); len(m.GetRows())+len(m.GetLoads())+len(m.GetUnsent()) > 0 {
+		if m := c.tick(); len(m.GetRows())+len(m.GetLoads())+len(m.GetUnsent())+len(m.GetRequests()) > 0 {
 			m.Sequence, sequence = sequence, sequence+1
 			c.cfg.Report(m)
 		}
@@ -147,6 +150,7 @@ func (c *Caller) tick() *pb.ReportOutcomesRequest {
 		for _, d := range e.dispatchers {
 			r := d.Tick(age > isolationThreshold)
 			m.Rows, m.Loads = append(m.Rows, r.Rows...), append(m.Loads, r.Loads...)
+			m.Requests = append(m.Requests, r.Requests...)
 			ok, failed, unroutable = ok+r.Calls-min(r.Calls, r.Failed+r.Unroutable), failed+r.Failed, unroutable+r.Unroutable
 		}
 		if c.revoked() {
@@ -163,6 +167,7 @@ func (c *Caller) tick() *pb.ReportOutcomesRequest {
 			}
 		}
 	}
+	m.Requests = requests.Condense(m.Requests)
 	return m
 }
 
@@ -385,9 +390,13 @@ func (c *Caller) dispatcher(e *callee, port string) *gateway.Dispatcher {
 	defer c.mu.Unlock()
 	if e.dispatchers[port] == nil && !c.closed && !c.revoked() && downstream.State(e.state.Load()) == downstream.Ready {
 		if v := viewOfPort(e.view, port); v != nil {
+			latency := sync.OnceValue(func() prometheus.Observer { // a service without requests has no histogram
+				return c.p.metrics.latency.WithLabelValues(c.cfg.Identity.String(), v.Name)
+			})
 			e.dispatchers[port] = gateway.NewDispatcher(gateway.DispatcherConfig{
 				Zone: c.p.cfg.Zone, MTLS: c.cfg.MTLS, OnRefused: c.views.OnRefused, Retries: c.p.metrics.retries.WithLabelValues(),
-				Log: c.p.cfg.Log.With("caller", c.cfg.Identity.String()),
+				Latency: prometheus.ObserverFunc(func(seconds float64) { latency().Observe(seconds) }),
+				Log:     c.p.cfg.Log.With("caller", c.cfg.Identity.String()),
 			}, v)
 		}
 	}

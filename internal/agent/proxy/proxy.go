@@ -174,6 +174,7 @@ type metrics struct {
 	calls, lookups, inbound, retries, limited *prometheus.CounterVec
 	unidentified                              *prometheus.CounterVec
 	connections, unserved                     *prometheus.GaugeVec
+	latency                                   *prometheus.HistogramVec
 }
 
 func newMetrics(r prometheus.Registerer) metrics {
@@ -183,6 +184,10 @@ func newMetrics(r prometheus.Registerer) metrics {
 	return metrics{
 		calls: counter("fairlead_proxy_calls_total",
 			"Requests and TCP connections by name. The result is ok, failed, unroutable or denied.", "caller", "service", "result"),
+		latency: promauto.With(r).NewHistogramVec(prometheus.HistogramOpts{
+			Name: "fairlead_proxy_request_seconds", Help: "Duration of requests by name in seconds, including retries and time in the queue.",
+			Buckets: gateway.LatencyBuckets,
+		}, []string{"caller", "service"}),
 		lookups: counter("fairlead_proxy_lookups_total", "DNS queries. The result is service, unknown, forwarded or failed.", "result"),
 		inbound: counter("fairlead_proxy_inbound_total",
 			"Mutual TLS connections to instances. The result is ok, denied, unreachable or handshake.", "service", "result"),

@@ -52,6 +52,15 @@ func (in *intake) Describe(service string) *outcome.ServiceInfo {
 	return nil
 }
 
+// Describe returns what is needed to check a report about a service. It returns nil if the service is unknown, or
+// this replica is not the leader.
+func (e *Engine) Describe(service string) *outcome.ServiceInfo {
+	if t := e.currentLeaderState(); t != nil {
+		return t.intake.Describe(service)
+	}
+	return nil
+}
+
 // endSecond queues what the leader's own clients have reported since the last call.
 func (in *intake) endSecond() {
 	in.secondEndedAt.Store(new(time.Now()))

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
@@ -42,9 +43,10 @@ type serviceState struct {
 	meanTraffic     []RevisionTraffic        // as of the last tick
 	// trafficHistory is sorted by time.
 	trafficHistory []TrafficSample
-	monitor        canary.Monitor // compares revisions
-	sourceMonitor  canary.Monitor // compares sources
-	lastRequest    time.Time      // when a client last reported a request
+	untaken        outcome.Accumulator // the requests since Engine.TakeTraffic
+	monitor        canary.Monitor      // compares revisions
+	sourceMonitor  canary.Monitor      // compares sources
+	lastRequest    time.Time           // when a client last reported a request
 }
 
 type serviceMap map[string]*serviceState

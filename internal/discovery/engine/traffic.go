@@ -125,6 +125,7 @@ func (s *serviceState) addRequests(r *outcome.ServiceReport, relayed bool, at ti
 			requests: float64(x.Requests), errors: float64(min(x.Errors, x.Requests)),
 			clientErrors: float64(x.ClientErrors), busySeconds: float64(x.BusyMicros) / 1e6,
 		}).latency[0].Add(&x.Stats)
+		s.untaken.Add(&x.Stats)
 		if relayed {
 			s.analyze(x.Revision, canary.Relayed, canary.CountsOfStats(&x.Stats), false)
 		}
@@ -147,6 +148,7 @@ func (s *serviceState) addLoad(l *outcome.Load, relayed bool, at time.Time) {
 		busySeconds: float64(l.InFlight), // a client reports once per second
 		concurrency: l.Concurrency(),
 	})
+	s.untaken.Add(&outcome.Stats{Requests: l.OK + l.Failed, Errors: l.Failed})
 	if requests+l.Concurrency() > 0 {
 		s.lastRequest = at
 	}
@@ -217,6 +219,21 @@ func (e *Engine) RequestRates() (out map[string]RequestRates) {
 			out[name] = requestRates(counts, &latency, max(min(sh.tickCount, trafficWindowTicks), 1))
 		}
 	})
+	return out
+}
+
+// TakeTraffic returns the requests to each service that clients have reported since the previous call. It returns
+// nothing if this replica is not the leader.
+func (e *Engine) TakeTraffic() map[string]outcome.Stats {
+	out := map[string]outcome.Stats{}
+	leading := e.queryAll(func(sh *shard) {
+		for name, s := range sh.services {
+			out[name], s.untaken = s.untaken.Stats(), outcome.Accumulator{}
+		}
+	})
+	if !leading {
+		return nil
+	}
 	return out
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/requests"
 )
 
 // Path names requests that are alike, as in "GET /orders/*/items". It can be shown and stored, because it has only
@@ -16,26 +17,9 @@ type Path string
 // otherPaths stands for those that have no record of their own.
 const otherPaths Path = "a request"
 
-const maxSegments = 4
-
-var (
-	methods = []string{http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete, http.MethodOptions}
-	// word matches a version, a name in lower case, and a gRPC service or method.
-	word = naming.LazyRegexp(`^(?:v\d{1,2}|[a-z_.-]{1,24}|(?:[a-z]{1,16}\d?\.){0,4}(?:[A-Z][a-z]{2,16}){1,5})$`)
-)
-
 // PathOf returns the name for a request's method and path.
 func PathOf(method, urlPath string) Path {
-	if !slices.Contains(methods, method) {
-		method = "*"
-	}
-	segments := strings.SplitN(strings.Trim(urlPath, "/"), "/", maxSegments+1)
-	for i, s := range segments {
-		if i == maxSegments || s != "" && !word().MatchString(s) {
-			segments[i] = "*"
-		}
-	}
-	return Path(method + " /" + strings.Join(segments, "/"))
+	return Path(requests.Method(method) + " " + requests.Pattern(urlPath))
 }
 
 var (

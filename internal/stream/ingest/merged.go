@@ -29,6 +29,17 @@ func (e *RelayEncoder) Add(r outcome.EncodedReport) {
 	m.Services = append(m.Services, &pb.ServiceOutcomes{Service: r.Service, Data: tail(e.data, start), Refused: r.Refused, Rows: uint32(r.Rows)})
 }
 
+// AddRequests adds summaries of requests to the last message.
+func (e *RelayEncoder) AddRequests(reports []*pb.RequestReport) {
+	if len(reports) == 0 {
+		return
+	}
+	if len(e.Messages) == 0 {
+		e.Messages = append(e.Messages, &pb.ReportMergedRequest{})
+	}
+	e.Messages[len(e.Messages)-1].Requests = reports
+}
+
 // SubmitMerged decodes a ReportMergedRequest and passes it to s, without copying the reports. It returns the result
 // of s.Submit.
 func SubmitMerged(message []byte, s MergedSink) (accepted bool, _ error) {
@@ -62,5 +73,6 @@ func SubmitMerged(message []byte, s MergedSink) (accepted bool, _ error) {
 		reports = append(reports, x)
 	}
 	s.AddWireBytes(m.GetBytes(), min(m.GetTrafficBytes(), maxInstanceBytes*uint64(len(message))))
+	s.AddRequests(m.GetRequests())
 	return s.Submit(o.sequence, reports), nil
 }

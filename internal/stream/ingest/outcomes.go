@@ -30,6 +30,8 @@ type MergedSink interface {
 	// Submit processes some of one second's reports, and must not retain their data. It returns false if this
 	// server is not accepting reports.
 	Submit(sequence uint64, reports []outcome.EncodedReport) (accepted bool)
+	// AddRequests receives the summaries of requests, which have not been validated.
+	AddRequests([]*pb.RequestReport)
 }
 
 // maxInstanceBytes caps the traffic bytes that one report can claim for one instance.

@@ -17,7 +17,8 @@ import (
 // recordingSink keeps the reports that it receives.
 type recordingSink struct{ reports []outcome.EncodedReport }
 
-func (*recordingSink) AddWireBytes(uint64, uint64) {}
+func (*recordingSink) AddWireBytes(uint64, uint64)     {}
+func (*recordingSink) AddRequests([]*pb.RequestReport) {}
 
 func (s *recordingSink) Submit(_ uint64, reports []outcome.EncodedReport) bool {
 	s.reports = append(s.reports, reports...)
@@ -64,7 +65,7 @@ func fill(m protoreflect.Message, n *uint32) {
 		default:
 			v := map[protoreflect.Kind]any{
 				protoreflect.StringKind: fmt.Sprint("s", *n), protoreflect.BoolKind: true, protoreflect.BytesKind: []byte{1}, protoreflect.Uint32Kind: *n,
-				protoreflect.Uint64Kind: uint64(*n), protoreflect.Fixed64Kind: uint64(*n) << 40,
+				protoreflect.Uint64Kind: uint64(*n), protoreflect.Fixed64Kind: uint64(*n) << 40, protoreflect.Int64Kind: int64(*n),
 			}[f.Kind()]
 			if f.IsList() {
 				m.Mutable(f).List().Append(protoreflect.ValueOf(v))
