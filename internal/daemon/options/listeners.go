@@ -44,7 +44,7 @@ func (l Listeners) Check(proxy Proxy) error {
 		return errors.New("--acme-ca, --acme-ca-root and --acme-dns-server require --acme-email")
 	case (l.ACMEDNSServer == "") != (l.ACMEDNSKey == "") || (l.ACMEDNSServer == "") != (len(l.ACMEDNSDomains) == 0):
 		return errors.New("--acme-dns-server, --acme-dns-key and --acme-dns-domain require each other")
-	case l.ACMEDNSDelay < 0 || l.ACMEDNSDelay > 3*time.Minute: // an order has five
+	case l.ACMEDNSDelay < 0 || l.ACMEDNSDelay > 3*time.Minute:
 		return errors.New("--acme-dns-delay must be between 0s and 3m")
 	case l.HTTPS != "" && !hasCertificates:
 		return errors.New("--https requires --acme-email, or --tls-cert and --tls-key")

@@ -1,7 +1,9 @@
 package https
 
 import (
+	"bytes"
 	"crypto/tls"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"os"
@@ -11,44 +13,64 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 )
 
+// metadataBlock is the type of the PEM block that holds certmagic's metadata. It is optional.
+const metadataBlock = "ACME METADATA"
+
 // bundle is a certificate chain with its private key. They are stored as one value, so that a crash
 // cannot leave a certificate with the wrong key.
 type bundle struct {
 	tls.Certificate
-	pem []byte
+	pem        []byte // the whole value
+	key, chain []byte // in PEM format
+	metadata   []byte // JSON, with the CA's advice on when to renew
 }
 
-func parseBundle(host string, pem []byte) (*bundle, error) {
-	cert, err := tls.X509KeyPair(pem, pem)
+func newBundle(host string, key, chain, metadata []byte) (*bundle, error) {
+	block := pem.EncodeToMemory(&pem.Block{Type: metadataBlock, Bytes: metadata})
+	return parseBundle(host, bytes.Join([][]byte{key, chain, block}, []byte("\n")))
+}
+
+func parseBundle(host string, text []byte) (*bundle, error) {
+	cert, err := tls.X509KeyPair(text, text)
 	if err == nil {
 		err = cert.Leaf.VerifyHostname(host)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("invalid certificate: %w", err)
 	}
-	return &bundle{cert, pem}, nil
-}
-
-// renewAt returns the start of the last third of the certificate's lifetime, or zero if b is nil.
-func (b *bundle) renewAt() time.Time {
-	if b == nil {
-		return time.Time{}
+	b := &bundle{Certificate: cert, pem: text, metadata: []byte("{}")}
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		switch block.Type {
+		case "CERTIFICATE":
+			b.chain = append(b.chain, pem.EncodeToMemory(block)...)
+		case metadataBlock:
+			b.metadata = block.Bytes
+		default:
+			b.key = pem.EncodeToMemory(block)
+		}
 	}
-	return b.Leaf.NotAfter.Add(-b.Leaf.NotAfter.Sub(b.Leaf.NotBefore) / 3)
+	return b, nil
 }
 
-// due reports whether b is nil or should be renewed.
-func (b *bundle) due() bool { return !time.Now().Before(b.renewAt()) }
+// newerThan reports whether b was issued after other. Either may be nil, which is older than any certificate.
+func (b *bundle) newerThan(other *bundle) bool {
+	return b != nil && (other == nil || b.Leaf.NotBefore.After(other.Leaf.NotBefore))
+}
+
+// sameCertificate reports whether b and other differ at most in their metadata. Neither is the same as nil.
+func (b *bundle) sameCertificate(other *bundle) bool {
+	return b != nil && other != nil && b.Leaf.Equal(other.Leaf)
+}
 
 // diskCache is a directory with one bundle file per host name.
 type diskCache string
 
 func (d diskCache) load(host string) (*bundle, error) {
-	pem, err := os.ReadFile(filepath.Join(string(d), host))
+	text, err := os.ReadFile(filepath.Join(string(d), host))
 	if err != nil {
 		return nil, err
 	}
-	return parseBundle(host, pem)
+	return parseBundle(host, text)
 }
 
 func (d diskCache) save(host string, b *bundle) error {

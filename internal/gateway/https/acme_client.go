@@ -2,12 +2,8 @@ package https
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -24,10 +20,8 @@ import (
 
 	"github.com/caddyserver/certmagic"
 	"github.com/mholt/acmez/v3"
-	rfc8555 "github.com/mholt/acmez/v3/acme"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
-	"golang.org/x/sync/semaphore"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -35,8 +29,6 @@ import (
 // This file obtains and renews a gateway's certificates from an ACME certificate authority (CA).
 // Gateways share the account, challenges and certificates through the control plane, and each keeps
 // a copy of the certificates on disk.
-
-const maxConcurrentOrders = 8
 
 // ACMEConfig configures a [ACMEClient]. Only RootsFile and DNS are optional.
 type ACMEConfig struct {
@@ -54,15 +46,15 @@ type ACMEConfig struct {
 type ACMEClient struct {
 	cfg            ACMEConfig
 	roots          *x509.CertPool
-	cache          *certmagic.Cache // required by certmagic, but always empty
-	magic          *certmagic.Config
+	cache          *certmagic.Cache  // required by certmagic, but always empty
+	magic          *certmagic.Config // for the account and challenges; each site has its own for the certificate
 	issuer         *certmagic.ACMEIssuer
 	wildcardIssuer *certmagic.ACMEIssuer // nil without DNS; it uses the same account
-	renewals       *renewalEnv
+	sites          *siteEnv
 	running        sync.WaitGroup
 
-	mu    sync.Mutex                          // serializes SetNames
-	names atomic.Pointer[map[string]*renewer] // copied on write
+	mu    sync.Mutex                       // serializes SetNames
+	names atomic.Pointer[map[string]*site] // copied on write
 }
 
 // NewACMEClient validates cfg. It does not contact the CA.
@@ -88,7 +80,7 @@ func NewACMEClient(cfg ACMEConfig) (*ACMEClient, error) {
 			return nil, fmt.Errorf("%s contains no PEM certificate", cfg.RootsFile)
 		}
 	}
-	c.names.Store(&map[string]*renewer{})
+	c.names.Store(&map[string]*site{})
 	return c, nil
 }
 
@@ -111,22 +103,25 @@ func (c *ACMEClient) Start(addr *net.TCPAddr) {
 		})
 	}
 	c.magic.Issuers = []certmagic.Issuer{c.issuer}
+	if c.issuer.TestCA != "" {
+		// certmagic retries with Let's Encrypt's staging CA, but finds other gateways' challenges only for a listed issuer.
+		c.magic.Issuers = append(c.magic.Issuers, certmagic.NewACMEIssuer(c.magic, certmagic.ACMEIssuer{CA: c.issuer.TestCA, Logger: log}))
+	}
 	// Certificates are kept per CA, so that those from a staging CA are not used in production.
 	ca := certmagic.StorageKeys.Safe(c.issuer.IssuerKey())
-	c.renewals = &renewalEnv{
-		issue: c.issue, storage: c.cfg.Storage, keyPrefix: "certificates/" + ca + "/",
-		disk: diskCache(filepath.Join(c.cfg.Dir, ca)), log: c.cfg.Log,
-		orders: semaphore.NewWeighted(maxConcurrentOrders),
+	c.sites = &siteEnv{
+		storage: c.cfg.Storage, keyPrefix: "certificates/" + ca + "/",
+		disk: diskCache(filepath.Join(c.cfg.Dir, ca)), log: c.cfg.Log, starts: newPacer(),
 	}
-	if err := c.renewals.disk.deleteExpired(); err != nil {
+	if err := c.sites.disk.deleteExpired(); err != nil {
 		c.cfg.Log.Warn("cannot delete expired certificates", "error", err)
 	}
 }
 
 // Stop cancels orders and renewals, and waits for them. SetNames must not be called afterwards.
 func (c *ACMEClient) Stop() {
-	for _, r := range *c.names.Load() {
-		r.cancel()
+	for _, s := range *c.names.Load() {
+		s.cancel()
 	}
 	c.running.Wait()
 	c.cache.Stop()
@@ -138,31 +133,38 @@ func (c *ACMEClient) Stop() {
 func (c *ACMEClient) SetNames(hosts []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	old, next := *c.names.Load(), make(map[string]*renewer, len(hosts))
+	old, next := *c.names.Load(), make(map[string]*site, len(hosts))
 	for _, host := range hosts {
-		if r := old[host]; r != nil {
-			next[host] = r
+		if s := old[host]; s != nil {
+			next[host] = s
 		} else if c.eligible(host) {
-			next[host] = newRenewer(c.renewals, host)
+			next[host] = newSite(c.sites, host, c.issuerFor(host))
 		}
 	}
 	c.names.Store(&next) // before any order starts, so that its challenge is answered
-	for host, r := range next {
+	for host, s := range next {
 		if old[host] == nil {
 			var ctx context.Context
-			ctx, r.cancel = context.WithCancel(context.Background())
-			c.running.Go(func() { r.run(ctx) })
+			ctx, s.cancel = context.WithCancel(context.Background())
+			c.running.Go(func() { s.run(ctx) })
 		}
 	}
-	for host, r := range old {
+	for host, s := range old {
 		if next[host] == nil {
-			r.cancel()
+			s.cancel()
 		}
 	}
 }
 
 func (c *ACMEClient) eligible(host string) bool {
 	return !naming.IsLocalHost(host) && !naming.IsInternalHost(host) && (!isWildcard(host) || c.cfg.DNS.allows(host))
+}
+
+func (c *ACMEClient) issuerFor(host string) *certmagic.ACMEIssuer {
+	if isWildcard(host) {
+		return c.wildcardIssuer
+	}
+	return c.issuer
 }
 
 func isWildcard(host string) bool { return strings.HasPrefix(host, naming.WildcardPrefix) }
@@ -175,14 +177,14 @@ type ACMEState struct {
 
 // ACMEState returns the state of host, and whether the client manages it. It does not block.
 func (c *ACMEClient) State(host string) (state ACMEState, managed bool) {
-	if r := (*c.names.Load())[host]; r != nil {
-		return *r.state.Load(), true
+	if s := (*c.names.Load())[host]; s != nil {
+		return *s.copies.state.Load(), true
 	}
 	return ACMEState{}, false
 }
 
 // Failures returns the number of failed attempts to obtain or cache a certificate.
-func (c *ACMEClient) Failures() uint64 { return c.renewals.failures.Load() }
+func (c *ACMEClient) Failures() uint64 { return c.sites.failures.Load() }
 
 // ServeChallenge responds to r and returns true if r is a pending HTTP-01 challenge of any gateway.
 func (c *ACMEClient) ServeChallenge(w http.ResponseWriter, r *http.Request) bool {
@@ -201,37 +203,6 @@ func (c *ACMEClient) ChallengeConfig(hello *tls.ClientHelloInfo) (*tls.Config, e
 		return c.magic.TLSConfig(), nil
 	}
 	return nil, nil
-}
-
-// issue orders a certificate for host with a new key, and returns both in PEM format.
-func (c *ACMEClient) issue(ctx context.Context, host string) ([]byte, error) {
-	issuer := c.issuer
-	if isWildcard(host) {
-		issuer = c.wildcardIssuer
-	}
-	if err := issuer.PreCheck(ctx, []string{host}, false); err != nil {
-		return nil, err
-	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, err
-	}
-	keyPEM, err := certmagic.PEMEncodePrivateKey(key)
-	if err != nil {
-		return nil, err
-	}
-	csr, err := acmez.NewCSR(key, []string{host})
-	if err != nil {
-		return nil, err
-	}
-	issued, err := issuer.Issue(ctx, csr)
-	if problem, ok := errors.AsType[rfc8555.Problem](err); ok {
-		return nil, fmt.Errorf("the CA reported %s: %s", problem.Type, problem.Detail)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return append(keyPEM, issued.Certificate...), nil
 }
 
 // slogCore writes certmagic's zap logs to slog at debug level. The failures that matter are also

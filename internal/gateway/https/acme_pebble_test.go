@@ -3,6 +3,7 @@
 package https
 
 import (
+	"crypto"
 	"crypto/tls"
 	"crypto/x509"
 	"log/slog"
@@ -14,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/caddyserver/certmagic"
+	"github.com/mholt/acmez/v3"
 	"github.com/miekg/dns"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/acmetest"
@@ -68,7 +71,7 @@ func TestClient_Pebble(t *testing.T) {
 }
 
 func awaitCertificate(t *testing.T, c *ACMEClient, host string) *x509.Certificate {
-	for ; ; time.Sleep(20 * time.Millisecond) { // an order ends within orderTimeout
+	for ; ; time.Sleep(20 * time.Millisecond) { // an order ends with one or the other
 		if s, _ := c.State(host); s.Err != nil {
 			t.Fatal(s.Err)
 		} else if s.Certificate != nil {
@@ -120,11 +123,20 @@ func TestWildcards_PebbleAndKnot(t *testing.T) {
 		t.Error("a wildcard outside the domains is ordered")
 	}
 
-	if _, err := a.cfg.ACME.issue(t.Context(), readOnly); err == nil || !strings.Contains(err.Error(), "NOTAUTH") {
+	order := func(host string) error {
+		key, _ := certmagic.DefaultKeyGenerator.GenerateKey()
+		csr, err := acmez.NewCSR(key.(crypto.Signer), []string{host})
+		must(t, err)
+		issuer := a.cfg.ACME.issuerFor(host)
+		must(t, issuer.PreCheck(t.Context(), []string{host}, false))
+		_, err = issuer.Issue(t.Context(), csr)
+		return err
+	}
+	if err := order(readOnly); err == nil || !strings.Contains(err.Error(), "NOTAUTH") {
 		t.Errorf("order in a zone that refuses updates: %v", err)
 	}
 	must(t, os.WriteFile(keyFile, []byte("hmac-sha256:acme:d3Jvbmc="), 0o600))
-	if _, err := a.cfg.ACME.issue(t.Context(), "*.new.example.com"); err == nil || !strings.Contains(err.Error(), "BADSIG") {
+	if err := order("*.new.example.com"); err == nil || !strings.Contains(err.Error(), "BADSIG") {
 		t.Errorf("order with a wrong key: %v", err)
 	}
 	control.down.Store(true)

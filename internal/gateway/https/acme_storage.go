@@ -21,7 +21,9 @@ import (
 )
 
 const (
-	lockPollInterval  = 500 * time.Millisecond
+	// A gateway holds a lock for as long as it retries an order, so the others ask less and less often.
+	minLockPoll, maxLockPoll = 500 * time.Millisecond, 30 * time.Second
+
 	lockRenewInterval = 8 * time.Second // the control plane's leases last 30s
 )
 
@@ -127,13 +129,14 @@ func (s *ACMEStorage) Lock(ctx context.Context, name string) error {
 
 // acquire waits until l holds the lock, first within this process and then in the cluster.
 func (s *ACMEStorage) acquire(ctx context.Context, req *pb.AcquireLockRequest, l *lease) error {
+	poll := retry.Backoff{Initial: minLockPoll, Max: maxLockPoll, Jitter: retry.EqualJitter}
 	for {
 		if holder, _ := s.held.LoadOrStore(req.Name, l); holder == l {
 			if resp, err := s.client.AcquireLock(ctx, req); err != nil || resp.GetAcquired() {
 				return storageError(err)
 			}
 		}
-		if !retry.Sleep(ctx, lockPollInterval) {
+		if !poll.Sleep(ctx) {
 			return fmt.Errorf("cannot lock %s: %w", req.Name, ctx.Err())
 		}
 	}
