@@ -80,9 +80,17 @@ func FollowPods(ctx context.Context, cfg *rest.Config, node, path string, log *s
 		return nil, fmt.Errorf("cannot follow node %s: %w", node, err)
 	}
 	go func() {
-		for failures := new(logthrottle.Throttle); ctx.Err() == nil; pods, err = p.list(ctx, stream) {
+		var failures logthrottle.Throttle
+		record := func(err error) {
 			if err == nil {
-				err = stream.Watch(ctx, func() { failures.RecordSuccess(time.Now()) }, func(object runtime.Object, deleted bool) {
+				failures.RecordSuccess(time.Now())
+			} else if !errors.Is(err, kubeconfig.ErrListAgain) && failures.RecordFailure(time.Now()) {
+				log.Warn("cannot follow the node's pods, so new ones cannot call services", "error", err)
+			}
+		}
+		for ; ctx.Err() == nil; pods, err = p.list(ctx, stream) {
+			if err == nil {
+				err = stream.Watch(ctx, record, func(object runtime.Object, deleted bool) {
 					pod := object.(*corev1.Pod)
 					if pods = slices.DeleteFunc(pods, func(old corev1.Pod) bool { return old.UID == pod.UID }); !deleted {
 						pods = append(pods, *pod)
@@ -90,9 +98,7 @@ func FollowPods(ctx context.Context, cfg *rest.Config, node, path string, log *s
 					p.set(pods)
 				})
 			}
-			if failures.RecordFailure(time.Now()) {
-				log.Warn("cannot follow the node's pods, so new ones cannot call services", "error", err)
-			}
+			record(err)
 			retry.Sleep(ctx, retry.EqualJitter(2*time.Second))
 		}
 	}()

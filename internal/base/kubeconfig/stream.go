@@ -1,22 +1,17 @@
 package kubeconfig
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net"
-	"strconv"
 	"time"
 
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
-	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/pager"
 	"k8s.io/client-go/util/connrotation"
 )
 
@@ -76,7 +71,7 @@ type Stream struct {
 	// Cached lets the API server list from its cache, which is cheaper but may be out of date.
 	Cached bool
 
-	version string // the resource version that has been read
+	version string // of the last listing
 }
 
 func (s *Stream) get() *rest.Request {
@@ -98,76 +93,27 @@ func (s *Stream) Ping(ctx context.Context) error {
 	return nil
 }
 
-// List calls found for each object. Unless s is Cached, the result is never older than an earlier one.
+// List calls found for each object, and holds only a few pages at a time. Unless s is Cached, the result is never
+// older than an earlier one.
 func (s *Stream) List(ctx context.Context, found func(runtime.Object)) error {
-	for next := ""; ; {
-		req := s.get().Param("limit", strconv.Itoa(pageSize)).Timeout(PageTimeout).MaxRetries(2)
-		if next != "" {
-			req.Param("continue", next)
-		} else if s.Cached {
-			req.Param("resourceVersion", "0")
+	var version string
+	pages := pager.ListPager{PageSize: pageSize, PageFn: func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+		if s.Cached && o.Continue == "" {
+			o.ResourceVersion = "0"
 		}
-		page, err := req.Do(ctx).Get()
-		if err != nil {
-			return fmt.Errorf("cannot list %s: %w", s.Resource, err)
+		page, err := s.get().SpecificallyVersionedParams(&o, metav1.ParameterCodec, metav1.SchemeGroupVersion).Timeout(PageTimeout).MaxRetries(2).Do(ctx).Get()
+		if list, ok := page.(metav1.ListInterface); ok {
+			version = list.GetResourceVersion()
 		}
-		objects, err := meta.ExtractList(page)
-		list, listErr := meta.ListAccessor(page)
-		if err = cmp.Or(err, listErr); err != nil {
-			return fmt.Errorf("cannot list %s: %w", s.Resource, err)
-		}
-		for _, object := range objects {
-			found(object)
-		}
-		if s.version, next = list.GetResourceVersion(), list.GetContinue(); next == "" {
-			return nil
-		}
-	}
-}
-
-// Watch calls opened, and then changed for each change since [Stream.List]. It always returns an error.
-func (s *Stream) Watch(ctx context.Context, opened func(), changed func(_ runtime.Object, deleted bool)) error {
-	err := s.watch(ctx, opened, changed)
-	for err == nil {
-		err = s.watch(ctx, func() {}, changed)
-	}
-	return fmt.Errorf("cannot watch %s: %w", s.Resource, err)
-}
-
-// watch returns nil if the watch ended normally, so that another can continue from s.version.
-func (s *Stream) watch(ctx context.Context, opened func(), changed func(runtime.Object, bool)) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	stalled := time.AfterFunc(RequestTimeout, func() { cancel(errors.New("the API server stopped responding")) })
-	defer stalled.Stop()
-	w, err := s.get().Param("watch", "true").Param("resourceVersion", s.version).Param("allowWatchBookmarks", "true").
-		Param("timeoutSeconds", strconv.Itoa(int(WatchDuration.Seconds()))).MaxRetries(0).Watch(ctx)
+		return page, err
+	}}
+	err := pages.EachListItem(ctx, metav1.ListOptions{}, func(object runtime.Object) error {
+		found(object)
+		return nil
+	})
 	if err != nil {
-		return causeOr(ctx, err)
+		return fmt.Errorf("cannot list %s: %w", s.Resource, err)
 	}
-	defer w.Stop()
-	stalled.Reset(WatchDuration + RequestTimeout)
-	opened()
-	start := time.Now()
-	for event := range w.ResultChan() {
-		object, ok := event.Object.(metav1.Object)
-		if event.Type == watch.Error || !ok {
-			return causeOr(ctx, apierrors.FromObject(event.Object))
-		}
-		s.version = object.GetResourceVersion()
-		if event.Type != watch.Bookmark {
-			changed(event.Object, event.Type == watch.Deleted)
-		}
-	}
-	if time.Since(start) < time.Second { // client-go also reports some connection errors this way
-		return causeOr(ctx, errors.New("the connection was closed"))
-	}
-	return causeOr(ctx, nil)
-}
-
-func causeOr(ctx context.Context, err error) error {
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	return err
+	s.version = version
+	return nil
 }

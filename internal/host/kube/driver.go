@@ -242,8 +242,8 @@ func (d *Driver) add(p *Pod) *Pod {
 // follow passes the changes of one namespace's pods to their instances. pods must have been listed.
 func (d *Driver) follow(pods *kubeconfig.Stream) {
 	for d.ctx.Err() == nil {
-		err := pods.Watch(d.ctx, func() { d.setProblem(pods, nil) }, func(object runtime.Object, deleted bool) { d.update(object, deleted) })
-		if !apierrors.IsResourceExpired(err) && !apierrors.IsGone(err) {
+		err := pods.Watch(d.ctx, func(err error) { d.setProblem(pods, err) }, func(object runtime.Object, deleted bool) { d.update(object, deleted) })
+		if !errors.Is(err, kubeconfig.ErrListAgain) {
 			d.setProblem(pods, err)
 		}
 		retry.Sleep(d.ctx, retry.EqualJitter(500*time.Millisecond))

@@ -1,7 +1,7 @@
 // Package kubernetes discovers the pods behind Kubernetes Services that have the annotation
 // fairlead.dev/service, or that a service's sources name.
 //
-// It lists and watches Services, EndpointSlices and Pods itself. An informer cannot tell whether its
+// It follows Services, EndpointSlices and Pods with reflectors. An informer cannot tell whether its
 // cache is current, and cannot be asked for a fresh listing (ADR 0054).
 package kubernetes
 
@@ -132,8 +132,8 @@ func (p *provider) Run(ctx context.Context, r orchestrator.Reporter) {
 			delays = &reconnect
 		}
 		delay := delays.Next()
-		// An expired resource version is routine after an API server's restart.
-		if expired := apierrors.IsResourceExpired(err) || apierrors.IsGone(err); expired && delay < time.Second {
+		routine := errors.Is(err, kubeconfig.ErrListAgain) || apierrors.IsResourceExpired(err) || apierrors.IsGone(err)
+		if routine && delay < time.Second {
 			p.log.Debug("listing the cluster again", "error", err)
 		} else {
 			r.Fail(failure)
@@ -166,7 +166,7 @@ func (p *provider) listAndWatch(ctx context.Context, r orchestrator.Reporter, he
 	listings := make(chan []change, len(streams))
 	changes := make(chan change, 1024)
 	for _, s := range streams {
-		wg.Go(func() { cancel(s.run(ctx, listings, changes)) })
+		wg.Go(func() { cancel(s.run(ctx, listings, changes, func(err error) { r.Fail(classify(err)) })) })
 	}
 	var listing []change
 	for range streams {
@@ -182,7 +182,7 @@ func (p *provider) listAndWatch(ctx context.Context, r orchestrator.Reporter, he
 	pings := make(chan error)
 	wg.Go(func() {
 		for i := 0; retry.Sleep(ctx, pingInterval); i++ {
-			send(ctx, pings, streams[i%len(streams)].Ping(ctx))
+			send(ctx, pings, checkCurrent(ctx, streams, streams[i%len(streams)]))
 		}
 	})
 	empty := make(chan map[string][]*service)
@@ -223,7 +223,7 @@ func (p *provider) listAndWatch(ctx context.Context, r orchestrator.Reporter, he
 					}
 				}
 			case apierrors.IsTooManyRequests(err):
-				r.Fail(classify(err)) // the watches still work, and a listing would add load
+				r.Fail(classify(err)) // the watches continue or resume, and a listing would add load
 			default:
 				return err
 			}

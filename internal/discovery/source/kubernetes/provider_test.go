@@ -126,6 +126,7 @@ func TestRun_FaultsRemoveNothing(t *testing.T) {
 		"no access to pods": {status(403, func(r *http.Request) bool { return strings.HasSuffix(r.URL.Path, "pods") }), false, remote.PermissionDenied, soon, maxRetryDelay},
 		"no watch verb":     {status(403, isWatch), false, remote.PermissionDenied, nextWatch, maxRetryDelay},
 		"throttled":         {status(429, nil), false, remote.Throttled, soon, maxRetryDelay},
+		"throttled watches": {status(429, isWatch), false, remote.Throttled, nextWatch, maxRetryDelay},
 		"second page fails": {status(500, func(r *http.Request) bool { return r.URL.Query().Has("continue") }), true, remote.Unreachable, time.Second, maxRetryDelay},
 		"listing expires":   {status(410, func(r *http.Request) bool { return r.URL.Query().Has("continue") }), true, remote.Unreachable, soon, maxRetryDelay},
 		"refused":           {fail(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}), false, remote.Unreachable, soon, maxReconnectDelay},
@@ -190,6 +191,36 @@ func TestRun_ListsAgain(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A listing is the most expensive request, so an overloaded API server must not get another.
+func TestRun_ResumesThrottledWatches(t *testing.T) {
+	const (
+		event     = `{"type":"DELETED","object":{"apiVersion":"v1","kind":"Pod","metadata":{"name":"c","namespace":"shop","uid":"c","resourceVersion":"7"}}}`
+		throttled = `{"apiVersion":"v1","kind":"Status","status":"Failure","reason":"TooManyRequests","code":429}`
+	)
+	synctest.Test(t, func(t *testing.T) {
+		api, r := startFake(t)
+		script := []*http.Response{respond(200, event+`{"type":"ERROR","object":`+throttled+`}`), respond(429, throttled), respond(429, throttled)}
+		versions := make(chan string, 100)
+		api.fault.Store(new(roundTripFunc(func(req *http.Request) (resp *http.Response, _ error) {
+			if !isWatch(req) || path.Base(req.URL.Path) != "pods" {
+				return nil, nil
+			}
+			versions <- req.URL.Query().Get("resourceVersion")
+			if len(script) > 0 {
+				resp, script = script[0], script[1:]
+			}
+			return resp, nil
+		})))
+		advance(2 * kubeconfig.WatchDuration)
+		if got := r.count(); r.String() != fakeState || got.replaces != 1 || got.failures == 0 || len(versions) < 4 {
+			t.Fatalf("got %s after %+v and %d watches", r, got, len(versions))
+		}
+		if got := fmt.Sprint(<-versions, ",", <-versions, ",", <-versions, ",", <-versions); got != "1,7,7,7" {
+			t.Errorf("the watches began at the versions %s, want that of the listing and then that of the last event", got)
+		}
+	})
 }
 
 func TestNew_Validates(t *testing.T) {
