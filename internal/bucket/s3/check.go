@@ -25,6 +25,8 @@ const (
 	checkPrefix    = "check/"         // of the empty objects that Check writes
 	checkLock      = 15 * time.Minute // the largest clock difference that S3 tolerates
 	healthInterval = 30 * time.Second
+
+	remedyServer = "use a server that supports conditional writes, such as Amazon S3, Cloudflare R2 or SeaweedFS"
 )
 
 // Check verifies the bucket's settings and the permissions that later calls need. Use [IsOutage] to
@@ -38,8 +40,11 @@ func (b *Bucket) Check(ctx context.Context) error {
 }
 
 func (b *Bucket) check(ctx context.Context) error {
-	mode, err := b.lockMode(ctx)
+	mode, err := b.lockMode(ctx) // first, because some servers create a missing bucket for a write
 	if err != nil {
+		return err
+	}
+	if err := b.checkConditions(ctx); err != nil {
 		return err
 	}
 	// An expired retention date makes this use the same requests as history, without a lock.
@@ -60,6 +65,29 @@ func (b *Bucket) check(ctx context.Context) error {
 	locked := upload{name: checkPrefix + "lock", lockMode: types.ObjectLockModeGovernance, lockUntil: aws.Time(time.Now().Add(checkLock))}
 	_ = b.Delete(ctx, locked.name) // removes the versions from earlier checks whose locks have expired
 	_, err = b.write(ctx, locked, strings.NewReader(""))
+	return err
+}
+
+// checkConditions verifies, once, that the server refuses to replace an object if it is told so. Some accept the
+// condition and ignore it, and a second writer could then replace history, or take over the bucket.
+func (b *Bucket) checkConditions(ctx context.Context) error {
+	if b.enforcesConditions.Load() {
+		return nil
+	}
+	u := upload{name: checkPrefix + rand.Text()}
+	if _, err := b.write(ctx, u, strings.NewReader("")); err != nil {
+		return err
+	}
+	u.ifNoneMatch = aws.String("*")
+	_, err := b.write(ctx, u, strings.NewReader(""))
+	_ = b.Delete(ctx, u.name) // check reports a missing permission
+	switch {
+	case errors.Is(err, bucket.ErrExists):
+		b.enforcesConditions.Store(true)
+		return nil
+	case err == nil:
+		return b.failure(remote.Misconfigured, remedyServer, errors.New("the server ignores If-None-Match, so it would let history and artifacts be overwritten"))
+	}
 	return err
 }
 
@@ -87,6 +115,7 @@ func (b *Bucket) lockMode(ctx context.Context) (types.ObjectLockMode, error) {
 	out, err := b.client.getLockConfig.call(ctx, requestTimeout, &sdk.GetObjectLockConfigurationInput{Bucket: &b.at.Bucket})
 	switch code := errorCode(err); {
 	case code == "ObjectLockConfigurationNotFoundError", code == "NotImplemented":
+	case code == "AccessDenied" && b.lacksVersions(ctx): // R2's tokens for objects cannot read a bucket's settings
 	case err != nil:
 		return "", b.classify("s3:GetBucketObjectLockConfiguration", err)
 	case out.ObjectLockConfiguration != nil:
@@ -106,6 +135,14 @@ func (b *Bucket) lockMode(ctx context.Context) (types.ObjectLockMode, error) {
 		return types.ObjectLockModeCompliance, nil
 	}
 	return types.ObjectLockModeGovernance, nil
+}
+
+// lacksVersions reports whether the server is known to have no versions, which Object Lock needs.
+func (b *Bucket) lacksVersions(ctx context.Context) bool {
+	if !b.unversioned.Load() {
+		_, _ = b.listVersions(ctx, checkPrefix, "") // after an error, it is not known
+	}
+	return b.unversioned.Load()
 }
 
 // IsOutage reports whether err may pass without a change to the configuration.
@@ -140,7 +177,9 @@ func (b *Bucket) classify(action string, err error) error {
 	case code == "RequestTimeTooSkewed":
 		reason, remedy = remote.Misconfigured, "correct this machine's clock"
 	case code == "NotImplemented":
-		reason, remedy = remote.Misconfigured, "use a server that supports object versions and conditional writes"
+		reason, remedy = remote.Misconfigured, remedyServer
+	case code == codeConflict:
+		reason, remedy = remote.Throttled, "another request changed the object during the upload; upload it again"
 	case reason == remote.Throttled:
 		remedy = "retry later"
 	case reason == remote.CredentialsInvalid && isCredentialServiceOutage(err):

@@ -53,7 +53,7 @@ func (o *Object) connect(ctx context.Context) error {
 	}
 	c, err := newClient(ctx, o.at)
 	if err == nil {
-		o.get, o.put = c.GetObject, c.PutObject
+		o.get, o.put = c.GetObject, retryingConflicts(c.PutObject)
 	}
 	return err
 }

@@ -38,9 +38,6 @@ func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent boo
 	}
 	u := upload{name: name}
 	until, retained := bucket.RetainedUntil(name)
-	if ifAbsent || retained {
-		u.ifNoneMatch = aws.String("*")
-	}
 	if retained {
 		// The condition alone would succeed behind a delete marker.
 		_, err := b.find(ctx, name)
@@ -54,6 +51,12 @@ func (b *Bucket) Put(ctx context.Context, name string, r io.Reader, ifAbsent boo
 		if mode != "" && until.After(time.Now()) {
 			u.lockMode, u.lockUntil = mode, &until
 		}
+	}
+	if ifAbsent || retained {
+		if err := b.checkConditions(ctx); err != nil { // the server may have been down when Check ran
+			return bucket.Info{}, err
+		}
+		u.ifNoneMatch = aws.String("*")
 	}
 	size, err := b.write(ctx, u, bucket.ContextReader(ctx, r))
 	if err != nil {
@@ -117,6 +120,11 @@ func (b *Bucket) writeParts(ctx context.Context, u upload, part []byte, rest io.
 		Bucket: name, Key: key, UploadId: created.UploadId, IfNoneMatch: u.ifNoneMatch,
 		MultipartUpload: &types.CompletedMultipartUpload{Parts: parts},
 	})
+	if errorCode(err) == codeConflict { // this upload cannot be completed, and its content has been consumed
+		if _, findErr := b.find(ctx, u.name); findErr == nil {
+			return 0, existsError(u.name)
+		}
+	}
 	return size, b.writeError(u, err)
 }
 

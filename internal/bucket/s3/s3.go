@@ -2,7 +2,8 @@
 //
 // Object Lock protects a version, not a key: anyone who may write can still add a newer version or a
 // delete marker. A blob with a retention date is therefore always its key's oldest version. Any other
-// blob is the latest version, and deleting it deletes every version.
+// blob is the latest version, and deleting it deletes every version. A server without versions, such as Cloudflare R2,
+// is treated as having one of each object.
 package s3
 
 import (
@@ -12,9 +13,11 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -22,6 +25,7 @@ import (
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	sdk "github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/smithy-go/logging"
+	"github.com/aws/smithy-go/middleware"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/awsconfig"
@@ -53,6 +57,7 @@ type client struct {
 	put            operation[sdk.PutObjectInput, sdk.PutObjectOutput]
 	delete         operation[sdk.DeleteObjectInput, sdk.DeleteObjectOutput]
 	listVersions   operation[sdk.ListObjectVersionsInput, sdk.ListObjectVersionsOutput]
+	listObjects    operation[sdk.ListObjectsV2Input, sdk.ListObjectsV2Output]
 	getLockConfig  operation[sdk.GetObjectLockConfigurationInput, sdk.GetObjectLockConfigurationOutput]
 	createUpload   operation[sdk.CreateMultipartUploadInput, sdk.CreateMultipartUploadOutput]
 	uploadPart     operation[sdk.UploadPartInput, sdk.UploadPartOutput]
@@ -65,6 +70,10 @@ type Bucket struct {
 	at     Location
 	lock   LockMode
 	client client
+
+	// What the server has turned out to support.
+	unversioned        atomic.Bool // it has no ListObjectVersions, and so keeps one version of each key
+	enforcesConditions atomic.Bool // see checkConditions
 
 	mu        sync.Mutex
 	health    error     // result of the last check
@@ -82,8 +91,9 @@ func New(ctx context.Context, at Location, lock LockMode) (*Bucket, error) {
 		return nil, errcode.New(errcode.Invalid, hint, "cannot use %s: %w", at, err)
 	}
 	return &Bucket{at: at, lock: lock, client: client{
-		get: c.GetObject, put: c.PutObject, delete: c.DeleteObject, listVersions: c.ListObjectVersions, getLockConfig: c.GetObjectLockConfiguration,
-		createUpload: c.CreateMultipartUpload, uploadPart: c.UploadPart, completeUpload: c.CompleteMultipartUpload, abortUpload: c.AbortMultipartUpload,
+		get: c.GetObject, put: retryingConflicts(c.PutObject), delete: c.DeleteObject, listVersions: c.ListObjectVersions, listObjects: c.ListObjectsV2,
+		getLockConfig: c.GetObjectLockConfiguration,
+		createUpload:  c.CreateMultipartUpload, uploadPart: c.UploadPart, completeUpload: c.CompleteMultipartUpload, abortUpload: c.AbortMultipartUpload,
 	}}, nil
 }
 
@@ -104,11 +114,31 @@ func newClient(ctx context.Context, at Location) (*sdk.Client, error) {
 		o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 		o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
 		o.Logger = logging.Nop{}
-		o.Retryer = awsretry.AddWithErrorCodes(o.Retryer, "ConditionalRequestConflict")
+		o.APIOptions = append(o.APIOptions, leaveAcceptEncodingUnsigned)
 		if h, ok := o.HTTPClient.(*awshttp.BuildableClient); ok {
 			o.HTTPClient = h.WithDialerOptions(func(d *net.Dialer) { d.Timeout = dialTimeout })
 		}
 	}), nil
+}
+
+// codeConflict means that another request changed the key during a conditional write.
+const codeConflict = "ConditionalRequestConflict"
+
+// retryingConflicts repeats put after a conflict. That would not do for a multipart upload, which must begin again.
+func retryingConflicts(put operation[sdk.PutObjectInput, sdk.PutObjectOutput]) operation[sdk.PutObjectInput, sdk.PutObjectOutput] {
+	return func(ctx context.Context, in *sdk.PutObjectInput, _ ...func(*sdk.Options)) (*sdk.PutObjectOutput, error) {
+		return put(ctx, in, func(o *sdk.Options) { o.Retryer = awsretry.AddWithErrorCodes(o.Retryer, codeConflict) })
+	}
+}
+
+// leaveAcceptEncodingUnsigned moves the step that sets Accept-Encoding after the one that signs. Google Cloud Storage
+// and some proxies rewrite that header, and the signature would no longer match.
+func leaveAcceptEncodingUnsigned(stack *middleware.Stack) error {
+	step, err := stack.Finalize.Remove("DisableAcceptEncodingGzip")
+	if err != nil {
+		return err
+	}
+	return stack.Finalize.Add(step, middleware.After)
 }
 
 // Location returns where the bucket is.
@@ -124,17 +154,13 @@ func isRetained(name string) bool {
 // version is a version of an object, or a delete marker.
 type version struct {
 	bucket.Info
-	id             *string
+	id             *string // nil on a server without versions
 	latest, marker bool
 }
 
 // listVersions returns the versions of the blobs that have the prefix and sort after the given name.
 // Within one name, the versions that are not delete markers are ordered newest first.
 func (b *Bucket) listVersions(ctx context.Context, prefix, after string) ([]version, error) {
-	in := &sdk.ListObjectVersionsInput{Bucket: &b.at.Bucket, Prefix: b.key(prefix)}
-	if after != "" {
-		in.KeyMarker = b.key(after)
-	}
 	var all []version
 	add := func(key *string, v version) {
 		if name, ok := strings.CutPrefix(aws.ToString(key), b.at.Prefix); ok &&
@@ -143,10 +169,27 @@ func (b *Bucket) listVersions(ctx context.Context, prefix, after string) ([]vers
 			all = append(all, v)
 		}
 	}
-	for {
+	var marker *string
+	if after != "" {
+		marker = b.key(after)
+	}
+	if err := b.eachVersion(ctx, b.key(prefix), marker, add); err != nil {
+		return nil, err
+	}
+	slices.SortStableFunc(all, func(x, y version) int { return cmp.Compare(x.Name, y.Name) })
+	return all, nil
+}
+
+// eachVersion calls add for each version and delete marker of the keys that have the prefix and sort after marker.
+func (b *Bucket) eachVersion(ctx context.Context, prefix, marker *string, add func(key *string, v version)) error {
+	in := &sdk.ListObjectVersionsInput{Bucket: &b.at.Bucket, Prefix: prefix, KeyMarker: marker}
+	for !b.unversioned.Load() {
 		page, err := b.client.listVersions.call(ctx, requestTimeout, in)
-		if err != nil {
-			return nil, b.classify("s3:ListBucketVersions", err)
+		if httpStatus(err) == http.StatusNotImplemented {
+			b.unversioned.Store(true)
+			break
+		} else if err != nil {
+			return b.classify("s3:ListBucketVersions", err)
 		}
 		for _, v := range page.Versions {
 			info := bucket.Info{Size: aws.ToInt64(v.Size), Modified: aws.ToTime(v.LastModified)}
@@ -156,10 +199,28 @@ func (b *Bucket) listVersions(ctx context.Context, prefix, after string) ([]vers
 			add(m.Key, version{id: m.VersionId, marker: true})
 		}
 		if !aws.ToBool(page.IsTruncated) {
-			slices.SortStableFunc(all, func(x, y version) int { return cmp.Compare(x.Name, y.Name) })
-			return all, nil
+			return nil
 		}
 		in.KeyMarker, in.VersionIdMarker = page.NextKeyMarker, page.NextVersionIdMarker
+	}
+	return b.eachObject(ctx, prefix, in.KeyMarker, add)
+}
+
+// eachObject is [Bucket.eachVersion] for a server without versions.
+func (b *Bucket) eachObject(ctx context.Context, prefix, marker *string, add func(key *string, v version)) error {
+	in := &sdk.ListObjectsV2Input{Bucket: &b.at.Bucket, Prefix: prefix, StartAfter: marker}
+	for {
+		page, err := b.client.listObjects.call(ctx, requestTimeout, in)
+		if err != nil {
+			return b.classify("s3:ListBucket", err)
+		}
+		for _, o := range page.Contents {
+			add(o.Key, version{Size: aws.ToInt64(o.Size), Modified: aws.ToTime(o.LastModified), latest: true})
+		}
+		if !aws.ToBool(page.IsTruncated) {
+			return nil
+		}
+		in.ContinuationToken = page.NextContinuationToken
 	}
 }
 
@@ -296,6 +357,9 @@ func (b *Bucket) Delete(ctx context.Context, name string) error {
 	for _, v := range slices.Backward(all) {
 		_, err := b.client.delete.call(ctx, requestTimeout, &sdk.DeleteObjectInput{Bucket: &b.at.Bucket, Key: b.key(name), VersionId: v.id})
 		if err != nil && !isMissingObject(err) {
+			if v.id == nil {
+				return b.classify("s3:DeleteObject", err)
+			}
 			return b.classify("s3:DeleteObjectVersion", err)
 		}
 	}
