@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -20,9 +21,13 @@ func (cmd *secretSetRegistryCmd) Run(c *invocation, cl *client) error {
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "pipe the password to this command", err)
 	}
-	creds, err := image.NewCredentials(cmd.Server, cmd.Username, strings.TrimRight(string(password), "\r\n"))
+	token := strings.TrimRight(string(password), "\r\n")
+	creds, err := image.NewCredentials(cmd.Server, cmd.Username, token)
 	if err != nil {
 		return err
+	}
+	if image.Expires(cmd.Server, token) { // not refused, because a timer may set it again
+		fmt.Fprintf(c.env.Stderr, "warning: hosts cannot pull images once this password expires; %s\n", image.TokenAdvice(cmd.Server))
 	}
 	return setSecret(c, cl, cmd.Name, workload.SecretValues{workload.PullSecretKey: creds})
 }

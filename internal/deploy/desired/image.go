@@ -54,7 +54,7 @@ func (w *Writer) pinImage(ctx context.Context, r Request, c *workload.Container,
 		return hideNetworkError(ctx, *c, err)
 	}
 	// Perhaps only the nodes can read it. Without an ImageUser, they ask the registry at every start.
-	unreadable := errcode.HasReason(err, image.ReasonAccessDenied) || errcode.HasReason(err, image.ReasonUnreachable)
+	unreadable := slices.Contains([]string{image.ReasonAccessDenied, image.ReasonUnreachable, image.ReasonRateLimited}, errcode.ReasonOf(err))
 	if _, pinned, ok := strings.Cut(c.Image, "@"); ok && unreadable && c.PullSecret == "" {
 		c.Digest = pinned
 		return w.checkUnreadImage(ctx, r, *c)

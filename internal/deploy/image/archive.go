@@ -97,7 +97,8 @@ func indexArchive(f *os.File) (OpenFunc, error) {
 	}, nil
 }
 
-// findImage prefers Docker's list of images, because its OCI index can name platforms that were not saved.
+// findImage returns the image for the hosts. Docker's list names one platform of each image, usually that of the
+// machine that saved it. With the containerd store, the OCI index beside it has the others.
 func (e *Exporter) findImage(open OpenFunc) (localImage, error) {
 	var saved []struct {
 		Config string
@@ -113,10 +114,24 @@ func (e *Exporter) findImage(open OpenFunc) (localImage, error) {
 	}
 	img := localImage{open: open, layers: saved[0].Layers}
 	err := readJSON(open, saved[0].Config, "", &img.config)
+	if err == nil && e.checkPlatform(&img.config) != nil {
+		if other, err := e.findManifest(open, "index.json", ""); err == nil {
+			return other, nil
+		}
+	}
 	return img, err
 }
 
 func blobFile(digest v1.Hash) string { return path.Join("blobs", digest.Algorithm, digest.Hex) }
+
+// hasBlob is false for a platform that an index lists, but that was not pulled or saved.
+func hasBlob(open OpenFunc, digest v1.Hash) bool {
+	f, err := open(blobFile(digest))
+	if err == nil {
+		f.Close()
+	}
+	return err == nil
+}
 
 // findManifest follows the indexes of an OCI layout from the named file to the image for the hosts.
 func (e *Exporter) findManifest(open OpenFunc, name, digest string) (localImage, error) {
@@ -138,7 +153,7 @@ func (e *Exporter) findManifest(open OpenFunc, name, digest string) (localImage,
 		}
 		usable := doc.Manifests
 		if len(usable) > 1 { // the platform of a single image is checked later, with a better message
-			usable = slices.DeleteFunc(usable, func(d v1.Descriptor) bool { return !e.runs(d.Platform) })
+			usable = slices.DeleteFunc(usable, func(d v1.Descriptor) bool { return !e.runs(d.Platform) || !hasBlob(open, d.Digest) })
 		}
 		if usable = slices.CompactFunc(usable, func(a, b v1.Descriptor) bool { return a.Digest == b.Digest }); len(usable) != 1 {
 			return localImage{}, errcode.New(errcode.Invalid, "save one image, for the hosts' platform",

@@ -1,9 +1,12 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
+	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -72,4 +75,37 @@ func registryName(server string) string {
 		return ""
 	}
 	return registry.RegistryStr()
+}
+
+// ecrHost matches the private registries of Amazon ECR.
+var ecrHost = regexp.MustCompile(`^\d{12}\.dkr[.-]ecr[.-]`)
+
+// TokenAdvice says how the passwords of a registry, given as HOST[:PORT], come to fail. It is empty for most.
+func TokenAdvice(registry string) string {
+	switch {
+	case ecrHost.MatchString(registry):
+		return "ECR's passwords expire after 12 hours: set the secret again more often than that, " +
+			"or install docker-credential-ecr-login on the machines and use --share-registry-login"
+	case registry == "ghcr.io":
+		return "ghcr.io needs a classic personal access token with read:packages: " +
+			"it refuses fine-grained tokens, and a workflow's GITHUB_TOKEN expires when its job ends"
+	}
+	return ""
+}
+
+// deniedHint advises on a request that a registry has denied. req may be nil.
+func deniedHint(req *http.Request) string {
+	const hint = "--pull-secret must name a secret with this registry's address and a valid password; " +
+		"create or correct it with `fairlead secret set-registry NAME`; "
+	var advice string
+	if req != nil {
+		advice = TokenAdvice(req.URL.Host)
+	}
+	return hint + cmp.Or(advice, "a machine's own login needs --share-registry-login")
+}
+
+// Expires reports whether a password is of a kind that its registry accepts for only hours. A deploy succeeds with
+// one, and a pull for a later rollback or a new host fails.
+func Expires(registry, password string) bool {
+	return ecrHost.MatchString(registry) || registry == "ghcr.io" && strings.HasPrefix(password, "ghs_")
 }

@@ -66,6 +66,27 @@ func ociLayout(t *testing.T, images ...v1.Image) string {
 	return string(dir)
 }
 
+// containerdSave imitates `docker save` with the containerd store. index.json points to the image's own index, which
+// also lists the platforms that were never pulled. manifest.json has only the first of those that were.
+func containerdSave(t *testing.T, pulled []v1.Image, absent v1.Image) string {
+	var index v1.ImageIndex = empty.Index
+	for _, img := range append(pulled, absent) {
+		config, err := img.ConfigFile()
+		noError(t, err)
+		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: img, Platform: config.Platform()})
+	}
+	dir, err := layout.Write(t.TempDir(), empty.Index)
+	noError(t, cmp.Or(err, dir.AppendIndex(index)))
+	digest, _ := absent.Digest()
+	noError(t, dir.RemoveBlob(digest))
+	manifest, err := pulled[0].Manifest()
+	noError(t, err)
+	list := fmt.Sprintf(`[{"Config": %q, "Layers": [%q, %q]}]`,
+		blobFile(manifest.Config.Digest), blobFile(manifest.Layers[0].Digest), blobFile(manifest.Layers[1].Digest))
+	noError(t, dir.WriteFile("manifest.json", []byte(list), 0o600))
+	return tarOf(t, string(dir), "-cf")
+}
+
 func tarOf(t *testing.T, dir, mode string) string {
 	path := filepath.Join(t.TempDir(), "image")
 	noError(t, exec.Command("tar", "-C", dir, mode, path, ".").Run())
@@ -91,13 +112,16 @@ func TestExporter_Archive(t *testing.T) {
 	want, err := export(dockerArchive(t, img))
 	noError(t, err)
 	for what, tc := range map[string]struct{ path, reason string }{
-		"layout":             {ociLayout(t, img), ""},
-		"OCI archive":        {tarOf(t, ociLayout(t, img), "-cf"), ""},
-		"compressed archive": {tarOf(t, ociLayout(t, img), "-czf"), ""},
-		"two platforms":      {ociLayout(t, foreign, img), ""},
-		"built again":        {dockerArchive(t, rebuilt), ""},
-		"other platform":     {dockerArchive(t, foreign), ReasonWrongPlatform},
-		"false diff ID":      {falsified, ReasonCorrupt},
+		"layout":                    {ociLayout(t, img), ""},
+		"OCI archive":               {tarOf(t, ociLayout(t, img), "-cf"), ""},
+		"compressed archive":        {tarOf(t, ociLayout(t, img), "-czf"), ""},
+		"two platforms":             {ociLayout(t, foreign, img), ""},
+		"saved on another platform": {containerdSave(t, []v1.Image{foreign, img}, randomImage(t, "amd64")), ""},
+		"saved on this platform":    {containerdSave(t, []v1.Image{img}, foreign), ""},
+		"platform not pulled":       {containerdSave(t, []v1.Image{foreign}, img), ReasonWrongPlatform},
+		"built again":               {dockerArchive(t, rebuilt), ""},
+		"other platform":            {dockerArchive(t, foreign), ReasonWrongPlatform},
+		"false diff ID":             {falsified, ReasonCorrupt},
 	} {
 		if got, err := export(tc.path); tc.reason == "" && got != want || tc.reason != "" && !errcode.HasReason(err, tc.reason) {
 			t.Errorf("%s: got %s, %v; want %s", what, got, err, cmp.Or(tc.reason, want))

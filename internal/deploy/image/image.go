@@ -20,6 +20,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
+	"github.com/google/go-containerregistry/pkg/v1/types"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -31,6 +32,7 @@ const (
 	ReasonNotFound      = "ImageNotFound"
 	ReasonAccessDenied  = "RegistryAccessDenied"
 	ReasonUnreachable   = "RegistryUnreachable"
+	ReasonRateLimited   = "RegistryRateLimited"
 	ReasonAddressDenied = "RegistryAddressDenied"
 	ReasonWrongPlatform = "ImagePlatformMismatch"
 	ReasonCorrupt       = "ImageCorrupt"
@@ -54,17 +56,43 @@ type Client struct {
 	// SharedLogins lists the registries, as HOST[:PORT], for which requests without credentials use the
 	// Docker or Podman login of the current user.
 	SharedLogins []string
+
+	hub string // replaces Docker Hub's address in tests
 }
 
 // Resolve returns the digest of the image or multi-platform index that reference names.
 func (c Client) Resolve(ctx context.Context, reference string, creds Credentials) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
-	desc, err := c.get(ctx, reference, creds)
+	desc, err := c.describe(ctx, reference, creds)
 	if err != nil {
 		return "", fmt.Errorf("cannot resolve image %s: %w", reference, err)
 	}
 	return desc.Digest.String(), nil
+}
+
+// describe returns the descriptor of a manifest or index. Docker Hub counts a download as a pull, and is trusted to
+// have what it says, so it is only asked for the headers. Any other registry must prove that it has the content.
+func (c Client) describe(ctx context.Context, reference string, creds Credentials) (v1.Descriptor, error) {
+	ref, options, err := c.prepare(ctx, reference, creds)
+	if err != nil {
+		return v1.Descriptor{}, err
+	}
+	if ref.Context().RegistryStr() == cmp.Or(c.hub, name.DefaultRegistry) {
+		desc, err := remote.Head(ref, options...)
+		if err != nil {
+			return v1.Descriptor{}, classify(err)
+		}
+		return *desc, nil
+	}
+	desc, err := download(ref, options)
+	if err != nil {
+		return v1.Descriptor{}, err
+	}
+	if index, err := v1.ParseIndexManifest(bytes.NewReader(desc.Manifest)); err != nil || len(index.Manifests) > 0 {
+		desc.MediaType = types.OCIImageIndex // whatever the response claims
+	}
+	return desc.Descriptor, nil
 }
 
 // CheckVariants returns an error unless the registry has every variant of the image that reference names by its digest.
@@ -72,34 +100,37 @@ func (c Client) Resolve(ctx context.Context, reference string, creds Credentials
 func (c Client) CheckVariants(ctx context.Context, reference string, creds Credentials) error {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
-	variantsOf := func(reference string, limit int) ([]v1.Descriptor, error) {
-		desc, err := c.get(ctx, reference, creds)
-		if err != nil {
-			return nil, fmt.Errorf("cannot read image %s: %w", reference, err)
-		}
-		index, err := v1.ParseIndexManifest(bytes.NewReader(desc.Manifest)) // whatever media type this response claims
-		if err != nil || len(index.Manifests) > limit {
-			return nil, Corrupt(errcode.Invalid, "image %s has an invalid or nested index, or more than %d variants", reference, maxVariants)
-		}
-		return index.Manifests, nil
+	desc, err := c.get(ctx, reference, creds)
+	if err != nil {
+		return fmt.Errorf("cannot read image %s: %w", reference, err)
 	}
-	variants, err := variantsOf(reference, maxVariants)
+	invalid := Corrupt(errcode.Invalid, "image %s has an invalid or nested index, or more than %d variants", reference, maxVariants)
+	index, err := v1.ParseIndexManifest(bytes.NewReader(desc.Manifest)) // whatever media type this response claims
+	if err != nil || len(index.Manifests) > maxVariants {
+		return invalid
+	}
 	repository, _, _ := strings.Cut(reference, "@")
 	var reading errgroup.Group
 	reading.SetLimit(8)
-	for _, v := range variants {
-		if v.Platform == nil || v.Platform.OS != "unknown" { // no node runs an attestation
-			reading.Go(func() error {
-				_, err := variantsOf(repository+"@"+v.Digest.String(), 0)
-				if errcode.HasReason(err, ReasonNotFound) {
-					return errcode.New(errcode.Invalid, "push the image for every platform that its index lists",
-						"the registry lacks variant %s of image %s", v.Digest, reference).WithReason(ReasonNotFound)
-				}
-				return err
-			})
+	for _, v := range index.Manifests {
+		if v.Platform != nil && v.Platform.OS == "unknown" { // no node runs an attestation
+			continue
 		}
+		reading.Go(func() error {
+			variant, err := c.describe(ctx, repository+"@"+v.Digest.String(), creds)
+			switch {
+			case errcode.HasReason(err, ReasonNotFound):
+				return errcode.New(errcode.Invalid, "push the image for every platform that its index lists",
+					"the registry lacks variant %s of image %s", v.Digest, reference).WithReason(ReasonNotFound)
+			case err != nil:
+				return fmt.Errorf("cannot read variant %s of image %s: %w", v.Digest, reference, err)
+			case variant.MediaType.IsIndex(), v.MediaType.IsIndex():
+				return invalid
+			}
+			return nil
+		})
 	}
-	return cmp.Or(err, reading.Wait())
+	return reading.Wait()
 }
 
 // Open returns the variant of an image that can run on this machine. Its layers are downloaded when
@@ -182,7 +213,17 @@ func wrongPlatform(builtFor string) error {
 	return errcode.New(errcode.Invalid, "", "it was built for %s, but this host is %s", builtFor, localPlatform).WithReason(ReasonWrongPlatform)
 }
 
+// get downloads and verifies a manifest or index.
 func (c Client) get(ctx context.Context, reference string, creds Credentials) (*remote.Descriptor, error) {
+	ref, options, err := c.prepare(ctx, reference, creds)
+	if err != nil {
+		return nil, err
+	}
+	return download(ref, options)
+}
+
+// prepare parses a reference, and returns the options for a request to its registry.
+func (c Client) prepare(ctx context.Context, reference string, creds Credentials) (name.Reference, []remote.Option, error) {
 	ref, err := name.ParseReference(reference)
 	if err == nil && c.allowsHTTP(ref.Context().RegistryStr()) {
 		ref, err = name.ParseReference(reference, name.Insecure)
@@ -191,14 +232,20 @@ func (c Client) get(ctx context.Context, reference string, creds Credentials) (*
 		err = fmt.Errorf("repository name %q has an empty or relative component", ref.Context().RepositoryStr())
 	}
 	if err != nil {
-		return nil, errcode.Wrap(errcode.Invalid, "use [REGISTRY/]NAME[:TAG] with a lower-case name", err)
+		return nil, nil, errcode.Wrap(errcode.Invalid, "use [REGISTRY/]NAME[:TAG] with a lower-case name", err)
 	}
 	auth, err := creds.authenticator(ctx, ref.Context(), c.SharedLogins)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	desc, err := remote.Get(ref, remote.WithContext(ctx), remote.WithAuth(auth), remote.WithPlatform(localPlatform),
-		remote.WithTransport(limitManifests{policyTransport{c, c.LocalRegistry(reference) != ""}}), remote.WithUserAgent("fairlead"))
+	return ref, []remote.Option{
+		remote.WithContext(ctx), remote.WithAuth(auth), remote.WithPlatform(localPlatform), remote.WithUserAgent("fairlead"),
+		remote.WithTransport(limitManifests{policyTransport{c, c.LocalRegistry(reference) != ""}}),
+	}, nil
+}
+
+func download(ref name.Reference, options []remote.Option) (*remote.Descriptor, error) {
+	desc, err := remote.Get(ref, options...)
 	if err != nil {
 		return nil, classify(err)
 	}
@@ -246,9 +293,13 @@ func classify(err error) error {
 	case answered && response.StatusCode == http.StatusNotFound:
 		return invalid(ReasonNotFound, "check the name and tag, and that the image was pushed", "the registry has no such image")
 	case answered && (response.StatusCode == http.StatusUnauthorized || response.StatusCode == http.StatusForbidden):
-		return invalid(ReasonAccessDenied, "--pull-secret must name a secret with this registry's address and a valid password; "+
-			"create or correct it with `fairlead secret set-registry NAME`; a machine's own login needs --share-registry-login",
-			"the registry denied access: the credentials are missing or wrong, or the image does not exist")
+		return invalid(ReasonAccessDenied, deniedHint(response.Request),
+			"the registry denied access: the credentials are missing, wrong or expired, or the image does not exist")
+	case answered && response.StatusCode == http.StatusTooManyRequests:
+		return &errcode.Error{
+			Code: errcode.Unavailable, Reason: ReasonRateLimited, Message: "the registry's rate limit is used up",
+			Hint: "wait, log in with --pull-secret for a higher limit, or use another registry; Docker Hub counts pulls for six hours, by account or address",
+		}
 	case untrusted: // a retry would not help
 		return invalid(ReasonUnreachable, "the registry's certificate must match its name, and its CA must be in the system's trust store; "+
 			"restart Fairlead after changing that store", err.Error())
