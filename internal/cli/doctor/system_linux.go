@@ -135,10 +135,10 @@ func checkSystem(ctx context.Context, r *report, m machine) {
 	}{
 		{cgroupErr, "CgroupsUnavailable", "Resource limits are not enforced. Run the host as root, or in a systemd unit with Delegate=yes."},
 		{container.CheckRuntime(), "ContainerRuntimeMissing", "To run images, install the packages runc and util-linux."},
-		{namespacesErr, "NamespacesUnavailable", "To run images, allow user namespaces (sysctl user.max_user_namespaces). Root also needs CAP_SYS_ADMIN."},
+		{namespacesErr, "NamespacesUnavailable", "To run images, " + userns.Advice() + "."},
 		{mountErr, "ImageMountsUnavailable", "To run images, upgrade the kernel or move the data directory."},
 		{idsErr, "SubordinateIDsMissing", "Install newuidmap (package uidmap), and add this user to /etc/subuid and /etc/subgid."},
-		{process.CheckNetworks(), "InstanceNetworksUnavailable", "To run instances, " + process.NetworksAdvice + "."},
+		{process.CheckNetworks(), "InstanceNetworksUnavailable", "To run instances, " + userns.Advice() + "."},
 	} {
 		if p.err != nil {
 			r.warn("runtime", p.reason, p.err.Error(), p.hint)

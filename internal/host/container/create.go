@@ -221,7 +221,7 @@ func (b *bundle) runcCreate() error {
 
 // settingsError matches the messages of runc that blame a container's mount points, directory or environment, and not
 // the host. runc has no error codes.
-var settingsError = regexp.MustCompile(`during container init: .*(cannot be mounted because|can't contain null|` +
+var settingsError = regexp.MustCompile(`during container init: .*(cannot be mounted because|can't contain null|invalid environment variable|` +
 	`: (not a directory|file exists|read-only file system))`)
 
 func newMemoryFile(name string) (*os.File, error) {

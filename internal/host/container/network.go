@@ -12,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
+	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/host/process"
@@ -95,7 +96,7 @@ func wrongPortMessage(listener netip.AddrPort, want int) string {
 // CheckNetwork returns [errcode.Invalid] if this host cannot give containers their networks.
 func CheckNetwork() error {
 	if err := process.CheckNetworks(); err != nil {
-		return errcode.New(errcode.Invalid, "", "cannot create a network for a container: %w; %s", err, process.NetworksAdvice)
+		return errcode.New(errcode.Invalid, "", "cannot create a network for a container: %w; %s", err, userns.Advice())
 	}
 	return nil
 }

@@ -37,7 +37,7 @@ func newProcess(spec driver.Spec, config v1.Config, net network) (*specs.Process
 	maps.Copy(env, spec.Env)
 	net.rewriteEnv(env)
 	t := spec.Template
-	caps := capabilities(t.Container.DropCapabilities)
+	caps := capabilities(t.Container)
 	p := &specs.Process{
 		Args: Command(t, config, env), Cwd: path.Join("/", cmp.Or(t.Dir, config.WorkingDir)),
 		Capabilities:    &specs.LinuxCapabilities{Bounding: caps, Effective: caps, Permitted: caps},
@@ -73,16 +73,11 @@ func Command(t workload.Template, config v1.Config, env map[string]string) []str
 	return slices.Concat(entrypoint, args)
 }
 
-func capabilities(drop []string) (kept []string) {
-	for _, name := range workload.DefaultCapabilities {
-		if !slices.ContainsFunc(drop, func(d string) bool {
-			d = strings.TrimPrefix(strings.ToUpper(d), "CAP_")
-			return d == name || d == "ALL"
-		}) {
-			kept = append(kept, "CAP_"+name)
-		}
+func capabilities(c workload.Container) (names []string) {
+	for _, name := range driver.Capabilities(c) {
+		names = append(names, "CAP_"+name)
 	}
-	return kept
+	return names
 }
 
 // stopSignal parses an image's STOPSIGNAL. The default is SIGTERM.

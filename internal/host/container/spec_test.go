@@ -51,3 +51,17 @@ func TestNetwork_Diagnose(t *testing.T) {
 		}
 	}
 }
+
+func TestSettingsError_KnowsEachVersionOfRunc(t *testing.T) {
+	for message, want := range map[string]bool{
+		`environment variable value can't contain null(\x00): "A=\x00"`:                                     true, // 1.1
+		`invalid environment variable "A": value contains nul byte (\x00)`:                                  true, // 1.2
+		`invalid environment variable "A": contains nul byte (\x00)`:                                        true, // 1.4
+		`error mounting "a" to rootfs at "/proc/a": "/proc/a" cannot be mounted because it is inside /proc`: true,
+		`error mounting "proc" to rootfs at "/proc": operation not permitted`:                               false,
+	} {
+		if got := settingsError.MatchString("runc create failed: unable to start container process: error during container init: " + message); got != want {
+			t.Errorf("%s: blames the settings = %t", message, got)
+		}
+	}
+}

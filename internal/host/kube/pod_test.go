@@ -2,6 +2,8 @@ package kube
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -177,6 +179,26 @@ func TestPolicy(t *testing.T) {
 		}
 		if err := policy.check(tc.workload, template); (err == nil) != tc.allowed || err != nil && !errors.Is(err, errcode.Invalid) {
 			t.Errorf("%+v: check = %v", tc, err)
+		}
+	}
+}
+
+func TestSecurityContext_LetsProgramsWithFileCapabilitiesStart(t *testing.T) {
+	for _, tc := range []struct {
+		user       string
+		drop       []string
+		wantAdd    string
+		restricted bool
+	}{
+		{"101", nil, "[NET_BIND_SERVICE]", true},
+		{"101", []string{"NET_RAW"}, "[NET_BIND_SERVICE]", true},
+		{"101", []string{"cap_net_bind_service"}, "[]", true},
+		{"101", []string{"ALL"}, "[]", true},
+		{"root", nil, "[]", false}, // the runtime's defaults include it
+	} {
+		s, err := securityContext(workload.Template{Container: workload.Container{ImageUser: tc.user, DropCapabilities: tc.drop}})
+		if err != nil || fmt.Sprint(s.Capabilities.Add) != tc.wantAdd || slices.Contains(s.Capabilities.Drop, "ALL") != tc.restricted {
+			t.Errorf("%+v: got %+v, %v", tc, s.Capabilities, err)
 		}
 	}
 }

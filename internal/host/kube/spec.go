@@ -281,6 +281,11 @@ func securityContext(t workload.Template) (*corev1.SecurityContext, error) {
 	}
 	if t.Container.RunAsNonRoot || s.RunAsUser != nil && *s.RunAsUser != 0 {
 		s.RunAsNonRoot, s.Capabilities.Drop = new(true), []corev1.Capability{"ALL"}
+		// The kernel refuses to run a program whose file has a capability that the container lacks. Web servers
+		// often have this one, and it is the only one that the standard allows.
+		if slices.Contains(driver.Capabilities(t.Container), "NET_BIND_SERVICE") {
+			s.Capabilities.Add = []corev1.Capability{"NET_BIND_SERVICE"}
+		}
 		return s, nil
 	}
 	for _, name := range t.Container.DropCapabilities {

@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
@@ -63,10 +64,6 @@ func CheckNetworks() error {
 	return nil
 }
 
-// NetworksAdvice says how to let a host create networks.
-const NetworksAdvice = "run the host as root with CAP_SYS_ADMIN and CAP_NET_ADMIN, or allow user namespaces " +
-	"(on Ubuntu: sysctl kernel.apparmor_restrict_unprivileged_userns=0)"
-
 // checkNetwork returns an error if the driver cannot give a process the network that it should have.
 func (d *Driver) checkNetwork(needsInbound bool) error {
 	if d.SharedNetwork && needsInbound {
@@ -77,7 +74,7 @@ func (d *Driver) checkNetwork(needsInbound bool) error {
 	}
 	if err := CheckNetworks(); err != nil {
 		return errcode.New(errcode.Invalid, "", "cannot give the process a network of its own: %w; %s, or start it with --shared-network, "+
-			"which leaves a program's ports open to all who can reach the machine", err, NetworksAdvice)
+			"which leaves a program's ports open to all who can reach the machine", err, userns.Advice())
 	}
 	return nil
 }

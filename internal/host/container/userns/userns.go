@@ -112,10 +112,16 @@ func (f Func[Arg, Result]) Call(ctx context.Context, ids Mapping, arg Arg, stdio
 
 var (
 	removeAll = DefineAction("fairlead-remove", os.RemoveAll)
-	probe     = DefineAction("fairlead-probe-namespaces", func(struct{}) error { return nil })
+	// AppArmor can allow a user namespace and deny every capability in it, so the probe uses one.
+	probe = DefineAction("fairlead-probe-namespaces", func(struct{}) error {
+		if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_SLAVE, ""); err != nil {
+			return fmt.Errorf("cannot mount in a new namespace: %w", err)
+		}
+		return nil
+	})
 )
 
-// Check returns an error if this process cannot create the namespaces and map the IDs of m.
+// Check returns an error if this process cannot create and use the namespaces, and map the IDs of m.
 func (m Mapping) Check(ctx context.Context) error {
 	_, err := probe.Call(ctx, m, struct{}{}, Stdio{})
 	if err != nil || m.Rootless {
