@@ -65,6 +65,27 @@ func TestHelm_ChecksValues(t *testing.T) {
 	}
 }
 
+// GKE Autopilot rejects a pod that writes to a hostPath, uses the node's network or adds NET_ADMIN.
+func TestHelm_SuitsAutopilot(t *testing.T) {
+	for flags, wantAccepted := range map[string]bool{
+		"":                              false,
+		"--api-versions=auto.gke.io/v1": true,
+		"--set=autopilot=true":          true,
+		"--api-versions=auto.gke.io/v1 --set=autopilot=false": false,
+	} {
+		args := append([]string{"template", chartDir}, strings.Fields(chartRequired+",runtime.enabled=true "+flags)...)
+		out, err := exec.Command("helm", args...).CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v\n%s", flags, err, out)
+		}
+		for _, forbidden := range []string{"hostPath:", "hostNetwork: true", "NET_ADMIN"} {
+			if strings.Contains(string(out), forbidden) == wantAccepted {
+				t.Errorf("with %q, the presence of %s is %t", flags, forbidden, wantAccepted)
+			}
+		}
+	}
+}
+
 func TestSmoke_Kubernetes(t *testing.T) {
 	if !netns.Enter(t) {
 		return

@@ -27,6 +27,9 @@ keys:
   # rotation, the output of `fairlead cluster ca bundle`. By default, ca.crt is read from the cluster.
   caCertificate: ""
 
+# GKE Autopilot forbids the agents' hostPath and the node proxy, so the chart leaves them out there.
+# autopilot: true    # by default, it is detected
+
 # Fairlead's region, such as eu-west. It cannot be changed after the first start.
 region: ""
 

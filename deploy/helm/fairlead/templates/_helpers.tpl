@@ -19,9 +19,20 @@
 {{- end -}}
 {{- end -}}
 
-{{/* The directory of each node in which its agent keeps its state. It is empty if the namespace forbids that. */}}
+{{/* It is not empty on GKE Autopilot. Standard clusters can serve its API group too, but their nodes are named gke-*. */}}
+{{- define "fairlead.autopilot" -}}
+{{- if hasKey .Values "autopilot" -}}
+{{- if .Values.autopilot }}true{{ end -}}
+{{- else if .Capabilities.APIVersions.Has "auto.gke.io/v1" -}}
+{{- $standard := false -}}
+{{- range lookup "v1" "Node" "" "" | dig "items" list }}{{ $standard = or $standard (hasPrefix "gke-" .metadata.name) }}{{ end -}}
+{{- if not $standard }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The directory of each node in which its agent keeps its state. It is empty if the namespace or Autopilot forbids that. */}}
 {{- define "fairlead.agentHostPath" -}}
-{{- if .Values.agent.hostPath -}}
+{{- if and .Values.agent.hostPath (not (include "fairlead.autopilot" .)) -}}
 {{- $level := lookup "v1" "Namespace" "" .Release.Namespace | dig "metadata" "labels" "pod-security.kubernetes.io/enforce" "privileged" -}}
 {{- if eq $level "privileged" }}{{ .Values.agent.hostPath | trimSuffix "/" }}/{{ .Release.Namespace }}/{{ include "fairlead.name" . }}{{ end -}}
 {{- end -}}

@@ -3,7 +3,7 @@
 {{- $name := include "fairlead.name" . }}
 {{- $hostPath := include "fairlead.agentHostPath" . }}
 {{- if not (and .Values.agent.enabled $hostPath) }}
-{{- fail "proxy.enabled needs agent.enabled, agent.hostPath, and a namespace with the privileged Pod Security Standard" }}
+{{- fail "proxy.enabled needs agent.enabled, agent.hostPath, and a namespace with the privileged Pod Security Standard, and cannot run on GKE Autopilot" }}
 {{- end }}
 {{- /* A second agent on each node. The first stays off the node's network, where other machines could reach it. */}}
 apiVersion: apps/v1
