@@ -28,7 +28,8 @@ const (
 // Driver implements [sink.Driver]. It owns the records whose set identifiers have its mark.
 type Driver struct {
 	zoneID, name string
-	ttl          int64 // in seconds
+	ttl          int64                  // in seconds, for a name that has no other owner
+	sharedTTL    map[types.RRType]int64 // of other owners' records, as of the last Read
 	owner        sink.Owner
 	operations   sink.Operations
 	inZone       bool // checkZone has succeeded
@@ -63,7 +64,8 @@ func (d *Driver) Read(ctx context.Context) (s sink.Snapshot, err error) {
 	if err != nil {
 		return s, err
 	}
-	s.Traits = sink.Traits{MaxWeight: maxWeight, MaxEntries: maxEntries, FixedPort: true, OmitsPort: true, Linger: time.Duration(d.ttl) * time.Second}
+	linger := d.noteTTLs(records)
+	s.Traits = sink.Traits{MaxWeight: maxWeight, MaxEntries: maxEntries, FixedPort: true, OmitsPort: true, Linger: linger}
 	s.Entries = map[netip.AddrPort]sink.Entry{}
 	for _, r := range records {
 		a, owned := d.owner.ParseName(aws.ToString(r.SetIdentifier))
@@ -77,7 +79,7 @@ func (d *Driver) Read(ctx context.Context) (s sink.Snapshot, err error) {
 		case owned && r.Type == recordType(a):
 			s.Entries[a] = sink.Entry{
 				Address: a, Weight: int(*r.Weight), State: sink.Active, Ref: r,
-				Drifted: aws.ToInt64(r.TTL) != d.ttl || len(r.ResourceRecords) != 1 || aws.ToString(r.ResourceRecords[0].Value) != a.Addr().String(),
+				Drifted: aws.ToInt64(r.TTL) != d.ttlOf(r.Type) || len(r.ResourceRecords) != 1 || aws.ToString(r.ResourceRecords[0].Value) != a.Addr().String(),
 			}
 		default:
 			s.Foreign++
@@ -85,6 +87,31 @@ func (d *Driver) Read(ctx context.Context) (s sink.Snapshot, err error) {
 	}
 	maps.Copy(s.Entries, unfinished)
 	return s, nil
+}
+
+// noteTTLs records the TTLs of other owners' weighted records, and returns how long resolvers may cache any of the name's.
+func (d *Driver) noteTTLs(records []types.ResourceRecordSet) time.Duration {
+	d.sharedTTL = map[types.RRType]int64{}
+	longest := d.ttl
+	for _, r := range records {
+		if r.Weight == nil || r.TTL == nil || r.Type != types.RRTypeA && r.Type != types.RRTypeAaaa { // an alias has no TTL
+			continue
+		}
+		longest = max(longest, *r.TTL)
+		if _, owned := d.owner.ParseName(aws.ToString(r.SetIdentifier)); !owned {
+			d.sharedTTL[r.Type] = *r.TTL
+		}
+	}
+	return time.Duration(longest) * time.Second
+}
+
+// ttlOf returns the TTL for records of a type. Route 53 gives all weighted records of one name and type the TTL that was
+// written last, so any other than the existing one would change the other owners' records.
+func (d *Driver) ttlOf(t types.RRType) int64 {
+	if ttl, shared := d.sharedTTL[t]; shared {
+		return ttl
+	}
+	return d.ttl
 }
 
 // checkZone verifies once that the name is in the zone. A listing starts with the zone's own name, so this
@@ -146,8 +173,8 @@ func (d *Driver) Put(ctx context.Context, entries []sink.Entry) error {
 	var written []sink.Entry
 	for _, e := range entries {
 		e.Ref = types.ResourceRecordSet{
-			Name: &d.name, Type: recordType(e.Address), SetIdentifier: new(d.owner.EntryName(e.Address)), Weight: new(int64(e.Weight)), TTL: &d.ttl,
-			ResourceRecords: []types.ResourceRecord{{Value: new(e.Address.Addr().String())}},
+			Name: &d.name, Type: recordType(e.Address), SetIdentifier: new(d.owner.EntryName(e.Address)), Weight: new(int64(e.Weight)),
+			TTL: new(d.ttlOf(recordType(e.Address))), ResourceRecords: []types.ResourceRecord{{Value: new(e.Address.Addr().String())}},
 		}
 		written = append(written, e)
 	}

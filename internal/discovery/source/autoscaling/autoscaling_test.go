@@ -136,6 +136,41 @@ func TestAutoScaling_FollowsStatesAndTags(t *testing.T) {
 	})
 }
 
+func TestAutoScaling_RootVolumeReplacement(t *testing.T) {
+	for name, later := range map[string][]string{
+		"every state is seen":   {"ReplacingRootVolume:Proceed", "RootVolumeReplaced", "InService"},
+		"the restart is missed": {"InService"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFakeGroups()
+				f.set("g", "80", "i-1 InService")
+				r := f.run(t)
+				r.Expect("web 10.0.0.1:80")
+				f.set("g", "80", "i-1 ReplacingRootVolume:Wait")
+				time.Sleep(settle)
+				r.Expect("web 10.0.0.1:80 terminating")
+				if len(f.Calls(complete)) > 0 || len(f.Calls(heartbeat)) == 0 {
+					t.Fatal("the hook was not held until the withdrawal")
+				}
+				close(r.Withdrawn)
+				synctest.Wait()
+				if calls := f.Calls(complete); len(calls) != 1 {
+					t.Fatalf("got the completions %v, want one", calls)
+				}
+				for _, state := range later {
+					f.set("g", "80", "i-1 "+state)
+					time.Sleep(settle)
+				}
+				r.Expect("web 10.0.0.1:80")
+				if !r.Stopped("i-1") {
+					t.Error("the restart was not reported")
+				}
+			})
+		})
+	}
+}
+
 func TestAutoScaling_PartialListingRemovesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeGroups()

@@ -22,6 +22,7 @@ type phase int
 const (
 	outOfService phase = iota // launching, in standby, detached or in a warm pool
 	inService
+	replacing // its root volume, which restarts it
 	terminating
 )
 
@@ -31,9 +32,25 @@ func phaseOf(state types.LifecycleState) phase {
 		return inService
 	case strings.HasPrefix(string(state), string(types.LifecycleStateTerminating)):
 		return terminating
+	case strings.HasPrefix(string(state), string(types.LifecycleStateReplacingRootVolume)):
+		return replacing
 	}
 	return outOfService
 }
+
+// after returns the phase of an instance that is described as p, and was in the phase last.
+func (p phase) after(last phase) phase {
+	switch {
+	case p == outOfService:
+		return p
+	case last == replacing && p == inService: // the restart fell between two descriptions, and must be reported
+		return outOfService
+	}
+	return max(p, last) // termination is final, so a later InService is a stale read
+}
+
+// leaving reports whether clients must stop using the instance.
+func (p phase) leaving() bool { return p == replacing || p == terminating }
 
 // group is an Auto Scaling group.
 type group struct {
@@ -49,7 +66,7 @@ type group struct {
 // member is an EC2 instance in a group.
 type member struct {
 	phase          phase
-	waiting        bool // for termination hooks
+	waiting        bool // for lifecycle hooks, before it stops
 	healthy        bool
 	zone, revision string
 	machine        awspoll.Machine // zero until it has been looked up
@@ -77,7 +94,8 @@ func newGroup(described *types.AutoScalingGroup, previous *group, inherited map[
 	}
 	for _, i := range described.Instances {
 		m := &member{
-			phase: phaseOf(i.LifecycleState), waiting: i.LifecycleState == types.LifecycleStateTerminatingWait,
+			phase:   phaseOf(i.LifecycleState),
+			waiting: i.LifecycleState == types.LifecycleStateTerminatingWait || i.LifecycleState == types.LifecycleStateReplacingRootVolumeWait,
 			healthy: strings.EqualFold(aws.ToString(i.HealthStatus), "Healthy"),
 			zone:    aws.ToString(i.AvailabilityZone), revision: aws.ToString(i.LaunchConfigurationName),
 		}
@@ -90,9 +108,11 @@ func newGroup(described *types.AutoScalingGroup, previous *group, inherited map[
 				g.service, g.port = r.Service, int32(address.Port())
 			}
 		}
-		if last := previous.members[id]; last != nil && m.phase != outOfService {
-			// Termination is final, so a later InService is a stale read.
-			m.phase, m.machine = max(m.phase, last.phase), last.machine
+		if last := previous.members[id]; last != nil {
+			m.phase = m.phase.after(last.phase)
+			if m.phase != outOfService {
+				m.machine = last.machine
+			}
 		}
 		g.members[id] = m
 	}
@@ -113,6 +133,6 @@ func (g *group) instance(id string) (orchestrator.Instance, bool) {
 		Zone:        m.zone,
 		Revision:    m.revision,
 		Ready:       m.healthy,
-		Terminating: m.phase == terminating,
+		Terminating: m.phase.leaving(),
 	}, true
 }

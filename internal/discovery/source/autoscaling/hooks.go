@@ -37,12 +37,12 @@ type hooks struct {
 }
 
 // sync starts to drain the waiting instances, which must have been reported as terminating, and
-// stops for those that have left their group. It is not safe for concurrent use.
+// stops for those that have left their group or restarted. It is not safe for concurrent use.
 func (h *hooks) sync(groups map[string]*group) {
 	leaving := map[string]bool{}
 	for _, g := range groups {
 		for id, m := range g.members {
-			leaving[id] = m.phase == terminating
+			leaving[id] = m.phase.leaving()
 			if m.waiting && h.started[id] == nil {
 				ctx, cancel := context.WithCancel(h.ctx)
 				h.started[id] = cancel
