@@ -204,6 +204,7 @@ func newHealthEntry(v *view.Service, e *view.Endpoint, at address) healthEntry {
 		}
 		if port != 0 {
 			s.TaggedAddresses[p.Name], s.Meta["port_"+p.Name] = address{at.Address, port}, strconv.Itoa(port)
+			s.Ports = append(s.Ports, namedPort{Name: p.Name, Port: port, Default: i == 0})
 		}
 	}
 	return healthEntry{Node: newNode(cmp.Or(m.Node, at.Address), at.Address, Datacenter(v.Version.Region)), Service: s}

@@ -82,7 +82,8 @@ func TestMetadata(t *testing.T) {
 		older, s := entries[0].Service, entries[1].Service
 		meta := map[string]string{"k": "own", "team": "t", "fairlead_revision": "r2", "fairlead_source": "vms", "port_http": "2", "port_admin": "9"}
 		if older.ID != "1" || s.ID != "web-a" || entries[1].Node.Node != "vm" || !slices.Equal(s.Tags, []string{"y", "x"}) ||
-			!maps.Equal(s.Meta, meta) || s.TaggedAddresses["admin"] != (address{"10.0.0.1", 9}) {
+			!maps.Equal(s.Meta, meta) || s.TaggedAddresses["admin"] != (address{"10.0.0.1", 9}) ||
+			!slices.Equal(s.Ports, []namedPort{{"http", 2, true}, {"admin", 9, false}}) {
 			t.Errorf("got %+v", entries)
 		}
 	})

@@ -32,12 +32,19 @@ type address struct {
 	Port    int
 }
 
+type namedPort struct {
+	Name    string
+	Port    int
+	Default bool
+}
+
 type weights struct{ Passing, Warning int }
 
 type service struct {
 	ID, Service string
 	Tags        []string
 	address
+	Ports             []namedPort `json:",omitempty"` // since Consul 1.22
 	TaggedAddresses   map[string]address
 	Meta              map[string]string
 	Weights           weights
