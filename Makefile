@@ -107,6 +107,11 @@ test-race: ## run the tests of test-integration with the race detector, also in 
 	$(RACE_ENV) $(GOTEST) -tags integration $(RACE) -skip '^TestCrashpoints' ./...
 	$(RACE_ENV) $(GOTEST) -tags $(ALL_TAGS) $(RACE) -run '^TestCrashpoints$$/^(deploy|delete)$$' $(CRASHPOINTS)
 
+.PHONY: test-newest
+test-newest: ## run the tests of containers, PostgreSQL and Consul's Go client with the newest release of each (needs root and micromamba)
+	@scripts/deps.sh newest
+	@GOTEST='$(GOTEST)' scripts/test-newest.sh
+
 .PHONY: test-upgrade
 test-upgrade: ## check the recorded data of every format; FROM=TAG adds the API and a rolling upgrade from that release
 	@scripts/deps.sh upgrade
@@ -132,8 +137,9 @@ lint: ## gofumpt, go vet, staticcheck (bench too), buf lint, buf breaking
 
 .PHONY: lint-scripts
 lint: lint-scripts
-lint-scripts: ## ShellCheck on scripts, and ESLint and a JSDoc type check on the console, except for the files in tools/lint/exempt.txt
+lint-scripts: ## actionlint on workflows, ShellCheck on scripts, and ESLint and a JSDoc type check on the console, except for the files in tools/lint/exempt.txt
 	@scripts/deps.sh lint
+	actionlint
 	scripts/lint-scripts.sh
 	scripts/lint-scripts-test.sh
 

@@ -2,7 +2,7 @@
 # Installs the programs that a test tier or the benchmarks need, unless they are on PATH. Programs that
 # do not come from Debian go into a cache directory, which the Makefile adds to PATH. Without root, apt
 # or micromamba, it prints instructions instead.
-# Usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|release|docs|lint
+# Usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|newest|release|docs|lint
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -26,17 +26,18 @@ case "${1:-}" in
   conformance) need=(python3 unshare ip) ;;
   faults) need=(postgres weed) ;;
   upgrade) need=(postgres python3 strace) ;;
+  newest) need=("${containers[@]}" docker-registry busybox ip consul-prometheus) ;;
   release) need=(zip jq) ;;
   docs) need=(python3) ;;
-  lint) need=(shellcheck node npm) ;;
-  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|release|docs|lint" >&2; exit 2 ;;
+  lint) need=(actionlint shellcheck node npm) ;;
+  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|newest|release|docs|lint" >&2; exit 2 ;;
 esac
 
 [[ $1 != all && $1 != bench ]] || need+=(buildah skopeo umoci mmdebstrap docker-registry)
 
 # These are installed last, because they need package managers from Debian.
 installed_last=(envoy)
-[[ $1 != docs && $1 != lint ]] || installed_last=()
+[[ $1 != docs && $1 != lint && $1 != newest ]] || installed_last=()
 [[ $1 != bench && $1 != region ]] || installed_last+=(browser-node)
 if [ "$1" = all ]; then
   need+=(qemu-system-x86_64 qemu-img qemu-execve-aarch64 mmdebstrap mke2fs mkfs.xfs linux.uml chromium grpcurl javac mvn) installed_last+=(grpc-python grpc-node grpc-java spring-java oidc-node socketio-node browser-node psycopg)
@@ -55,7 +56,7 @@ declare -A conda_package=(
   [kubectl]=kubernetes-client==1.34.3 [helm]=kubernetes-helm==4.2.0 [weed]=seaweedfs==4.18
   [kube-scheduler]=kubernetes-server==1.34.3 [kubelet]=kubernetes-server==1.34.3 [kube-proxy]=kubernetes-server==1.34.3
   [moto_server]=moto==5.1.22 [cluster-dns]=coredns==1.8.4 [consul]=consul==1.7.3 [consul-prometheus]=prometheus==2.34.0
-  [shellcheck]=shellcheck==0.11.0
+  [shellcheck]=shellcheck==0.11.0 [actionlint]=actionlint==1.7.12
   [nomad]=nomad==1.6.3 # later versions are under the BUSL
   # The emulator in Debian 12 lacks PR_SET_CHILD_SUBREAPER.
   [qemu-execve-aarch64]=qemu-execve-aarch64==10.2.2

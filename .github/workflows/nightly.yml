@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command: [test-all, test-race, conformance, scenarios DURATION=60m]
+        command: [test-all, test-race, test-newest, conformance, scenarios DURATION=60m]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
