@@ -17,10 +17,28 @@ func TestKeepOtherFields(t *testing.T) {
 	if want := (&pb.ServiceSettings{Health: &pb.HealthContract{}, Policy: old.Policy, Sources: old.Sources}); err != nil || !proto.Equal(spec, want) {
 		t.Errorf("got %v, %v; want %v", spec, err, want)
 	}
-	for _, opts := range []Options{{Fields: []string{"helth"}}, {Fields: []string{"health"}, Merge: true}} {
+	for _, opts := range []Options{
+		{Fields: []string{"helth"}},
+		{Fields: []string{"health"}, Merge: true},
+		{Fields: []string{"health.latency.ratoi"}},
+		{Fields: []string{"health.ramp.seconds"}},
+		{Fields: []string{"sources.name"}},
+		{Fields: []string{"health."}},
+	} {
 		if err := keepOtherFields(spec.ProtoReflect(), old.ProtoReflect(), opts); !errors.Is(err, errcode.Invalid) {
 			t.Errorf("%+v: error = %v, want Invalid", opts, err)
 		}
+	}
+}
+
+func TestKeepOtherFields_KeepsTheSiblingsOfANestedField(t *testing.T) {
+	old := &pb.ServiceSettings{Health: &pb.HealthContract{Ramp: new(int32(60)), HalfLife: new(int32(5)), StaleAfter: new(int32(9))}}
+	spec := &pb.ServiceSettings{Health: &pb.HealthContract{Ramp: new(int32(0)), HalfLife: new(int32(1)), Latency: &pb.HealthLatency{Ratio: new(4.0)}}}
+	opts := Options{Fields: []string{"health.ramp", "health.staleAfter", "health.latency.ratio", "exposure.clusterLocal"}}
+	err := keepOtherFields(spec.ProtoReflect(), old.ProtoReflect(), opts)
+	want := &pb.ServiceSettings{Health: &pb.HealthContract{Ramp: new(int32(0)), HalfLife: new(int32(5)), Latency: &pb.HealthLatency{Ratio: new(4.0)}}}
+	if err != nil || !proto.Equal(spec, want) || old.GetHealth().GetRamp() != 60 {
+		t.Errorf("got %v, %v, and the old spec is now %v; want %v", spec, err, old, want)
 	}
 }
 

@@ -258,25 +258,6 @@ func (k *typedKind[S]) write(ctx context.Context, name string, r *Record[S]) err
 	return tx.Commit(ctx, k.DB)
 }
 
-// keepOtherFields gives the top-level fields of spec that opts does not list their values in old.
-func keepOtherFields(spec, old protoreflect.Message, opts Options) error {
-	fields := spec.Descriptor().Fields()
-	if opts.Merge || slices.ContainsFunc(opts.Fields, func(name string) bool { return fields.ByJSONName(name) == nil }) {
-		return errcode.New(errcode.Invalid, "list top-level fields of the spec, and do not set merge", "invalid fields %q", opts.Fields)
-	}
-	given := proto.Clone(spec.Interface()).ProtoReflect()
-	proto.Reset(spec.Interface())
-	proto.Merge(spec.Interface(), old.Interface())
-	for _, name := range opts.Fields {
-		if f := fields.ByJSONName(name); given.Has(f) {
-			spec.Set(f, given.Get(f))
-		} else {
-			spec.Clear(f)
-		}
-	}
-	return nil
-}
-
 // merge copies to spec the top-level fields of old that it omits, except those that its set, and no other,
 // has declared. owners maps fields to their sets. merge returns their sets afterwards.
 func merge(spec, old protoreflect.Message, owners map[string][]string, set string) map[string][]string {
