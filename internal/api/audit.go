@@ -27,6 +27,7 @@ func (a *auditAPI) ListAuditRecords(ctx context.Context, req *fairleadv1.ListAud
 	grants := identity.PeerFromContext(ctx).Grants()
 	page, err := a.log.List(ctx, auditlog.Query{
 		Service: req.GetService(), Actor: req.GetActor(), Since: timeOrZero(req.GetSince()), Limit: int(req.GetLimit()), PageToken: req.GetPageToken(),
+		Until: timeOrZero(req.GetUntil()), Search: req.GetSearch(),
 		Visible: func(service, owner string) bool {
 			service, _, _ = strings.Cut(service, "/") // a job's queues are named JOB/NAME
 			return grants.Allow(rbac.ReadAudit, rbac.Object{Name: service, Owner: owner})

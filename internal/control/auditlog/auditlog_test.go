@@ -211,6 +211,9 @@ func TestList_PagesReadOnlyNeededSegments(t *testing.T) {
 			{Query{Actor: "user/db-owner"}, only("db"), 115},
 			{Query{Visible: func(s, _ string) bool { return s == "web" }, Limit: 50}, only("web"), 120},
 			{Query{Since: time.Now().Add(-11 * time.Minute)}, f.added[:5], 2},
+			{Query{Search: " -OWN  rar"}, only("rare"), 115},
+			{Query{Search: "rare db"}, nil, 115},
+			{Query{Until: time.Now().Add(-11 * time.Minute), Limit: 1000}, f.added[5:], 115},
 		} {
 			f.bucket.reads.Store(0)
 			got, problems := f.list(tc.query)

@@ -28,6 +28,9 @@ type Query struct {
 	Service string
 	Actor   string // NAME or ROLE/NAME
 	Since   time.Time
+	Until   time.Time // exclusive; zero means no limit
+	// Search has words that must each be part of a record's actor, action, service, object, result or reason, in any case.
+	Search string
 	// Visible, if set, reports whether the reader may see the records of a service under an owner. The empty
 	// name stands for the cluster as a whole.
 	Visible   func(service, owner string) bool
@@ -55,7 +58,10 @@ func (l *Log) List(ctx context.Context, q Query) (Page, error) {
 	}
 	q.Limit = min(cmp.Or(q.Limit, defaultLimit), maxLimit)
 	// Records move from memory to the store to segments. Reading in that order misses none.
-	s := search{Query: q, first: firstID(q.Since), last: cmp.Or(q.PageToken, "~")}
+	s := search{Query: q, first: firstID(q.Since), last: cmp.Or(q.PageToken, "~"), words: strings.Fields(strings.ToLower(q.Search))}
+	if !q.Until.IsZero() {
+		s.last = min(s.last, firstID(q.Until))
+	}
 	s.add(l.cfg.Recorder.Unstored())
 	if err := scanStore(ctx, l.cfg.Store, s.first, s.addDocuments); err != nil {
 		return Page{}, err
@@ -79,7 +85,8 @@ type search struct {
 	Query
 	Page
 	first, last string
-	segments    int // read so far
+	words       []string // of Search, in lower case
+	segments    int      // read so far
 }
 
 func (s *search) matches(r audit.Record) bool {
@@ -87,7 +94,16 @@ func (s *search) matches(r audit.Record) bool {
 	return s.first <= r.ID && r.ID <= s.last &&
 		(s.Service == "" || s.Service == r.Service) &&
 		(s.Actor == "" || s.Actor == r.Actor || s.Actor == name) &&
+		s.hasAllWords(r) &&
 		(s.Visible == nil || s.Visible(r.Service, r.Owner))
+}
+
+func (s *search) hasAllWords(r audit.Record) bool {
+	if len(s.words) == 0 {
+		return true
+	}
+	text := strings.ToLower(strings.Join([]string{r.Actor, r.Action, r.Service, r.Object, r.Result, r.Reason}, " "))
+	return !slices.ContainsFunc(s.words, func(word string) bool { return !strings.Contains(text, word) })
 }
 
 func (s *search) addDocuments(docs []store.Document) {
