@@ -238,6 +238,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *fairleadv1.ListHostsRequest
 		reported, reserved := w.Hosts[h.Name], reservations.OnHost(h.Name)
 		status.MemoryBytes, status.ReservedMemoryBytes = reported.MemoryBytes, reserved.MemoryBytes
 		status.MilliCpu, status.ReservedMilliCpu, status.Labels = reported.MilliCPU, reserved.MilliCPU, reported.Labels
+		status.Usage = hostUsage(a.Usage, h.Name, w.LatestReport(h.Name))
 		out.Hosts, out.Notes = append(out.Hosts, status), append(out.Notes, conditionsProto(service.HostWarnings(reported).Notes())...)
 	}
 	byService := make(map[string]service.Catalog, len(catalogs))

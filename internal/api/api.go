@@ -409,6 +409,7 @@ func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 	mux.Handle(fairleadv1connect.NewVolumeAPIServiceHandler(volumeAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(&queueAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(&adminAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewOverviewAPIServiceHandler(overviewAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewDiscoveryAPIServiceHandler(&discoveryAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewRequestAPIServiceHandler(requestAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewTimelineAPIServiceHandler(timelineAPI{d.timeline}, opts...))

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
@@ -21,25 +20,15 @@ const minFailingFraction = 0.05
 // the callees that may be why the workload fails. troubled is set if it has a problem that its health and
 // its callers' errors may not show.
 func (d *deps) withCalls(ctx context.Context, out *fairleadv1.ExplainServiceResponse, troubled bool) *fairleadv1.ExplainServiceResponse {
-	name, user := out.GetService(), d.authorizer.permissions(ctx)
-	incoming, outgoing := d.Diagnostics.Calls(name)
-	var requests, errors float64
-	for _, c := range incoming {
-		requests, errors = requests+c.Requests, errors+c.Errors
-	}
+	name := out.GetService()
+	calls := d.visibleCalls(ctx, d.authorizer.permissions(ctx), name)
+	requests, errors := calls.requests, calls.errors
 	state := out.GetHealth().GetState()
 	troubled = troubled || errors > 0 && errors >= minFailingFraction*requests ||
 		state == fairleadv1.HealthState_HEALTH_STATE_DEGRADED || state == fairleadv1.HealthState_HEALTH_STATE_DOWN
 
-	hidden := func(workload string) bool {
-		allowed, _ := user.allows(ctx, rbac.ReadServices, workload) // false after an error
-		return !allowed
-	}
-	incoming = slices.DeleteFunc(incoming, func(c outcome.RecentCalls) bool {
-		workload := cmp.Or(c.Caller.Workload, c.Caller.Name)
-		return c.Caller.Role != "gateway" && workload != "*" && !c.Anonymous() && hidden(workload)
-	})
-	outgoing = slices.DeleteFunc(outgoing, func(c outcome.RecentCalls) bool { return hidden(c.Service) })
+	incoming, outgoing := calls.incoming, calls.outgoing
+	out.CallersHidden, out.CalleesHidden = calls.callersHidden, calls.calleesHidden
 	out.Callers = callRates(incoming, func(c outcome.RecentCalls) string { return c.Caller.String() })
 	out.Callees = callRates(outgoing, func(c outcome.RecentCalls) string { return c.Service })
 
@@ -59,6 +48,28 @@ func (d *deps) withCalls(ctx context.Context, out *fairleadv1.ExplainServiceResp
 		out.Summary.Message += " Its calls to " + lines[0].Details["callee"] + " are failing."
 	}
 	out.Sections = append(section("calls", append(lines, describeDenials(append(outgoing, incoming...))...)), out.Sections...)
+	return out
+}
+
+// workloadCalls holds those of a workload's calls that a user may see.
+type workloadCalls struct {
+	incoming, outgoing           []outcome.RecentCalls
+	callersHidden, calleesHidden bool
+	// requests and errors are the rates of all incoming calls, including hidden ones.
+	requests, errors float64
+}
+
+func (d *deps) visibleCalls(ctx context.Context, user *permissions, name string) (out workloadCalls) {
+	incoming, outgoing := d.Diagnostics.Calls(name)
+	for _, c := range incoming {
+		out.requests, out.errors = out.requests+c.Requests, out.errors+c.Errors
+	}
+	out.incoming = slices.DeleteFunc(incoming, func(c outcome.RecentCalls) bool {
+		workload := cmp.Or(c.Caller.Workload, c.Caller.Name)
+		return c.Caller.Role != "gateway" && workload != "*" && !c.Anonymous() && !user.canRead(ctx, workload)
+	})
+	out.outgoing = slices.DeleteFunc(outgoing, func(c outcome.RecentCalls) bool { return !user.canRead(ctx, c.Service) })
+	out.callersHidden, out.calleesHidden = len(out.incoming) < len(incoming), len(out.outgoing) < len(outgoing)
 	return out
 }
 

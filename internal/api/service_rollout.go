@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -65,6 +66,9 @@ func rolloutProto(leader Leader, name string, c service.Catalog) *fairleadv1.Rol
 func rolloutStatusProto(r service.RolloutStatus) *fairleadv1.Rollout {
 	if r.Revision == "" {
 		return nil
+	}
+	if r.Reason == service.ReasonAborted || r.Reason == alert.Reason(service.FailureRelease) {
+		r.Analysis = canary.Result{} // no comparison ended the rollout, so the stored one is that of an earlier step
 	}
 	out := &fairleadv1.Rollout{
 		Revision: r.Revision, Baseline: r.Baseline, Generation: r.Generation, Strategy: workloadpb.StrategyProto(r.Strategy),

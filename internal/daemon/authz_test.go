@@ -52,6 +52,7 @@ var rpcAccess = []struct {
 	{methods: "Exec ListVolumes SetVolumeLimit DeleteVolume ExportVolume ImportVolume RollbackApplication", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
 	{methods: "CreateBackup ConfirmBackup ConfirmRestore", control: "operator"},
+	{methods: "ListChanges ListCalls ListCertificates ListHostInstances ListPermissions", control: "operator"},
 	{methods: "GetRegionSignal", control: "operator"},
 	{methods: "Attest GetSTSParameters", control: "anonymous"},
 	{methods: "ListAlerts TestAlertReceiver", control: "operator"},

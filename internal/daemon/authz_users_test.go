@@ -30,7 +30,8 @@ var userAccess = []struct {
 		WhoAmI Logout GetTrustBundle CreateConsoleLink`},
 	{"viewer", "cluster", `
 		ListProbers DiffRuntime GetDrill ListPeers DiffPeer ListGateways ListHosts ListIdentities`},
-	{"viewer", "cluster", `GetRegionSignal`},
+	{"viewer", "cluster", `GetRegionSignal ListHostInstances`},
+	{"viewer", "any", `ListChanges ListCalls ListCertificates ListPermissions`},
 	{"deployer", "object", `
 		Deploy ScaleService RestartService DeleteService SetTraffic RollbackService AbortService PromoteService
 		RetryService PauseService ResumeService DeleteRevision Register PortForward Exec
