@@ -23,6 +23,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"connectrpc.com/connect"
@@ -43,6 +44,7 @@ const (
 	ReasonLinkInvalid         = "LinkInvalid" // unknown, expired or already used
 	ReasonSessionInvalid      = "SessionInvalid"
 	ReasonProcedureNotAllowed = "ProcedureNotAllowed"
+	ReasonShuttingDown        = "ShuttingDown"
 )
 
 // procedures lists the RPCs that the pages call. A session can call no others, so a stolen one cannot
@@ -50,7 +52,7 @@ const (
 var procedures = strings.Fields(`
 	AdminAPIService/GetInfo AdminAPIService/ListGateways AdminAPIService/ListHosts
 	AlertAPIService/ListAlerts AuditAPIService/ListAuditRecords
-	BackupScheduleAPIService/ListBackups
+	BackupScheduleAPIService/ListBackups CAAPIService/GetCAStatus
 	DiscoveryAPIService/ExplainInstance DiscoveryAPIService/GetEvidenceHistory
 	DiscoveryAPIService/GetPropagation DiscoveryAPIService/GetTrafficHistory DiscoveryAPIService/ListInstances
 	DiscoveryAPIService/ListProbers DiscoveryAPIService/ListSubscribers DiscoveryAPIService/ListTransitions
@@ -58,30 +60,14 @@ var procedures = strings.Fields(`
 	FailoverAPIService/ConfirmFailover FailoverAPIService/GetFailoverStatus
 	JobAPIService/GetJob JobAPIService/GetRun JobAPIService/ListJobs JobAPIService/ListRuns JobAPIService/StreamRunLogs
 	OverrideAPIService/AddOverride OverrideAPIService/ListOverrides OverrideAPIService/RemoveOverride
+	OverviewAPIService/ListCalls OverviewAPIService/ListCertificates OverviewAPIService/ListChanges
+	OverviewAPIService/ListHostInstances OverviewAPIService/ListPermissions
 	PeeringAPIService/ListPeers ResourceService/GetResource ResourceService/ListResources
 	ServiceAPIService/AbortService ServiceAPIService/ExplainService ServiceAPIService/GetService ServiceAPIService/GetStatus
 	ServiceAPIService/ListEvents ServiceAPIService/ListRevisions ServiceAPIService/ListServices
 	ServiceAPIService/PromoteService ServiceAPIService/RetryService ServiceAPIService/RollbackService
 	ServiceAPIService/ScaleService ServiceAPIService/StreamLogs
 	UserAPIService/WhoAmI VolumeAPIService/ListVolumes`)
-
-// setContract is the only form in which pages can call ApplyResources, which could otherwise deploy.
-const setContract = "Console/SetContract"
-
-// contractRequest converts the body of a setContract call to an ApplyResourcesRequest.
-func contractRequest(body io.Reader) ([]byte, error) {
-	var in struct {
-		Service  string
-		Contract map[string]any
-	}
-	if err := json.NewDecoder(io.LimitReader(body, 64<<10)).Decode(&in); err != nil {
-		return nil, err
-	}
-	type object = map[string]any
-	return json.Marshal(object{
-		"resources": []object{{"name": in.Service, "service": object{"health": in.Contract}}}, "fields": []string{"health"},
-	})
-}
 
 // contentSecurityPolicy stops pages from loading anything from other sites, and from being framed.
 // Trusted Types make the browser reject any attempt to parse a string as HTML.
@@ -117,6 +103,7 @@ type Server struct {
 	links    *tokenTable
 	sessions *tokenTable
 	refusals *prometheus.CounterVec
+	closed   atomic.Bool
 
 	mu    sync.Mutex
 	local string // the loopback HOST:PORT at which the console is served, if there is one
@@ -217,6 +204,12 @@ func (s *Server) SignOutAll() {
 	s.sessions.clear()
 }
 
+// Close ends all calls, and answers later ones as unavailable. Pages then keep their data and mark it as stale.
+func (s *Server) Close() {
+	s.closed.Store(true)
+	s.SignOutAll()
+}
+
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", contentSecurityPolicy)
@@ -262,6 +255,10 @@ func (s *Server) signIn(w http.ResponseWriter, r *http.Request) {
 
 func (s *Server) callAPI(w http.ResponseWriter, r *http.Request) {
 	session, procedure := s.sessions.get(bearerToken(r)), r.PathValue("service")+"/"+r.PathValue("method")
+	if s.closed.Load() { // checked second, so that a session which Close has ended is never reported as invalid
+		s.refuse(w, r, errcode.Unavailable, ReasonShuttingDown, "", "this replica is shutting down")
+		return
+	}
 	if session == nil {
 		s.refuse(w, r, errcode.Unauthenticated, ReasonSessionInvalid, "run `fairlead cluster console` to sign in", "your session has ended")
 		return
@@ -269,7 +266,7 @@ func (s *Server) callAPI(w http.ResponseWriter, r *http.Request) {
 	if procedure == setContract {
 		body, err := contractRequest(r.Body)
 		if err != nil {
-			s.refuse(w, r, errcode.Invalid, "", "", "the request is not a health contract")
+			s.refuse(w, r, errcode.Invalid, "", "", "the request is not a change of a health contract: "+err.Error())
 			return
 		}
 		procedure, r.Body, r.ContentLength = "ResourceService/ApplyResources", io.NopCloser(bytes.NewReader(body)), int64(len(body))

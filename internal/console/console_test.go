@@ -256,9 +256,28 @@ func TestAssets(t *testing.T) {
 	}
 }
 
-func TestContractRequest_WritesOnlyTheContract(t *testing.T) {
-	got, err := contractRequest(strings.NewReader(`{"service": "web", "contract": {"ramp": 5}, "deploys": [{}], "fields": ["policy"]}`))
-	if want := `{"fields":["health"],"resources":[{"name":"web","service":{"health":{"ramp":5}}}]}`; err != nil || string(got) != want {
+func TestContractRequest_WritesOnlyTheChangesToTheVersionRead(t *testing.T) {
+	got, err := contractRequest(strings.NewReader(
+		`{"service": "web", "version": "7", "changes": {"ramp": 5, "latency.ratio": 4, "latency.floor": 1}, "deploys": [{}], "fields": ["policy"]}`))
+	want := `{"fields":["health.latency.floor","health.latency.ratio","health.ramp"],` +
+		`"resources":[{"name":"web","service":{"health":{"latency":{"floor":1,"ratio":4},"ramp":5}},"version":"7"}]}`
+	if err != nil || string(got) != want {
 		t.Errorf("got %s, %v; want %s", got, err, want)
+	}
+	// Without any fields, the API would replace all of the service's settings.
+	for _, body := range []string{`{"service": "web", "version": "7", "changes": {}}`, `{"service": "web", "changes": {"ramp": 5}}`, `[`} {
+		if got, err := contractRequest(strings.NewReader(body)); err == nil {
+			t.Errorf("%s was accepted as %s", body, got)
+		}
+	}
+}
+
+func TestClose_IsAnOutageAndNotTheEndOfASession(t *testing.T) {
+	f := newFixture(t, "")
+	token := f.signIn(f.newCode("jane"))
+	f.Close()
+	f.wantRefusal(ReasonShuttingDown, whoAmI, token)
+	if w := f.send("POST", whoAmI, token); w.Code != http.StatusServiceUnavailable {
+		t.Errorf("status = %d, want 503", w.Code)
 	}
 }

@@ -137,7 +137,7 @@ func (c *controlRole) serveOps(ctx context.Context, address string) (string, err
 	c.p.ops.Handle("GET /{$}", http.RedirectHandler(console.Path, http.StatusFound))
 	bound, err := c.p.serveOps(address)
 	c.console.SetListenAddress(bound)
-	context.AfterFunc(ctx, c.console.SignOutAll) // ends log streams, which would delay the shutdown
+	context.AfterFunc(ctx, c.console.Close) // ends log streams, which would delay the shutdown
 	return bound, err
 }
 

@@ -1,8 +1,9 @@
 // Changes to the cluster. Each asks for confirmation, and shows the equivalent command.
 import { useEffect, useRef, useState } from "./lib/hooks.js";
-import { call, refreshAll } from "./api.js";
+import { call, refreshAll, useQuery } from "./api.js";
+import { rollbackTargets } from "./revisions.js";
 import { href, shared } from "./state.js";
-import { Failure, Prose, html } from "./ui.js";
+import { Failure, Prose, Select, html } from "./ui.js";
 import { command, plural, sentence } from "./format.js";
 
 // user is the WhoAmI response, and toast the result of the last action.
@@ -10,14 +11,18 @@ export const user = shared({});
 export const toast = shared("");
 export const pendingAction = shared(null);
 
-const roles = ["viewer", "deployer", "operator", "admin"];
-
 // useScoped reports whether the user's roles cover only some workloads, so that lists may omit others.
 export const useScoped = () => user.use().grants?.every((grant) => grant.services ?? grant.owners) ?? false;
 
-// Action is a button that opens the dialog of action(). The API decides whether the user may confirm it.
-export function Action({ role = "deployer", action, primary, children }) {
-  const allowed = user.use().grants?.some((grant) => roles.indexOf(grant.role) >= roles.indexOf(role));
+// useMay reports whether the user has a permission for a workload or, without one, for the whole cluster.
+/** @param {string} [workload] */
+export function useMay(permission, workload) {
+  return useQuery("OverviewAPIService/ListPermissions", { workload }, { interval: 30, maxInterval: 30 }).data?.permissions?.includes(permission) ?? false;
+}
+
+// Action is a button that opens the dialog of action(), if the user has the permission for the service.
+export function Action({ permission = "services.deploy", service, action, primary, children }) {
+  const allowed = useMay(permission, service);
   const open = async () => {
     try {
       pendingAction.set(await action());
@@ -25,15 +30,28 @@ export function Action({ role = "deployer", action, primary, children }) {
       pendingAction.set({ title: children, error });
     }
   };
-  return html`<button class=${primary && "primary"} disabled=${!allowed} title=${allowed ? undefined : `Needs the ${role} role`} onClick=${open}>${children}</button>`;
+  return html`<button class=${primary && "primary"} disabled=${!allowed} title=${allowed ? undefined : `Needs the permission ${permission} for ${service ?? "the whole cluster"}`} onClick=${open}>${children}</button>`;
+}
+
+// usePlan returns what plan resolves to for the values, or nothing while it is working on them.
+function usePlan(plan, values) {
+  const [latest, setLatest] = useState();
+  useEffect(() => {
+    let isCurrent = true;
+    plan?.(values).catch((error) => ({ error })).then((result) => isCurrent && setLatest({ values, result }));
+    return () => (isCurrent = false);
+  }, [values]);
+  return latest?.values === values ? latest.result : {};
 }
 
 // ActionDialog shows an action of the form {title, text, verb, fields, command, run}. command and run get the
-// values of the fields by name, and run resolves to a message.
-export function ActionDialog({ action: { title, text, verb, fields = [], ...action } }) {
+// values of the fields by name, and run resolves to a message. An action whose effect depends on the values has
+// plan instead, which resolves to its text, command and run.
+export function ActionDialog({ action: { title, verb, fields = [], plan, ...fixed } }) {
   const dialog = useRef();
   const [values, setValues] = useState(Object.fromEntries(fields.map((f) => [f.name, f.initial])));
-  const [{ busy, error }, setProgress] = useState({ error: action.error });
+  const { text, ...action } = { ...fixed, ...usePlan(plan, values) };
+  const [{ busy, error = action.error }, setProgress] = useState({});
   useEffect(() => dialog.current.showModal(), []);
   async function submit(event) {
     event.preventDefault();
@@ -42,14 +60,19 @@ export function ActionDialog({ action: { title, text, verb, fields = [], ...acti
       toast.set(await action.run(values));
       dialog.current?.close();
     } catch (failure) {
-      if (failure.code === "unavailable") failure.hint ??= "the change may have been applied: check before you repeat it";
+      if (failure.isOutage) failure.hint ??= "the change may have been applied: check before you repeat it";
       setProgress({ error: failure });
     }
     refreshAll();
   }
-  const input = ({ name, label, initial, ...attributes }) => {
+  const input = ({ name, label, initial, options, ...attributes }) => {
+    const change = (value) => {
+      setValues({ ...values, [name]: value });
+      setProgress({ busy });
+    };
+    if (options) return html`<label class="field">${label}<${Select} label=${label} value=${values[name]} options=${options} onChange=${change} /></label>`;
     const property = attributes.type === "checkbox" ? "checked" : "value";
-    const set = (e) => setValues({ ...values, [name]: e.target[property] });
+    const set = (e) => change(e.target[property]);
     return html`<label class="field ${attributes.type}">${label}<input name=${name} ...${{ ...attributes, [property]: values[name] }} onInput=${set} /></label>`;
   };
   return html`
@@ -61,8 +84,8 @@ export function ActionDialog({ action: { title, text, verb, fields = [], ...acti
         ${action.command && html`<div><span class="muted">Equivalent command</span><pre class="command" tabindex="0">${action.command(values)}</pre></div>`}
         ${error && html`<${Failure} error=${error} />`}
         <div class="row end">
-          <button type="button" autofocus=${fields.length === 0} onClick=${() => dialog.current.close()}>Cancel</button>
-          ${action.run && html`<button class="primary" disabled=${busy}>${verb}</button>`}
+          <button type="button" autofocus=${fields.every((f) => f.options)} onClick=${() => dialog.current.close()}>Cancel</button>
+          ${verb && html`<button class="primary" disabled=${busy || !action.run}>${verb}</button>`}
         </div>
       </form>
     </dialog>`;
@@ -73,17 +96,28 @@ export function ActionDialog({ action: { title, text, verb, fields = [], ...acti
 
 export const unpinCommand = (service) => command("traffic", service, "LATEST=100");
 
-export async function rollback({ service, kind }) {
+// rollback offers the revisions that have worked, and preselects the one that the server would choose.
+export async function rollback(status) {
+  const { service, kind } = status;
   const procedure = "ServiceAPIService/RollbackService";
-  const plan = await call(procedure, { service, dryRun: true });
+  const dryRun = (to) => call(procedure, { service, to, dryRun: true });
+  const usual = await dryRun().then((plan) => plan.revision, () => "");
+  const targets = [...new Set([usual, ...rollbackTargets(status)])];
   return {
     title: `Roll back ${service}`, verb: "Roll back",
-    text: `All traffic moves to ${plan.revision}. ${sentence(plan.reason)} ${plan.warm ? "It is still running." : "Its instances start first."}` +
-      (kind === "pool" ? "" : " It keeps the traffic until the next deploy.") +
-      (plan.warnings ?? []).map((w) => ` ${w.message}`).join(""),
-    command: () => command("rollback", service, "--to", plan.revision),
-    run: () => call(procedure, { service, expectedGeneration: plan.generation, expectedRevision: plan.revision })
-      .then(() => `Rolling back ${service} to ${plan.revision}.`),
+    fields: [{ name: "revision", label: "Revision", initial: usual, options: targets.map((name) => [name, name || "Choose a revision"]) }],
+    async plan({ revision }) {
+      const to = revision === usual ? undefined : revision; // a revision that is named is checked less strictly
+      const plan = await dryRun(to);
+      return {
+        text: `All traffic moves to ${plan.revision}. ${sentence(plan.reason)} ${plan.warm ? "It is still running." : "Its instances start first."}` +
+          (kind === "pool" ? "" : " It keeps the traffic until the next deploy.") +
+          (plan.warnings ?? []).map((w) => ` ${w.message}`).join(""),
+        command: () => command("rollback", service, "--to", plan.revision),
+        run: () => call(procedure, { service, to, expectedGeneration: plan.generation, expectedRevision: plan.revision })
+          .then(() => `Rolling back ${service} to ${plan.revision}.`),
+      };
+    },
   };
 }
 
@@ -119,7 +153,7 @@ export const retry = ({ service, generation, failedRelease }) => ({
   run: () => call("ServiceAPIService/RetryService", { service, expectedGeneration: generation }).then(() => `Retrying the release of ${service}.`),
 });
 
-export async function scale({ service, kind }) {
+export async function scale({ service }) {
   const { generation, autoscaling, instances: current } = (await call("ServiceAPIService/GetService", { service })).service;
   const number = (name, label, initial, min) => ({ name, label, initial: initial ?? 0, type: "number", min, required: true });
   const change = (fields) => call("ServiceAPIService/ScaleService", { service, expectedGeneration: generation, ...fields });
@@ -133,7 +167,7 @@ export async function scale({ service, kind }) {
     };
   }
   return {
-    ...dialog, fields: [number("instances", "Instances", current, kind === "pool" ? 0 : 1)],
+    ...dialog, text: "With 0, it stops until it is scaled up again.", fields: [number("instances", "Instances", current, 0)],
     command: ({ instances }) => command("scale", service, instances),
     run: ({ instances }) => change({ instances: +instances }).then(() => `Scaling ${service} to ${plural(instances, "instance")}.`),
   };
@@ -165,11 +199,11 @@ export const confirmShiftBack = ({ zone, region }) => ({
   run: () => call("FailoverAPIService/ConfirmFailover", { zone, region }).then(() => `${zone ?? region} gets all of its traffic again.`),
 });
 
-export const setContract = (service, contract, equivalent) => ({
+export const setContract = (service, version, changes, equivalent) => ({
   title: `Change the health contract of ${service}`, verb: "Apply",
-  text: "The new thresholds apply to all instances from the next second.",
+  text: "The new thresholds apply to all instances from the next second. The other settings keep their values.",
   command: () => equivalent,
-  run: () => call("Console/SetContract", { service, contract }).then(() => "The health contract has changed."),
+  run: () => call("Console/SetContract", { service, version, changes }).then(() => "The health contract has changed."),
 });
 
 // The suggested actions that the console can take for a service, and those that lead to a page.
@@ -191,7 +225,7 @@ export function Suggestions({ alert: { service, details = {}, actions = [] } }) 
     if (Object.hasOwn(serviceTabs, name)) return link(serviceTabs[name], "services", service, name);
     if (!Object.hasOwn(serviceActions, name)) return [];
     const [label, dialog] = serviceActions[name];
-    return html`<${Action} action=${() => call("ServiceAPIService/GetStatus", { service, omitInstances: true }).then(dialog)}>${label}<//>`;
+    return html`<${Action} service=${service} action=${() => call("ServiceAPIService/GetStatus", { service, omitInstances: true }).then(dialog)}>${label}<//>`;
   });
   return buttons.length > 0 && html`<div class="row suggestions">${buttons}</div>`;
 }

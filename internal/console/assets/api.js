@@ -11,7 +11,9 @@ class APIError extends Error {
   constructor({ code, message, details }) {
     super(message);
     const metadata = details?.[0]?.debug?.metadata ?? {};
-    Object.assign(this, { code, reason: metadata.reason, hint: metadata.hint });
+    // The server cancels the calls in progress when it shuts down.
+    const isOutage = ["unavailable", "canceled", "deadline_exceeded"].includes(code);
+    Object.assign(this, { code, isOutage, reason: metadata.reason, hint: metadata.hint });
   }
 }
 
@@ -124,6 +126,7 @@ export function prefetch(procedure, request = {}) {
 
 // useQuery polls a procedure while the tab is visible. It returns {data, error, at}, where data is the last
 // response and at is when it arrived. A null request disables the query. The options are in seconds.
+/** @param {object | null} request */
 export function useQuery(procedure, request = {}, { interval = 2, maxInterval = 15, timeout = 10 } = {}) {
   const key = request && keyOf(procedure, request);
   const [, setResult] = useState();
@@ -139,14 +142,15 @@ export function useQuery(procedure, request = {}, { interval = 2, maxInterval = 
       prefetched.delete(key);
       const outcome = await response.then(
         (data) => ({ data, at: Date.now() - 1000 * parseFloat(data.age ?? 0) }),
-        (error) => (error.code === "unavailable" ? { ...results.get(key), error } : { error }),
+        (error) => (error.isOutage ? { ...results.get(key), error } : { error }),
       );
       if (stop.signal.aborted) return;
       results.delete(key);
       results.set(key, outcome);
       if (results.size > maxResults) results.delete(results.keys().next().value);
-      setFailure(key, outcome.error?.code === "unavailable" && outcome);
+      setFailure(key, outcome.error?.isOutage && outcome);
       setResult(outcome);
+      if (outcome.error?.code === "permission_denied") return; // each attempt would be added to the audit log
       const delay = backoffFactor * (performance.now() - start);
       timer = setTimeout(poll, Math.min(Math.max(delay, interval * 1000), maxInterval * 1000));
     }

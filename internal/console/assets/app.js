@@ -6,28 +6,42 @@ import { cliContext, href, now, route, setParam, useTheme } from "./state.js";
 import { ActionDialog, pendingAction, toast, user } from "./actions.js";
 import { Empty, Failure, Notice, Page, Prose, Tabs, html } from "./ui.js";
 import * as fmt from "./format.js";
+import { Search } from "./search.js";
 import { Overview } from "./pages/overview.js";
 import { Service } from "./pages/service.js";
 import { Instance } from "./pages/instance.js";
 import { Job, Jobs, Run } from "./pages/jobs.js";
+import { Releases } from "./pages/changes.js";
+import { Release } from "./pages/release.js";
+import { CallMap } from "./pages/map.js";
+import { Host } from "./pages/host.js";
 import { Infrastructure } from "./pages/infrastructure.js";
 import { Backups } from "./pages/backups.js";
 import { Regions } from "./pages/regions.js";
 import { Audit } from "./pages/audit.js";
 
-const sections = [["Services", href()], ["Jobs", href("jobs")], ["Infrastructure", href("infrastructure")], ["Backups", href("backups")], ["Regions", href("regions")], ["Audit log", href("audit")]];
+const sections = [
+  ["Services", href()], ["Releases", href("releases")], ["Calls", href("calls")], ["Jobs", href("jobs")],
+  ["Infrastructure", href("infrastructure")], ["Backups", href("backups")], ["Regions", href("regions")], ["Audit log", href("audit")],
+];
 
 function CurrentPage({ parts: [section = "services", name, tab, child] }) {
   const [error] = useErrorBoundary((e) => console.error(e));
   if (error) return html`<${Page} title="This page failed"><${Failure} error=${error} /><//>`;
   switch (section) {
     case "services":
+      if (child && tab === "releases") return html`<${Release} service=${name} generation=${child} />`;
       if (child) return html`<${Instance} service=${name} instance=${child} />`;
       return name ? html`<${Service} service=${name} tab=${tab} />` : html`<${Overview} />`;
+    case "releases":
+      return html`<${Releases} />`;
+    case "calls":
+      return html`<${CallMap} />`;
     case "jobs":
       if (tab) return html`<${Run} job=${name} run=${tab} />`;
       return name ? html`<${Job} job=${name} />` : html`<${Jobs} />`;
     case "infrastructure":
+      if (name === "hosts" && tab) return html`<${Host} host=${tab} />`;
       return html`<${Infrastructure} tab=${name} />`;
     case "backups":
       return html`<${Backups} />`;
@@ -37,36 +51,6 @@ function CurrentPage({ parts: [section = "services", name, tab, child] }) {
       return html`<${Audit} />`;
   }
   return html`<${Page} title="Page not found"><${Empty} text="This address is not a page of the console." /><//>`;
-}
-
-// Search finds services, jobs and pages by name. SERVICE/INSTANCE opens an instance.
-function Search({ onClose }) {
-  const dialog = useRef();
-  const [text, setText] = useState("");
-  const services = useQuery("ServiceAPIService/ListServices", { allowStale: true }).data?.services ?? [];
-  const jobs = useQuery("JobAPIService/ListJobs").data?.jobs ?? [];
-  useEffect(() => dialog.current.showModal(), []);
-  const [, service, instance] = text.trim().match(/^([^/]+)\/(.+)$/) ?? [];
-  const found = [
-    ...(instance ? [[text, href("services", service, "instances", instance), "instance"]] : []),
-    ...services.map((s) => [s.service, href("services", s.service), "service"]),
-    ...jobs.map((j) => [j.name, href("jobs", j.name), "job"]),
-    ...sections.map((section) => [...section, "page"]),
-  ].filter(([name]) => fmt.matches(text, name)).sort(([a], [b]) => (b === text) - (a === text)).slice(0, 10);
-  function onKeyDown(event) {
-    const stops = [...dialog.current.querySelectorAll("input, a")];
-    const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
-    if (step) stops.at((stops.indexOf(event.target) + step) % stops.length).focus();
-    else if (event.key === "Enter" && event.target === stops[0]) stops[1]?.click();
-    else return;
-    event.preventDefault();
-  }
-  return html`
-    <dialog class="search" ref=${dialog} aria-label="Search" onClose=${onClose} onKeyDown=${onKeyDown} onClick=${(e) => e.target.matches("input") || dialog.current.close()}>
-      <input aria-label="Search" placeholder="Service, job or SERVICE/INSTANCE" value=${text} onInput=${(e) => setText(e.target.value)} />
-      ${found.map(([name, link, kind]) => html`<a key=${link} href=${link}>${name}<span class="muted">${kind}</span></a>`)}
-      ${found.length === 0 && html`<${Empty} text="Nothing has that name." />`}
-    </dialog>`;
 }
 
 // Outage reports queries that cannot reach the control plane, and the age of their oldest data.
@@ -134,7 +118,7 @@ function Console() {
       <${CurrentPage} key=${parts.slice(0, parts[0] === "services" && !parts[3] ? 2 : 4).join("/")} parts=${parts} />
       <${Toast} />
     </main>
-    ${searching && html`<${Search} onClose=${() => setSearching(false)} />`}
+    ${searching && html`<${Search} pages=${sections} onClose=${() => setSearching(false)} />`}
     ${action && html`<${ActionDialog} action=${action} />`}`;
 }
 

@@ -23,14 +23,15 @@ export function Chart({ label, times, series, format, range, minTop = 0, marks =
   const element = useRef();
   const plot = useRef();
   const latest = useRef();
-  latest.current = { range, marks };
+  latest.current = { range, marks, maxGap };
   const data = withGaps(times, series.map((s) => s.values), maxGap);
 
   useEffect(() => {
     const color = (name) => getComputedStyle(element.current).getPropertyValue("--" + name);
     const axis = { stroke: color("muted"), font: "11px system-ui, sans-serif", ticks: { show: false }, grid: { stroke: color("line"), width: 1 } };
     const atCursor = (toText) => (u, value, i, index) => {
-      value = index == null ? u.data[i].at(-1) : value;
+      const isOutdated = latest.current.range?.[1] - u.data[0].at(-1) > latest.current.maxGap;
+      if (index == null) value = isOutdated ? null : u.data[i].at(-1);
       return value == null ? fmt.none : toText(value);
     };
     const drawMarks = (u) => {

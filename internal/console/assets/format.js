@@ -18,6 +18,12 @@ export function rate(n) {
   return (n >= 10000 ? compact : n < 10 ? tenths : whole).format(n);
 }
 
+// callRate is like rate, for calls that are known to have been made.
+export const callRate = (n = 0) => (n < 0.1 ? "<0.1" : rate(n));
+
+// some lists the first names, and counts the others.
+export const some = (names, limit) => names.slice(0, limit).join(", ") + (names.length > limit ? ` and ${count(names.length - limit)} more` : "");
+
 export function percent(ratio) {
   if (ratio == null || Number.isNaN(ratio)) return none;
   return ratio > 0 && ratio < 0.001 ? "<0.1%" : +(100 * ratio).toFixed(1) + "%";
@@ -46,6 +52,9 @@ export const labels = (map = {}) => Object.entries(map).map((label) => label.joi
 
 export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
 export const dateTime = (time) => new Date(time).toLocaleString("sv-SE"); // as 2030-01-31 23:59:59
+export const zonedTime = (time) => new Date(time).toLocaleString("sv-SE", { timeZoneName: "shortOffset" });
+// recentTime omits the year, and today's date.
+export const recentTime = (time) => (new Date(time).toDateString() === new Date().toDateString() ? clock(time) : dateTime(time).slice(5));
 
 // errorRatio returns the share of failed requests in a RequestRates message, or null without requests.
 export const errorRatio = (r) => (r?.requestsPerSecond ? (r.errorsPerSecond ?? 0) / r.requestsPerSecond : null);
@@ -55,7 +64,8 @@ export const clientErrorRatio = (r) => (r?.requestsPerSecond ? (r.clientErrorsPe
 // enumName turns a value such as RUN_STATE_FAILED into "failed".
 export const enumName = (value) => value?.replace(/^[A-Z]+_STATE_/, "").toLowerCase() ?? "unknown";
 
-export const sentence = (text = "") => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? "" : ".");
+export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+export const sentence = (text = "") => capitalized(text) + (/[.!?]$/.test(text) ? "" : ".");
 
 export const matches = (query, ...fields) => fields.join(" ").toLowerCase().includes(query.trim().toLowerCase());
 

@@ -1,5 +1,5 @@
 // Values that several components share, and the current route.
-import { useEffect, useReducer } from "./lib/hooks.js";
+import { useEffect, useMemo, useReducer } from "./lib/hooks.js";
 
 // shared returns a holder whose use() hook renders the component again after each set().
 export function shared(value) {
@@ -44,9 +44,18 @@ export const cliContext = stored("fairlead.context");
 export const now = shared(Date.now());
 setInterval(() => document.hidden || now.set(Date.now()), 1000);
 
+// media holds whether a media query matches.
+function media(query) {
+  const list = matchMedia(query);
+  const holder = shared(list.matches);
+  list.addEventListener("change", (e) => holder.set(e.matches));
+  return holder;
+}
+
+export const isPhone = media("(max-width: 700px)"); // as in style.css
+
 const themeChoice = stored("fairlead.theme");
-const prefersDark = shared(matchMedia("(prefers-color-scheme: dark)").matches);
-matchMedia("(prefers-color-scheme: dark)").addEventListener("change", (e) => prefersDark.set(e.matches));
+const prefersDark = media("(prefers-color-scheme: dark)");
 
 // useTheme returns "light" or "dark", and a function that switches between them.
 export function useTheme() {
@@ -85,6 +94,12 @@ export function setParam(name, value) {
   route.set(parseHash());
 }
 
+/** @returns {[string, (value: string) => void]} */
 export function useParam(name, fallback = "") {
   return [route.use().params.get(name) ?? fallback, (value) => setParam(name, value === fallback ? "" : value)];
+}
+
+// useSince returns the timestamp of some seconds ago, or undefined unless they are a number. It stays the same while they do.
+export function useSince(seconds) {
+  return useMemo(() => (Number(seconds) > 0 ? new Date(Math.max(Date.now() - 1000 * seconds, 0)).toISOString() : undefined), [seconds]);
 }

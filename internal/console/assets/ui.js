@@ -1,8 +1,8 @@
 // The components that all pages use. Preact renders every value as text, never as markup.
-import { h } from "./lib/preact.js";
+import { Fragment, h } from "./lib/preact.js";
 import htm from "./lib/htm.js";
-import { useEffect, useState } from "./lib/hooks.js";
-import { now, useParam } from "./state.js";
+import { useEffect, useRef, useState } from "./lib/hooks.js";
+import { isPhone, now, useParam } from "./state.js";
 import * as fmt from "./format.js";
 
 export const html = htm.bind(h);
@@ -39,6 +39,8 @@ const tones = Object.entries({
 
 export const toneOf = (state) => tones.find(([, states]) => states.split(" ").includes(state?.toLowerCase()))?.[0];
 
+export const errorTone = (ratio) => (ratio >= 0.05 ? "bad" : ratio >= 0.01 ? "warn" : undefined);
+
 export const Badge = ({ state, tone = toneOf(state) }) => html`<span class="badge ${tone}">${fmt.words(state)}</span>`;
 
 // Prose shows a message from the API, in which backquotes mark commands.
@@ -72,33 +74,63 @@ export function Ago({ time }) {
   const age = Math.round((now.use() - new Date(time)) / 1000);
   if (Number.isNaN(age)) return fmt.none;
   const text = Math.abs(age) < 2 ? "just now" : age > 0 ? fmt.duration(age) + " ago" : "in " + fmt.duration(-age);
-  return html`<time title=${fmt.dateTime(time)}>${text}</time>`;
+  return html`<time title=${fmt.zonedTime(time)}>${text}</time>`;
 }
 
 // Table shows rows in columns of the form [heading, cell function, class]. The class "number" aligns a column
 // to the right, "text" and "name" let it wrap, and on phones "wide" hides it, "id" shortens it and "phrase" wraps it.
-// An element of the class "narrow" appears only on phones, in place of hidden columns.
+// A column that is "text wide" explains its row, so phones show it below that. An element of the class "narrow"
+// appears only on phones, in place of hidden columns.
 export function Table({ label, rows = [], columns, empty, rowKey, pageSize = 100 }) {
   const [shown, setShown] = useState(pageSize);
+  const explanations = isPhone.use() ? columns.filter(([, , style]) => style === "text wide") : [];
   if (rows.length === 0) return empty;
+  const explain = (row) => explanations.map(([heading, cell]) => {
+    const content = cell(row);
+    return content && html`<tr class="explanation"><td colspan=${columns.length}>${explanations.length > 1 && `${heading}: `}${content}</td></tr>`;
+  });
   return html`
     <div class="scroll" role="group" aria-label=${label} tabindex="0">
       <table>
         <thead><tr>${columns.map(([heading, , style]) => html`<th scope="col" class=${style}>${heading}</th>`)}</tr></thead>
         <tbody>
           ${rows.slice(0, shown).map((row, i) => html`
-            <tr key=${rowKey?.(row) ?? i}>${columns.map(([, cell, style]) => html`<td class=${style}>${cell(row) ?? fmt.none}</td>`)}</tr>`)}
+            <${Fragment} key=${rowKey?.(row) ?? i}>
+              <tr>${columns.map(([, cell, style]) => html`<td class=${style}>${cell(row) ?? fmt.none}</td>`)}</tr>
+              ${explain(row)}
+            <//>`)}
         </tbody>
       </table>
     </div>
     ${rows.length > shown && html`<p class="more"><button onClick=${() => setShown(shown + 500)}>Show more (${fmt.count(rows.length - shown)} left)</button></p>`}`;
 }
 
-// Filter is a search field for a parameter of the route.
-export function Filter({ label, param = "q" }) {
-  const [value, set] = useParam(param);
-  return html`<input type="search" aria-label=${label} placeholder=${label} value=${value} onInput=${(e) => set(e.target.value)} />`;
+// Omitted says how many rows a list lacks, if any. Its children say where to find them.
+export const Omitted = ({ count, noun, children }) => count > 0 && html`
+  <p class="more muted">${fmt.plural(count, noun)} ${count > 1 ? "are" : "is"} not shown. ${children}</p>`;
+
+// Filter is a search field for the route's parameter q. If the server does the search, a delay in milliseconds lets
+// the user finish typing.
+export function Filter({ label, delay, onChange }) {
+  const [value, set] = useParam("q");
+  const [draft, setDraft] = useState();
+  const timer = useRef();
+  useEffect(() => () => clearTimeout(timer.current), []);
+  function commit(text) {
+    (onChange ?? set)(text);
+    setDraft(undefined);
+  }
+  function onInput({ target }) {
+    if (!delay) return commit(target.value);
+    setDraft(target.value);
+    clearTimeout(timer.current);
+    timer.current = setTimeout(commit, delay, target.value);
+  }
+  return html`<input type="search" aria-label=${label} placeholder=${label} value=${draft ?? value} onInput=${onInput} />`;
 }
+
+// Chip shows a filter that a link has set, and removes it.
+export const Chip = ({ label, value, onChange }) => value && html`<button class="chip" onClick=${() => onChange("")}>Only ${label && label + " "}${value} ×</button>`;
 
 // Select chooses between options of the form [value, text].
 export const Select = ({ label, value, onChange, options }) => html`

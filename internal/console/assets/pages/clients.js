@@ -1,7 +1,7 @@
 // Which clients are stale, and what calls this service?
 import { useQuery } from "../api.js";
 import { href, useParam } from "../state.js";
-import { Badge, Card, Empty, Filter, Notice, Table, html, loaded } from "../ui.js";
+import { Badge, Card, Empty, Filter, Notice, Omitted, Table, html, loaded } from "../ui.js";
 import * as fmt from "../format.js";
 
 export function Clients({ service }) {
@@ -47,6 +47,6 @@ export function Clients({ service }) {
             ["Library", (s) => s.library, "wide"],
             ["Detail", (s) => s.nackReason ?? s.until, "text wide"],
           ]} />
-        ${omitted && html`<p class="more muted">${fmt.count(omitted)} more are not shown.</p>`}`)}
+        <${Omitted} count=${omitted} noun="more subscriber" />`)}
     <//>`;
 }

@@ -39,20 +39,42 @@ function withEdits(contract, edits) {
   return out;
 }
 
-// setCommand returns the command that stores the fields at paths. A profile is stored as a whole.
+// A profile is stored as a whole.
+const storedPath = (path) => (path.startsWith("profile.") ? "profile" : path);
+
+// changesOf returns the values to store for the fields at paths.
+const changesOf = (contract, paths) => Object.fromEntries(paths.map(storedPath).map((path) => [path, valueAt(contract, path)]));
+
+// setCommand returns the command that stores the fields at paths.
 function setCommand(service, contract, paths) {
-  const fields = new Set(paths.flatMap((path) => (path.startsWith("profile.") ? ["profile.probe", "profile.self", "profile.outcomes"] : path)));
+  const fields = new Set(paths.flatMap((path) => (storedPath(path) === "profile" ? ["profile.probe", "profile.self", "profile.outcomes"] : path)));
   return fmt.command("set", service, ...[...fields].map((path) => `health.${path}=${valueAt(contract, path) ?? false}`));
+}
+
+const contractOf = (resource) => resource.serviceStatus?.health ?? {};
+
+// Overtaken says what someone else has changed since the user began to edit.
+function Overtaken({ base, latest, onAccept }) {
+  const [before, after] = [contractOf(base), contractOf(latest)];
+  const differing = Object.values(groups).flat().filter((field) => read(before, field) !== read(after, field));
+  return html`
+    <${Notice} tone="warn">
+      <p><b>${latest.updatedBy ?? "Someone"} has changed this service's settings since you began to edit them.</b></p>
+      ${differing.map((field) => html`<p>${field[1]}: ${String(read(before, field))} → ${String(read(after, field))}</p>`)}
+      <div class="row suggestions"><button onClick=${onAccept}>Make my edits on the new version</button></div>
+    <//>`;
 }
 
 export function Contract({ service }) {
   const stored = useQuery("ResourceService/GetResource", { kind: "Service", name: service }, { interval: 15 });
-  const [edits, setEdits] = useState({});
+  // A draft has the user's edits, and the version of the settings that they were made on.
+  const [draft, setDraft] = useState(null);
   const [since, setSince] = useParam("since", "3600s");
   const [replay, setReplay] = useState(null);
   const form = useRef();
-  return loaded(stored, ({ resource }) => {
-    const contract = resource.serviceStatus?.health ?? {};
+  return loaded(stored, ({ resource: latest }) => {
+    const { base: resource, edits } = draft ?? { base: latest, edits: {} };
+    const contract = contractOf(resource);
     const proposed = withEdits(contract, edits);
     const request = { service, contract: proposed, since };
     const isChanged = (field) => read(proposed, field) !== read(contract, field);
@@ -67,7 +89,7 @@ export function Contract({ service }) {
     function input(field) {
       const [path, label, unit] = field;
       const value = edits[path] ?? read(contract, field);
-      const set = (next) => setEdits({ ...edits, [path]: next });
+      const set = (next) => setDraft({ base: resource, edits: { ...edits, [path]: next } });
       const step = ["s", "count"].includes(unit) ? 1 : 0.1;
       return html`
         <label class="setting ${isChanged(field) && "changed"}">
@@ -78,11 +100,16 @@ export function Contract({ service }) {
           <span class="muted">${unit !== "count" && unit}</span>
         </label>`;
     }
-    const apply = () => (form.current.reportValidity() ? setContract(service, proposed, setCommand(service, proposed, changed)) : null);
+    function apply() {
+      if (!form.current.reportValidity()) return null;
+      const action = setContract(service, resource.version ?? "0", changesOf(proposed, changed), setCommand(service, proposed, changed));
+      return { ...action, run: () => action.run().then((message) => (setDraft(null), message)) };
+    }
     const periods = [["600s", "Last 10 minutes"], ["3600s", "Last hour"], ["21600s", "Last 6 hours"], ["86400s", "Last day"]];
     return html`
       <${Card} title="Health contract" note="${resource.service?.health ? "Configured for this service." : "This service uses the defaults."} Edit it, and replay recorded evidence before you apply it."
-        tools=${changed.length > 0 && html`<button onClick=${() => setEdits({})}>Reset</button><${Action} action=${apply}>Apply<//>`}>
+        tools=${changed.length > 0 && html`<button onClick=${() => setDraft(null)}>Reset</button><${Action} service=${service} action=${apply}>Apply<//>`}>
+        ${resource.version !== latest.version && html`<${Overtaken} base=${resource} latest=${latest} onAccept=${() => setDraft({ base: latest, edits })} />`}
         <form ref=${form} class="pad" onSubmit=${submit}>
           <div class="settings">${Object.entries(groups).map(([name, fields]) => html`<fieldset><legend>${name}</legend>${fields.map(input)}</fieldset>`)}</div>
           <div class="row end"><${Select} label="Period" value=${since} onChange=${setSince} options=${periods} /><button class="primary">Replay</button></div>
@@ -112,7 +139,7 @@ function Result({ service, removals = [], avoidedRemovals = [], trips = [], hasR
     ${unsafeReason && html`<${Notice} tone="bad"><b>This contract would be rejected as unsafe:</b> ${unsafeReason}<//>`}
     <${Notice} tone=${tone}><b>${conclusion}</b> Ejections compared with the current contract: ${total("additional")} additional, ${total("avoided")} avoided, ${total("same")} the same.<//>
     <${Table} label="Ejections in the replay" rows=${rows} pageSize=${20} columns=${[
-      ["Time", (r) => fmt.clock(r.at)],
+      ["Time", (r) => fmt.recentTime(r.at)],
       ["Effect", (r) => html`<${Badge} state=${r.effect} tone=${{ additional: "bad", avoided: "info" }[r.effect]} />`],
       ["Instance", (r) => r.instance && html`<a href=${href("services", service, "instances", r.instance)}>${r.instance}</a>`, "id"],
       ["Cause", (r) => r.explanation, "text wide"],

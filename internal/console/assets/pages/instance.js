@@ -5,6 +5,8 @@ import { Action, addOverride, removeOverride } from "../actions.js";
 import { Chart } from "../chart.js";
 import { Ago, Badge, Card, Empty, Notice, Page, Prose, Select, Stat, Table, html, loaded, toneOf } from "../ui.js";
 import * as fmt from "../format.js";
+import { maxTransitions, transitionsNote } from "./events.js";
+import { InstanceLogs } from "./logs.js";
 
 const verdictLevels = ["ineligible", "unknown", "degraded", "eligible"];
 
@@ -17,37 +19,49 @@ export const instanceName = (i) => i.name ?? i.slot ?? i.id;
 export function Instance({ service, instance: name }) {
   const explained = useQuery("DiscoveryAPIService/ExplainInstance", { service, instance: name });
   const current = explained.data?.instance;
-  // The name may be a slot or an address. An instance that is gone still has a history under its ID.
-  const instance = current?.id ?? (explained.error && name);
-  const changes = useQuery("DiscoveryAPIService/ListTransitions", instance ? { service, instance, limit: 50 } : null, { interval: current ? 3 : 300, maxInterval: 300, timeout: 120 });
-  const status = useQuery("ServiceAPIService/GetStatus", current?.slot ? { service } : null);
-  const { pod, node } = status.data?.instances?.find((i) => i.id === instance) ?? {};
+  // Discovery knows neither a pool's instances nor those that are gone, but their hosts and their history may.
+  const isUndiscovered = explained.error?.code === "not_found";
+  const status = useQuery("ServiceAPIService/GetStatus", current?.slot || isUndiscovered ? { service } : null);
+  // The name may be a slot or an address.
+  const process = status.data?.instances?.findLast((i) => (current ? i.id === current.id : [i.id, i.slot].includes(name)));
+  const instance = current?.id ?? process?.id ?? (explained.error && name);
+  const changes = useQuery("DiscoveryAPIService/ListTransitions", instance && status.data?.kind !== "pool" ? { service, instance, limit: maxTransitions } : null, { interval: current ? 3 : 300, maxInterval: 300, timeout: 120 });
+  const { pod, node } = process ?? {};
   const transitions = changes.data?.transitions ?? [];
-  const actions = current && html`
-    ${current.slot && html`<a class="button" href="${href("services", service, "logs")}?instance=${encodeURIComponent(instance)}">Logs</a>`}
-    ${current.rule !== "operator-ejected" && html`<${Action} role="operator" action=${() => addOverride(service, instance)}>Take out of rotation<//>`}`;
+  const actions = html`
+    ${process?.restarts && html`<a class="button" href="${href("services", service, "logs")}?failed=1&instance=${encodeURIComponent(instance)}">Last failure</a>`}
+    ${current && current.rule !== "operator-ejected" && html`<${Action} permission="services.operate" service=${service} action=${() => addOverride(service, instance)}>Take out of rotation<//>`}`;
   return html`
     <${Page} title=${current ? instanceName(current) : name} parents=${[["Services", href()], [service, href("services", service)], ["Instances", href("services", service, "instances")]]}
-      badge=${current && html`<${Badge} state=${current.verdict} />`} actions=${actions}
+      badge=${(current ?? process) && html`<${Badge} state=${current?.verdict ?? process.state} />`} actions=${actions}
       subtitle=${current && [instanceName(current) !== current.id && current.id, current.address, current.host ?? current.source, pod && "pod " + pod, node && "node " + node, current.zone && "zone " + current.zone, current.revision,
         current.usage && fmt.cores(current.usage.milliCpu) + " CPU", current.usage && fmt.bytes(current.usage.memoryBytes)].filter(Boolean).join(" · ")}>
+      ${current && process?.exitStatus && html`<${Notice} tone="warn"><b>Its process has exited:</b> ${process.exitStatus}<//>`}
       ${current?.hostUnreachable && html`<${Notice} tone="warn">Host ${current.host} is unreachable. The instance might not restart if it exits.<//>`}
-      ${explained.error?.code === "not_found" && transitions.length > 0
-        ? html`<${Notice}>This instance no longer exists. Its recorded history follows.<//>`
+      ${isUndiscovered && (status.data || transitions.length > 0)
+        ? html`<${Undiscovered} process=${process} />`
         : loaded(explained, (data) => html`<${Verdict} ...${data} />`)}
+      ${status.data && isUndiscovered && html`<${InstanceLogs} service=${service} instance=${instance} />`}
       ${current && html`<${Overrides} service=${service} only=${current} />`}
       ${(current || transitions.length > 0) && html`
         <${Timeline} service=${service} instance=${instance} transitions=${transitions} current=${current} />
-        <${Card} title="Transitions">
+        <${Card} title="Transitions" note=${transitionsNote(transitions)}>
           ${loaded(changes, () => html`
             <${Table} label="Transitions" rows=${transitions.toReversed()} pageSize=${10} empty=${html`<${Empty} text="The verdict has not changed yet." />`} columns=${[
-              ["Time", (t) => html`<time title=${fmt.dateTime(t.at)}>${fmt.clock(t.at)}</time>`],
+              ["Time", (t) => html`<time title=${fmt.zonedTime(t.at)}>${fmt.recentTime(t.at)}</time>`],
               ["Verdict", (t) => html`<${Badge} state=${t.to} />`],
               ["Rule", (t) => t.rule, "wide"],
               ["Cause", (t) => html`${t.explanation}${t.evidence?.map((line) => html`<p class="muted wide">${line}</p>`)}`, "text"],
             ]} />`)}
         <//>`}
+      ${current?.slot && html`<${InstanceLogs} service=${service} instance=${instance} />`}
     <//>`;
+}
+
+function Undiscovered({ process }) {
+  if (!process) return html`<${Notice}>No instance of this name is running. What is recorded about it follows.<//>`;
+  const detail = process.detail ?? process.exitStatus;
+  return html`<${Notice} tone=${toneOf(process.state)}>${process.slot} on host ${process.host}: <${Prose} text=${detail ?? process.state} /><//>`;
 }
 
 const Verdict = ({ instance, explanation, next, evidence = [], requestStats: stats, guards = [] }) => html`
@@ -125,12 +139,11 @@ export function Overrides({ service, only }) {
     <${Card} title="Overrides">
       <${Table} label="Overrides" rows=${rows} rowKey=${(o) => o.id} columns=${[
         ["Instance", (o) => html`
-          <span title=${o.instance}>${o.target ?? o.instance}</span> ${o.pending && html`<${Badge} state="awaits approval" tone="warn" />`}
-          <small class="muted narrow">${o.reason}</small>`, "phrase"],
+          <span title=${o.instance}>${o.target ?? o.instance}</span> ${o.pending && html`<${Badge} state="awaits approval" tone="warn" />`}`, "phrase"],
         ["Reason", (o) => o.reason, "text wide"],
         ["By", (o) => o.requestedBy, "wide"],
         ["Ends", (o) => html`<${Ago} time=${o.expiresAt} />`],
-        ["Action", (o) => html`<${Action} role="operator" action=${() => removeOverride(o)}>End<//>`, "number"],
+        ["Action", (o) => html`<${Action} permission="services.operate" service=${service} action=${() => removeOverride(o)}>End<//>`, "number"],
       ]} />
     <//>`;
 }

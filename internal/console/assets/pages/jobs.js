@@ -2,10 +2,10 @@
 import { useScoped } from "../actions.js";
 import { useQuery } from "../api.js";
 import { href, useParam } from "../state.js";
-import { Ago, Badge, Bar, Card, Conditions, Empty, Failure, Filter, Page, Stat, Table, html, loaded } from "../ui.js";
+import { Ago, Badge, Bar, Card, Conditions, Empty, Failure, Filter, Omitted, Page, Stat, Table, html, loaded } from "../ui.js";
 import * as fmt from "../format.js";
 import { Calls } from "./calls.js";
-import { RunLogs } from "./logs.js";
+import { JobLogs } from "./logs.js";
 import { Settings, applicationLink } from "./settings.js";
 
 export const RunState = ({ run }) => html`<${Badge} state=${fmt.enumName(run.state)} />`;
@@ -30,7 +30,7 @@ export function Jobs() {
         ${loaded(list, ({ jobs = [] }) => html`
           <${Table} label="Jobs" rows=${jobs.filter((j) => fmt.matches(search, j.name))} rowKey=${(j) => j.name} empty=${empty} columns=${[
             ["Job", (j) => html`<a href=${href("jobs", j.name)}>${j.name}</a>`],
-            ["Latest run", (j) => j.latestRun && html`<${RunState} run=${j.latestRun} /> <${Ago} time=${j.latestRun.createdAt} />`],
+            ["Latest run", (j) => j.latestRun && html`<${RunState} run=${j.latestRun} /> <${Ago} time=${j.latestRun.createdAt} />`, "phrase"],
             ["Tasks", (j) => j.latestRun && html`<${Progress} run=${j.latestRun} />`, "wide"],
             ["Schedule", schedule, "wide"],
             ["Next run", (j) => html`<${Ago} time=${j.nextRunTimes?.[0]} />`, "number"],
@@ -39,14 +39,19 @@ export function Jobs() {
     <//>`;
 }
 
+function JobSummary({ job }) {
+  const next = job.nextRunTimes?.[0];
+  return html`${fmt.plural(job.spec.tasks ?? 1, "task")} · ${schedule(job)}${next && html` · next run <${Ago} time=${next} />, at ${fmt.zonedTime(next)}`}`;
+}
+
 export function Job({ job: name }) {
   const { job } = useQuery("JobAPIService/GetJob", { job: name }, { interval: 5 }).data ?? {};
   const list = useQuery("JobAPIService/ListRuns", { job: name });
   if (list.error && !list.data) return html`<${Page} title=${name} parents=${[["Jobs", href("jobs")]]}><${Failure} error=${list.error} /><//>`;
   return html`
-    <${Page} title=${name} parents=${[["Jobs", href("jobs")], ...applicationLink(job?.spec.template)]} subtitle=${job && `${fmt.plural(job.spec.tasks ?? 1, "task")} · ${schedule(job)}`}>
+    <${Page} title=${name} parents=${[["Jobs", href("jobs")], ...applicationLink(job?.spec.template)]} subtitle=${job && html`<${JobSummary} job=${job} />`}>
       <${Conditions} list=${job?.conditions} />
-      <${Card} title="Runs">
+      <${Card} title="Runs" note="A job keeps only its latest runs. A search of the logs covers earlier ones too.">
         ${loaded(list, ({ runs }) => html`
           <${Table} label="Runs" rows=${runs} rowKey=${(r) => r.name} empty=${html`<${Empty} text="This job has not run yet." command=${fmt.command("job", "run", name)} />`} columns=${[
             ["Run", (r) => html`<a href=${href("jobs", name, r.name)}>${r.name}</a>`],
@@ -57,6 +62,7 @@ export function Job({ job: name }) {
             ["Created", (r) => html`<${Ago} time=${r.createdAt} />`, "number wide"],
           ]} />`)}
       <//>
+      ${job?.latestRun && html`<${JobLogs} key=${job.latestRun.name} job=${name} tasks=${job.spec.tasks} />`}
       <${Calls} workload=${name} calleesOnly />
       ${job && html`<${Settings} template=${job.spec.template} usage=${job.usage} unit="task" />`}
     <//>`;
@@ -68,7 +74,7 @@ export function Run({ job, run: name }) {
   return html`
     <${Page} title=${name} parents=${[["Jobs", href("jobs")], [job, href("jobs", job)]]} badge=${found && html`<${RunState} run=${found} />`}
       subtitle=${found && html`Created <${Ago} time=${found.createdAt} /> by ${found.createdBy ?? "the schedule"} · duration ${runTime(found)}`}>
-      ${loaded(query, ({ run: { counts = {}, conditions, tasks } }) => html`
+      ${loaded(query, ({ run: { counts = {}, conditions, tasks, spec } }) => html`
         <${Conditions} list=${conditions} tone=${counts.failed && "bad"} />
         <div class="stats">
           <${Stat} label="Succeeded" value=${fmt.count(counts.succeeded)} />
@@ -79,13 +85,14 @@ export function Run({ job, run: name }) {
         ${tasks && html`
           <${Card} title="Failed and unfinished tasks">
             <${Table} label="Tasks" rows=${tasks} pageSize=${10} columns=${[
-              ["Task", (t) => t.index ?? 0],
+              ["Task", (t) => html`<a href="${href("jobs", job, name)}?task=${t.index ?? 0}" title="Show only its logs">task ${t.index ?? 0}</a>`],
               ["State", (t) => html`<${Badge} state=${t.state} />`],
               ["Attempts", (t) => t.attempts, "number wide"],
               ["Host", (t) => t.host, "wide"],
               ["Last error", (t) => t.lastError, "text"],
             ]} />
+            <${Omitted} count=${(counts.failed ?? 0) + (counts.running ?? 0) + (counts.retrying ?? 0) - tasks.length} noun="more task" />
           <//>`}
-        <${RunLogs} run=${name} />`)}
+        <${JobLogs} job=${job} run=${name} tasks=${spec?.tasks} />`)}
     <//>`;
 }

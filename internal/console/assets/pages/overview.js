@@ -3,14 +3,13 @@ import { useState } from "../lib/hooks.js";
 import { Suggestions, useScoped } from "../actions.js";
 import { useQuery } from "../api.js";
 import { href, useParam } from "../state.js";
-import { Ago, Badge, Bar, Card, Empty, Filter, Page, Prose, Stat, Table, html, loaded, toneOf } from "../ui.js";
+import { Ago, Badge, Bar, Card, Empty, Filter, Page, Prose, Stat, Table, errorTone, html, loaded, toneOf } from "../ui.js";
 import * as fmt from "../format.js";
 import { RunState } from "./jobs.js";
 import { limitsOf, volumeText, volumesOf, workloadUsageColumns } from "./settings.js";
 
 const worstFirst = ["down", "degraded", "unknown", "ready", "stopped"];
 const stateOf = ({ health }) => (["Stopped", "Stopping"].includes(health?.reasonCode) ? "stopped" : fmt.enumName(health?.state));
-const errorTone = (ratio) => (ratio >= 0.05 ? "bad" : ratio >= 0.01 ? "warn" : undefined);
 
 const withoutInstances = { ScaledToZero: "scaled to zero", WakingUp: "waking up", Stopped: "stopped", Stopping: "stopping" };
 

@@ -11,7 +11,7 @@ export function Regions() {
   const peering = useQuery("PeeringAPIService/ListPeers", {}, { interval: 3 });
   const { region, signal, events, evacuations } = failover.data ?? {};
   const confirmations = evacuations?.filter((e) => e.phase === "awaiting-confirmation").map((e) => html`
-    <${Action} primary role="operator" action=${() => confirmShiftBack(e)}>Confirm shift-back to ${e.zone ? "zone " + e.zone : e.region}<//>`);
+    <${Action} primary permission="cluster.operate" action=${() => confirmShiftBack(e)}>Confirm shift-back to ${e.zone ? "zone " + e.zone : e.region}<//>`);
   return html`
     <${Page} title="Regions" subtitle="${region ? `This is region ${region}. ` : ""}Each region has its own control plane and console." actions=${confirmations}>
       <${Card} title="Evacuations" note="Zones and regions that get less than their usual traffic.">
@@ -32,7 +32,7 @@ export function Regions() {
             ["Imported", (p) => fmt.plural(p.importedServices?.length, "service"), "number wide"],
             ["Exported", (p) => fmt.plural(p.exportedServices?.length, "service"), "number wide"],
             ["Last update", (p) => p.age && fmt.duration(p.age) + " ago", "number wide"],
-            ["Error", (p) => p.lastError, "text"],
+            ["Error", (p) => p.lastError, "text wide"],
           ]} />`)}
       <//>
       ${signal && html`

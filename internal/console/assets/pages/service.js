@@ -1,25 +1,26 @@
 // What is this service doing?
 import { useQuery } from "../api.js";
+import { revisionColors, rollbackTargets } from "../revisions.js";
 import { href, useParam } from "../state.js";
 import { Action, abort, promote, retry, rollback, scale, unpinCommand } from "../actions.js";
 import { Chart } from "../chart.js";
-import { Ago, Badge, Bar, Card, Conditions, Empty, Failure, Filter, Notice, Page, Prose, Table, Tabs, html, loaded, observed, toneOf } from "../ui.js";
+import { Ago, Badge, Bar, Card, Conditions, Empty, Failure, Filter, Notice, Omitted, Page, Prose, Table, Tabs, html, loaded, observed, toneOf } from "../ui.js";
 import * as fmt from "../format.js";
 import { AlertList, HealthBadge } from "./overview.js";
 import { Calls } from "./calls.js";
-import { Changes } from "./changes.js";
+import { ServiceChanges, releaseLink } from "./changes.js";
 import { Clients } from "./clients.js";
 import { Contract } from "./contract.js";
+import { Events } from "./events.js";
 import { Overrides, instanceName, isStandby } from "./instance.js";
 import { ServiceLogs } from "./logs.js";
+import { Rollout } from "./rollout.js";
 import { Settings, applicationLink, instanceUsageColumns, useRelease } from "./settings.js";
 
 const verdicts = ["eligible", "degraded", "unknown", "ineligible"];
 const operations = { traffic: "traffic change", scale: "scaling", delete: "deletion", collect: "cleanup" };
 const steps = { depends: "is waiting for its dependencies", release: "is running its release command" };
 const withoutInstances = { NoRevision: "No revision has traffic", Stopped: "No instances run until it is scaled up", Stopping: "Its last instances are stopping", ScaledToZero: "Idle until there is demand" };
-// A revision has the same color in every chart and bar.
-const colorOf = (revision = "") => "series" + (Number(revision.match(/\d*$/)[0]) % 5);
 
 function healthText({ healthy = 0, desired = 0, unknown, standby, reasonCode, unreachableHosts }) {
   if (reasonCode === "Stopped" && unreachableHosts?.length) return `Stopped, but may still run on unreachable hosts: ${unreachableHosts.join(", ")}`;
@@ -39,6 +40,7 @@ export function Service({ service, tab = "" }) {
   const tabs = [
     ["", "Overview", Summary, true],
     ["instances", "Instances", isPool ? Workers : Instances, true],
+    ["releases", "Releases", ServiceChanges, status],
     ["logs", "Logs", ServiceLogs, status],
     ["events", "Events", Events, true],
     ["clients", "Clients", Clients, !isPool],
@@ -63,20 +65,23 @@ export function Service({ service, tab = "" }) {
 function Actions({ status }) {
   const progressing = status.rollout?.phase === "Progressing";
   const deploying = status.deployment?.kind === "deploy" && ["running", "waiting"].includes(status.deployment.state);
+  const button = (label, action, primary) => html`<${Action} key=${label} service=${status.service} primary=${primary} action=${() => action(status)}>${label}<//>`;
   return html`
-    ${progressing && html`<${Action} primary action=${() => promote(status)}>Promote<//>`}
-    ${(progressing || deploying || status.failedRelease) && html`<${Action} action=${() => abort(status)}>${status.failedRelease && !progressing ? "Discard release" : "Abort"}<//>`}
-    ${status.failedRelease && html`<${Action} action=${() => retry(status)}>Retry<//>`}
-    ${status.traffic && status.revisions?.length > 1 && html`<${Action} action=${() => rollback(status)}>Roll back<//>`}
-    <${Action} action=${() => scale(status)}>Scale<//>`;
+    ${progressing && button("Promote", promote, true)}
+    ${(progressing || deploying || status.failedRelease) && button(status.failedRelease && !progressing ? "Discard release" : "Abort", abort)}
+    ${status.failedRelease && button("Retry", retry)}
+    ${status.traffic && rollbackTargets(status).length > 0 && button("Roll back", rollback)}
+    ${button("Scale", scale)}`;
 }
 
 // NotReady says why the instances that a deployment waits for are not ready, such as a failing probe.
 function NotReady({ service, revision }) {
   const { instances = [] } = useQuery("ServiceAPIService/GetStatus", { service }).data ?? {};
   const waiting = instances.filter((i) => i.revision === revision && i.state !== "live" && (i.detail ?? i.exitStatus));
-  return [...Map.groupBy(waiting, (i) => i.detail ?? i.exitStatus)].slice(0, 3).map(([detail, same]) => html`
-    <p>${same[0].slot}${same.length > 1 && ` and ${same.length - 1} more`}: <${Prose} text=${detail} /></p>`);
+  const causes = [...Map.groupBy(waiting, (i) => i.detail ?? i.exitStatus)];
+  return html`
+    ${causes.slice(0, 3).map(([detail, same]) => html`<p>${fmt.some(same.map((i) => i.slot), 1)}: <${Prose} text=${detail} /></p>`)}
+    ${causes.length > 3 && html`<p>Other instances have ${fmt.plural(causes.length - 3, "further cause")}.</p>`}`;
 }
 
 function Summary({ service, status, instances, release }) {
@@ -94,15 +99,16 @@ function Summary({ service, status, instances, release }) {
         <b>${fmt.sentence(`${operations[deployment.kind] ?? deployment.kind} of ${deployment.revision ?? service} ${failed ? "failed" : deployment.attempt ? steps[deployment.step] ?? `is in progress (step: ${deployment.step})` : "is pending"}`)}</b>
         ${[deployment.error !== status.rollout?.message && deployment.error, deployment.held].map((text) => text && html`<p><${Prose} text=${text} /></p>`)}
         ${!failed && !deployment.error && deployment.step === "ready" && html`<${NotReady} service=${service} revision=${deployment.revision} />`}
-        ${status.failedRelease && html`<p>Read its <a href="${href("services", service, "logs")}?revision=${deployment.revision}">logs</a>, then deploy a fix, retry or discard the release.</p>`}
+        ${status.failedRelease && html`<p>Read its <a href=${releaseLink(service, deployment.generation)}>changes and logs</a>, then deploy a fix, retry or discard the release.</p>`}
       <//>`}
     <${Conditions} list=${status?.notes} />
     ${troubled.length > 0 && html`
-      <${Card} title="Instances that need attention" tools=${html`<a href=${href("services", service, "instances")}>All instances</a>`}>
+      <${Card} title="Instances that need attention" note=${troubled.length === instances.data.instances.length && instances.data.omitted && `Only the ${troubled.length} least healthy are shown.`}
+        tools=${html`<a href=${href("services", service, "instances")}>All instances</a>`}>
         <${InstanceTable} service=${service} rows=${troubled} release=${release} />
       <//>`}
-    ${status?.rollout && status.rollout.phase !== "Canceled" && html`<${Rollout} rollout=${status.rollout} />`}
-    ${!isPool && html`<${Traffic} service=${service} url=${status?.url} />`}
+    ${status?.rollout && status.rollout.phase !== "Canceled" && html`<${Rollout} rollout=${status.rollout} link=${status.rollout.generation && releaseLink(service, status.rollout.generation)} />`}
+    ${!isPool && html`<${Traffic} service=${service} status=${status} />`}
     ${release.template && html`<${Settings} template=${release.template} usage=${status.usage} note=${release.outdated && "Of the last successful release."} />`}
     ${instances.data?.routes && html`<${Routes} routes=${instances.data.routes} />`}
     <${Calls} workload=${service} calleesOnly=${isPool} />
@@ -113,41 +119,17 @@ function Summary({ service, status, instances, release }) {
     <${Conditions} list=${[...(status?.scaling ?? []), ...(status?.regions ?? [])]} />`;
 }
 
-function Rollout({ rollout }) {
-  const canary = rollout.strategy?.canary ?? [];
-  const undone = rollout.phase.startsWith("Roll");
-  const stepState = (i) => (i < (rollout.step ?? 0) || rollout.phase === "Complete" ? "good" : i === (rollout.step ?? 0) ? (undone ? "bad" : "info") : "");
-  const rows = [["New", rollout.revision, rollout.revisionSample], ["Baseline", rollout.baseline, rollout.baselineSample]]
-    .map(([role, name, sample]) => ({ role, name, ...sample }));
-  const numberIfAny = (field) => (rows.some((r) => r[field]) ? "number" : "number wide");
-  return html`
-    <${Card} title="Rollout of ${rollout.revision}" note=${html`<${Prose} text=${rollout.message} />`} tools=${html`<${Badge} state=${rollout.waiting ? "waiting" : rollout.phase} />`}>
-      ${canary.length > 0 && html`
-        <ol class="steps" aria-label="Steps">
-          ${[...canary, 100].map((share, i) => html`<li class=${stepState(i)} aria-current=${i === (rollout.step ?? 0) ? "step" : undefined}>${share}%</li>`)}
-        </ol>`}
-      ${rows.some((r) => r.requests || r.crashes) && html`
-        <${Table} label="New revision against baseline" rows=${rows} columns=${[
-          ["Revision", (r) => html`${r.name} <span class="muted">${r.role.toLowerCase()}${r.route && `, route ${r.route}`}</span>`, "phrase"],
-          ["Errors", (r) => fmt.percent((r.errors ?? 0) / r.requests), "number"],
-          ["4xx", (r) => fmt.percent((r.clientErrors ?? 0) / r.requests), numberIfAny("clientErrors")],
-          ["p50", (r) => fmt.duration(r.p50), "number wide"],
-          ["p95", (r) => fmt.duration(r.p95), "number"],
-          ["Requests", (r) => fmt.count(r.requests), "number"],
-          ["Crashes", (r) => fmt.count(r.crashes), numberIfAny("crashes")],
-        ]} />`}
-    <//>`;
-}
-
-function Traffic({ service, url }) {
+function Traffic({ service, status }) {
+  const url = status?.url;
   const history = useQuery("DiscoveryAPIService/GetTrafficHistory", { service }, { interval: 5 });
   const charts = ({ samples }) => {
     if (!samples) return html`<${Empty} text="No requests were reported in the last 30 minutes, or since the leader started." command=${url && "curl " + url} />`;
     const times = [...new Set(samples.map((s) => fmt.unixTime(s.at)))];
     times.sort((a, b) => a - b);
     const requests = ([, own]) => own.reduce((sum, s) => sum + s.requests.requestsPerSecond, 0);
-    const byRevision = [...Map.groupBy(samples, (s) => s.revision ?? service)]
-      .sort((a, b) => requests(b) - requests(a)).slice(0, 5).sort(([a], [b]) => a.localeCompare(b));
+    const all = [...Map.groupBy(samples, (s) => s.revision ?? service)].sort((a, b) => requests(b) - requests(a));
+    const colorOf = revisionColors(status, all.map(([name]) => name));
+    const byRevision = all.filter(([name]) => colorOf(name)).sort(([a], [b]) => a.localeCompare(b));
     const series = (get) => byRevision.map(([label, own]) => {
       const byTime = new Map(own.map((s) => [fmt.unixTime(s.at), s.requests]));
       return { label, color: colorOf(label), values: times.map((t) => get(byTime.get(t))) };
@@ -160,7 +142,8 @@ function Traffic({ service, url }) {
         <${Chart} ...${shared} label="Errors" series=${series(fmt.errorRatio)} format=${fmt.percent} minTop=${0.02} />
         <${Chart} ...${shared} label="4xx responses" series=${series(fmt.clientErrorRatio)} format=${fmt.percent} minTop=${0.02} />
         <${Chart} ...${shared} label="Latency, p99" series=${series((r) => fmt.seconds(r?.p99))} format=${fmt.duration} />
-      </div>`;
+      </div>
+      <${Omitted} count=${all.length - byRevision.length} noun="quieter revision" />`;
   };
   return html`<${Card} title="Traffic">${loaded(history, charts)}<//>`;
 }
@@ -179,7 +162,9 @@ const Routes = ({ routes }) => html`
     ]} />
   <//>`;
 
-function Revisions({ status: { traffic = [], revisions = [] } }) {
+function Revisions({ status }) {
+  const { traffic = [], revisions = [] } = status;
+  const colorOf = revisionColors(status);
   const shares = (r) => traffic.filter((t) => t.revision === r.name);
   return html`
     <${Card} title="Revisions">
@@ -244,7 +229,7 @@ function Instances({ service, release }) {
     <${Card} title="Instances" note="The least healthy come first." tools=${html`<${Filter} label="Filter by name, zone, host or rule" />`}>
       ${loaded(observed(list), ({ instances, omitted }) => html`
         <${InstanceTable} service=${service} rows=${instances} empty=${empty} release=${release} />
-        ${omitted && html`<p class="more muted">${fmt.count(omitted)} more are not shown. Use the filter to find them.</p>`}`)}
+        <${Omitted} count=${omitted} noun="more instance">Use the filter to find them.<//>`)}
     <//>`;
 }
 
@@ -254,8 +239,8 @@ function Workers({ service, release }) {
     <${Card} title="Instances">
       ${loaded(status, ({ instances }) => html`
         <${Table} label="Instances" rows=${instances} rowKey=${(i) => i.id} empty=${html`<${Empty} text="The pool has no instances." />`} columns=${[
-          ["Instance", (i) => instanceLink(i, `${href("services", service, "logs")}?instance=${encodeURIComponent(i.id)}`), "id"],
-          ["State", (i) => html`<${Badge} state=${i.state} /><small class="muted narrow">${i.detail ?? i.exitStatus}</small>`, "phrase"],
+          ["Instance", (i) => instanceLink(i, href("services", service, "instances", i.id)), "id"],
+          ["State", (i) => html`<${Badge} state=${i.state} />`],
           ...instanceUsageColumns(release),
           ["Host", (i) => i.host, "wide"],
           ...(instances?.some((i) => i.pod) ? [["Pod", (i) => i.pod, "wide"], ["Node", (i) => i.node, "wide"]] : []),
@@ -263,31 +248,4 @@ function Workers({ service, release }) {
           ["Detail", (i) => i.detail ?? i.exitStatus, instances?.some((i) => i.detail ?? i.exitStatus) ? "text wide" : "wide"],
         ]} />`)}
     <//>`;
-}
-
-function Events({ service, status }) {
-  const events = useQuery("ServiceAPIService/ListEvents", status ? { service, limit: 200 } : null, { interval: 3 });
-  const changes = useQuery("DiscoveryAPIService/ListTransitions", status?.kind === "pool" ? null : { service }, { interval: 5, maxInterval: 120, timeout: 60 });
-  return html`
-    ${status && html`
-      <${Changes} service=${service} />
-      <${Card} title="Events">
-        ${loaded(events, (data) => html`
-          <${Table} label="Events" rows=${data.events?.toReversed()} pageSize=${20} empty=${html`<${Empty} text="There are no events." />`} columns=${[
-            ["Time", (e) => html`<${Ago} time=${e.at} />`],
-            ["Reason", (e) => e.reason, "wide"],
-            ["Event", (e) => html`<${Prose} text=${e.text} />`, "text"],
-          ]} />`)}
-      <//>`}
-    ${status?.kind !== "pool" && html`
-      <${Card} title="Health changes">
-        ${loaded(changes, (data) => html`
-          ${data.incompleteReason && html`<${Notice} tone="warn">Older changes are missing: ${data.incompleteReason}<//>`}
-          <${Table} label="Health changes" rows=${data.transitions?.toReversed()} pageSize=${20} empty=${html`<${Empty} text="No instance has changed its health." />`} columns=${[
-            ["Time", (t) => html`<${Ago} time=${t.at} />`],
-            ["Instance", (t) => html`<a href=${href("services", service, "instances", t.instance)}>${t.instance}</a>`, "id"],
-            ["Verdict", (t) => html`<${Badge} state=${t.to} /><small class="muted narrow">${t.explanation}</small>`, "phrase"],
-            ["Cause", (t) => t.explanation, "text wide"],
-          ]} />`)}
-      <//>`}`;
 }
