@@ -31,6 +31,19 @@ type rules struct {
 	decay, maxDecay float64
 }
 
+// allowance returns how much a window may raise a score in the long run.
+func (r *rules) allowance(t table) float64 { return min(r.perWindow, r.perRequest*t.total) }
+
+// change returns what a window adds to the score of a bet.
+func (r *rules) change(l likelihood, b bet, t table) float64 {
+	bad := t.bad + t.baselineBad
+	uneventful, skipped := bad == 0 && r.decay > 0, b.rare && bad > t.rareLimit()
+	if uneventful || skipped {
+		return -min(r.decay*t.weight(), r.maxDecay)
+	}
+	return l(t, b.null, b.alternative)
+}
+
 // A method is a way to evaluate windows of requests.
 type method struct {
 	likelihood      likelihood
@@ -88,9 +101,10 @@ type score struct {
 	pending float64 // the sum over the current span
 }
 
-// add applies a change, limiting gains to the allowance plus the unused burst.
-func (s *score) add(change, allowance, burst, limit float64) {
-	change = min(change, allowance+burst-s.spent)
+// settle applies the pending change, limiting gains to the allowance plus the unused burst.
+func (s *score) settle(allowance, burst, limit float64) {
+	change := min(s.pending, allowance+burst-s.spent)
+	s.pending = 0
 	s.spent = max(0, s.spent+change-allowance)
 	s.value = min(max(0, s.value+change), limit)
 }
@@ -144,33 +158,46 @@ func (t latencyTest) given(differs level) latencyTest {
 
 // observe scores a window in which both revisions have requests.
 func (d *detector) observe(m *method, w *pair, test latencyTest) {
-	r, b := &w.revision, &w.baseline
 	d.windows++
-	d.requests, d.failed = d.requests+r.size(), d.failed+r.errors
+	d.requests += w.revision.size()
+	d.failed += w.revision.errors
+	d.scoreErrors(m, w)
+	d.scoreLatency(m, w, test)
+}
 
-	t := table{float64(r.errors), float64(r.size()), float64(b.errors), float64(b.size())}
+func (d *detector) scoreErrors(m *method, w *pair) {
+	t := w.errors()
 	if d.rejectionsFail {
-		t.baselineBad += float64(b.clientErrors)
+		t.baselineBad += float64(w.baseline.clientErrors)
 	}
-	allowance := min(m.errors.perWindow, m.errors.perRequest*t.total)
-	if m == &concurrent && !d.worksForOthers && d.failed >= minTotalFailure && 10*d.failed >= 9*d.requests {
-		allowance = math.Inf(1) // the revision has never worked
+	allowance := m.errors.allowance(t)
+	if m == &concurrent && d.neverWorked() {
+		allowance = math.Inf(1)
 	}
-	d.conclude(&d.errors, &m.errors, w, d.update(m, &m.errors, &d.errorScores, t, allowance, d.threshold(&m.errors)+overshoot))
+	best := d.update(m, &m.errors, &d.errorScores, t, allowance, d.threshold(&m.errors)+overshoot)
+	d.conclude(&d.errors, &m.errors, w, best)
+}
 
+// neverWorked reports whether the revision has failed nearly all of its requests.
+func (d *detector) neverWorked() bool {
+	return !d.worksForOthers && d.failed >= minTotalFailure && 10*d.failed >= 9*d.requests
+}
+
+func (d *detector) scoreLatency(m *method, w *pair, test latencyTest) {
+	r, b := &w.revision, &w.baseline
 	if test.firstSlow >= buckets {
 		d.latency, d.latencyScores = finding{}, [buckets][maxBets]score{}
+		return
+	}
+	if r.timed == 0 || b.timed == 0 {
 		return
 	}
 	limit := d.threshold(&m.latency) + overshoot
 	if test.provisional {
 		limit = m.latency.hint + d.strictness + 1
 	}
-	if r.timed == 0 || b.timed == 0 {
-		return
-	}
-	t = table{total: float64(r.timed), baselineTotal: float64(b.timed), baselineBad: float64(b.latency[buckets-1])}
-	allowance = min(m.latency.perWindow, m.latency.perRequest*t.total)
+	t := table{total: float64(r.timed), baselineTotal: float64(b.timed), baselineBad: float64(b.latency[buckets-1])}
+	allowance := m.latency.allowance(t)
 	if r.requests == r.errors {
 		allowance = hungGain
 	}
@@ -197,29 +224,22 @@ func (d *detector) update(m *method, r *rules, scores *[maxBets]score, t table, 
 		if b.headStart > 0 && d.windows == 1 {
 			s.value = b.headStart
 		}
-		if b.span == 0 && s.value == 0 && t.bad*t.baselineTotal <= t.baselineBad*t.total {
+		if b.span == 0 && s.value == 0 && t.noWorse() {
 			s.spent = 0
 			continue // the score would stay zero
 		}
-		bad := t.bad + t.baselineBad
-		if bad == 0 && r.decay > 0 || b.rare && bad > t.rareLimit() {
-			s.pending -= min(r.decay*t.weight(), r.maxDecay)
-		} else {
-			s.pending += m.likelihood(t, b.null, b.alternative)
+		s.pending += r.change(m.likelihood, b, t)
+		switch {
+		case b.headStart > 0:
+			s.settle(steadyGain, 0, limit)
+		case b.span == 0:
+			s.settle(allowance, r.burst, limit)
+		case d.windows%b.span == 0:
+			s.settle(r.perWindow, 0, limit)
 		}
-		if b.headStart > 0 {
-			s.add(s.pending, steadyGain, 0, limit)
-			if s.pending = 0; s.value < d.threshold(r) {
-				continue
-			}
-		} else if b.span == 0 {
-			s.add(s.pending, allowance, r.burst, limit)
-			s.pending = 0
-		} else if d.windows%b.span == 0 {
-			s.add(s.pending, r.perWindow, 0, limit)
-			s.pending = 0
+		if b.headStart == 0 || s.value >= d.threshold(r) {
+			best = max(best, s.value)
 		}
-		best = max(best, s.value)
 	}
 	return best
 }

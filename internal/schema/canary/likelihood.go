@@ -9,6 +9,9 @@ type table struct{ bad, total, baselineBad, baselineTotal float64 }
 // weight is the effective number of requests for comparing the two rates.
 func (t table) weight() float64 { return t.total * t.baselineTotal / (t.total + t.baselineTotal) }
 
+// noWorse reports whether the revision's share of bad requests is at most the baseline's.
+func (t table) noWorse() bool { return t.bad*t.baselineTotal <= t.baselineBad*t.total }
+
 // A likelihood returns the logarithm of how much more likely t is if the odds of a bad request are
 // alternative times the baseline's than if they are null times the baseline's.
 type likelihood func(t table, null, alternative float64) float64

@@ -55,11 +55,11 @@ func (m *Monitor) Add(revision string, g Group, c Counts) {
 	m.AddBreakdown(revision, g, c)
 	if c.Route == "" {
 		m.recent.add(c)
-	} else if m = m.routes[c.Route]; m == nil {
-		return
+	} else {
+		m = m.routes[c.Route]
 	}
-	if w := m.watches[revision]; w != nil {
-		w.total.add(c)
+	if m != nil && m.watches[revision] != nil {
+		m.watches[revision].total.add(c)
 	}
 }
 
@@ -73,30 +73,41 @@ func (m *Monitor) AddBreakdown(revision string, g Group, c Counts) {
 			return
 		}
 	}
-	if m.last == nil || revision != m.lastRevision || g != m.lastGroup {
-		if m.past == nil {
-			m.past = map[string]groups[history]{}
-		}
-		if m.past[revision] == nil {
-			m.past[revision] = groups[history]{}
-		}
-		m.last, m.lastRevision, m.lastGroup = m.past[revision].findOrAdd(g), revision, g
-	}
-	m.last.add(c)
-	m.last.idle, m.last.calledAt = 0, m.ticks
+	h := m.historyOf(revision, g)
+	h.add(c)
+	h.idle, h.calledAt = 0, m.ticks
 	if m.comparison != nil && g != Relayed {
-		if len(m.routes) > 0 || c.Route != "" {
-			m.comparison.hold(revision, g, c)
-		}
-		if len(m.routes) == 0 {
-			m.comparison.add(revision, g, c)
-		}
+		m.addToComparison(revision, g, c)
 	}
 	if w := m.watches[revision]; w != nil {
 		watched := w.groups.findOrAdd(g)
 		watched.calledAt, watched.strictness = m.ticks, m.strictness
 		watched.window.add(c)
 		watched.silence.addRevision(c)
+	}
+}
+
+func (m *Monitor) historyOf(revision string, g Group) *history {
+	if m.last != nil && revision == m.lastRevision && g == m.lastGroup {
+		return m.last
+	}
+	if m.past == nil {
+		m.past = map[string]groups[history]{}
+	}
+	if m.past[revision] == nil {
+		m.past[revision] = groups[history]{}
+	}
+	m.last, m.lastRevision, m.lastGroup = m.past[revision].findOrAdd(g), revision, g
+	return m.last
+}
+
+// addToComparison holds the requests of a service with routes, and of each route, until they are pooled.
+func (m *Monitor) addToComparison(revision string, g Group, c Counts) {
+	if len(m.routes) > 0 || c.Route != "" {
+		m.comparison.hold(revision, g, c)
+	}
+	if len(m.routes) == 0 {
+		m.comparison.add(revision, g, c)
 	}
 }
 
@@ -199,12 +210,12 @@ func (m *Monitor) Suspect(revision, baseline string, o Options) Suspicion {
 		m.watches[revision] = w
 	}
 	w.warmingUp, w.askedAt = o.WarmingUp, m.ticks
-	past := m.pastOf(baseline)
+	past := sum(m.past[baseline])
 	return m.suspectRoutes(Suspicion{Kind: w.suspicion(), Revision: w.total.summary(), Baseline: past.summary()}, revision, baseline, o)
 }
 
-func (m *Monitor) pastOf(revision string) (past sample) {
-	for _, h := range m.past[revision] {
+func sum(all groups[history]) (past sample) {
+	for _, h := range all {
 		past.merge(&h.sample)
 	}
 	return past

@@ -26,10 +26,12 @@ func (m *Monitor) route(name string) *Monitor {
 	if r != nil || len(m.routes) >= 2*ruleset.MaxNames { // some may have been renamed
 		return r
 	}
-	if r = (&Monitor{strictness: routeStrictness, ticks: m.ticks}); m.routes == nil {
+	if m.routes == nil {
 		m.routes = map[string]*Monitor{}
 	}
-	if m.routes[name] = r; m.comparison != nil {
+	r = &Monitor{strictness: routeStrictness, ticks: m.ticks}
+	m.routes[name] = r
+	if m.comparison != nil {
 		r.Compare(m.comparison.key, m.comparison.options)
 	}
 	return r
@@ -65,45 +67,64 @@ func (c *comparison) hold(revision string, name Group, counts Counts) {
 
 // pool adds the held requests to c, except those of the routes that the baseline rejects, or that the revisions share
 // differently from the other requests. It empties the routes' held requests too.
-func (c *comparison) pool(routes map[string]*Monitor) {
-	for _, p := range c.held {
-		c.split.add(p)
-	}
-	unnamed, busiest := c.split, split{}
-	compared := make([]*comparison, 0, len(routes))
-	for _, name := range slices.Sorted(maps.Keys(routes)) {
-		if r := routes[name].comparison; r != nil && r.key == c.key {
-			for _, p := range r.held {
-				r.split.add(p)
-			}
-			unnamed = split{max(unnamed.revision-r.split.revision, 0), max(unnamed.baseline-r.split.baseline, 0)}
-			if compared = append(compared, r); r.split.paired() > busiest.paired() {
-				busiest = r.split
-			}
+func (c *comparison) pool(monitors map[string]*Monitor) {
+	c.countHeld()
+	var routes []*comparison
+	for _, name := range slices.Sorted(maps.Keys(monitors)) {
+		if r := monitors[name].comparison; r != nil && r.key == c.key {
+			r.countHeld()
+			routes = append(routes, r)
 		}
 	}
-	reference, keep := unnamed, 1.0
-	if unnamed.paired() <= busiest.paired()/20 {
-		reference = busiest
-	}
+	usual, keep := c.usualSplit(routes), 1.0
 	if c.split.revision+c.split.baseline > splitRequests {
 		keep -= 1.0 / splitTicks
 	}
 	c.split.scale(keep)
-	for _, r := range compared {
-		if r.split.differs(reference) || r.isNewRoute() {
-			for name, p := range r.held {
-				if all := c.held[name]; all != nil {
-					all.revision.subtract(&p.revision)
-					all.baseline.subtract(&p.baseline)
-				}
-			}
-			c.comparedApart += r.result.Compared - r.credited
+	for _, r := range routes {
+		if r.split.differs(usual) || r.isNewRoute() {
+			c.leaveOut(r)
 		}
 		r.credited = r.result.Compared
 		r.split.scale(keep)
 		clear(r.held)
 	}
+	c.addHeld()
+}
+
+func (c *comparison) countHeld() {
+	for _, p := range c.held {
+		c.split.add(p)
+	}
+}
+
+// usualSplit returns that of the requests outside the routes or, if those are few, of the busiest route.
+func (c *comparison) usualSplit(routes []*comparison) split {
+	unnamed, busiest := c.split, split{}
+	for _, r := range routes {
+		unnamed = split{max(unnamed.revision-r.split.revision, 0), max(unnamed.baseline-r.split.baseline, 0)}
+		if r.split.paired() > busiest.paired() {
+			busiest = r.split
+		}
+	}
+	if unnamed.paired() <= busiest.paired()/20 {
+		return busiest
+	}
+	return unnamed
+}
+
+// leaveOut removes a route's held requests from those of the service. They are compared apart.
+func (c *comparison) leaveOut(route *comparison) {
+	for name, p := range route.held {
+		if all := c.held[name]; all != nil {
+			all.revision.subtract(&p.revision)
+			all.baseline.subtract(&p.baseline)
+		}
+	}
+	c.comparedApart += route.result.Compared - route.credited
+}
+
+func (c *comparison) addHeld() {
 	for name, p := range c.held {
 		if p.revision.size() > 0 {
 			c.add(c.key.Revision, name, p.revision.counts())
@@ -161,7 +182,7 @@ func (m *Monitor) withRoutes(result Result, key Key, o Options) Result {
 func (m *Monitor) suspectRoutes(s Suspicion, revision, baseline string, o Options) Suspicion {
 	for _, name := range slices.Sorted(maps.Keys(m.routes)) {
 		route := m.routes[name]
-		if past := route.pastOf(baseline); past.requests < past.clientErrors+minHistory {
+		if past := sum(route.past[baseline]); past.requests < past.clientErrors+minHistory {
 			continue
 		}
 		if r := route.Suspect(revision, baseline, o); severity(r.Kind) > severity(s.Kind) {

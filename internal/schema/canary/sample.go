@@ -168,3 +168,7 @@ func (p *pair) merge(o *pair) {
 	p.revision.merge(&o.revision)
 	p.baseline.merge(&o.baseline)
 }
+
+func (p *pair) errors() table {
+	return table{float64(p.revision.errors), float64(p.revision.size()), float64(p.baseline.errors), float64(p.baseline.size())}
+}

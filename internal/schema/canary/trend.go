@@ -25,7 +25,7 @@ type trend struct {
 }
 
 func (t *trend) add(w *pair) {
-	x := table{float64(w.revision.errors), float64(w.revision.size()), float64(w.baseline.errors), float64(w.baseline.size())}
+	x := w.errors()
 	keep := 1 - min(1.0/trendWindows, min(x.total, x.baselineTotal)/trendRequests)
 	t.all.accumulate(keep, x)
 	if excess := (x.bad + x.baselineBad) / x.rareLimit(); excess > 1 {
@@ -42,7 +42,8 @@ func (t *trend) significant(strictness float64) bool {
 // leaning reports whether the errors suggest a regression, or the baseline has yet to explain them.
 func (t *trend) leaning() bool {
 	rate, _ := t.all.rates()
-	return t.steady.evidence() >= leaningEvidence || t.steady.unexplained() || t.all.unexplained() && rate*t.all.baselineTotal < minExpectedErrors
+	baselineUntried := t.all.unexplained() && rate*t.all.baselineTotal < minExpectedErrors
+	return t.steady.evidence() >= leaningEvidence || t.steady.unexplained() || baselineUntried
 }
 
 func (t table) unexplained() bool {

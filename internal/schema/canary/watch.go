@@ -59,40 +59,49 @@ type watch struct {
 
 func (w *watch) tick(past groups[history], firstSlow int) {
 	for name, g := range w.groups {
-		g.silence.tick()
 		own := past[name]
-		g.hangs = g.silence.hangs(firstSlow) && (own == nil || 2*own.atLeast(firstLateBucket) <= own.timed)
-		if g.window.size() == 0 {
-			continue
+		answeredPromptly := own == nil || 2*own.atLeast(firstLateBucket) <= own.timed
+		g.silence.tick()
+		g.hangs = g.silence.hangs(firstSlow) && answeredPromptly
+		if g.window.size() > 0 {
+			g.endWindow(own, past, latencyTest{firstSlow, w.warmingUp})
 		}
-		// Latency and the mix of statuses depend too much on the caller to use another group's.
-		window, test := pair{revision: g.window}, latencyTest{buckets, w.warmingUp}
-		g.mix.fade(g.window.size())
-		g.mix.revision.add(&g.window)
-		g.mix.baseline = statuses{}
-		if own != nil && own.requests >= minHistory {
-			window.baseline = own.sample
-			g.mix.baseline.add(&own.sample)
-			if own.timed >= minHistory {
-				test.firstSlow = firstSlow
-			}
-		} else {
-			for _, h := range past {
-				window.baseline.merge(&h.sample)
-			}
-			if window.baseline.requests < minHistory {
-				window.baseline = defaultHistory
-			}
-		}
-		g.observe(&historical, &window, test.given(g.mix.differs()))
-		g.window = sample{}
 	}
+}
+
+// endWindow compares the window with the group's own history, or else with that of all groups. Latency and the mix of
+// statuses depend too much on the caller for the latter.
+func (g *groupWatch) endWindow(own *history, all groups[history], test latencyTest) {
+	window := pair{revision: g.window}
+	g.mix.fade(g.window.size())
+	g.mix.revision.add(&g.window)
+	g.mix.baseline = statuses{}
+	known := own != nil && own.requests >= minHistory
+	if known {
+		window.baseline = own.sample
+		g.mix.baseline.add(&own.sample)
+	} else {
+		window.baseline = sharedHistory(all)
+	}
+	if !known || own.timed < minHistory {
+		test.firstSlow = buckets
+	}
+	g.observe(&historical, &window, test.given(g.mix.differs()))
+	g.window = sample{}
+}
+
+func sharedHistory(all groups[history]) sample {
+	if s := sum(all); s.requests >= minHistory {
+		return s
+	}
+	return defaultHistory
 }
 
 // applyCheck clears the suspicions that the last comparison has settled.
 func (w *watch) applyCheck() {
 	check := w.check
-	if w.check = nil; check == nil || check.result.BothFailing {
+	w.check = nil
+	if check == nil || check.result.BothFailing {
 		return
 	}
 	w.raised = false
@@ -100,22 +109,30 @@ func (w *watch) applyCheck() {
 		if compared := check.groups[name]; compared != nil && compared.convinced && g.suspicion() != "" {
 			continue
 		}
-		g.detector, g.silence, g.hangs, g.muted = detector{}, silence{worked: g.silence.worked}, false, g.alone
+		g.detector, g.silence = detector{}, silence{worked: g.silence.worked}
+		g.hangs, g.muted = false, g.alone
 	}
+}
+
+// census counts the current callers, and those of them that see signs of a regression.
+func (w *watch) census() (callers, objecting int) {
+	for name, g := range w.groups {
+		current := w.askedAt-g.calledAt < currentTicks || g.suspicion() != ""
+		if name == Relayed || !current {
+			continue
+		}
+		callers++
+		if max(g.errors.level, g.latency.level) > none || g.hangs {
+			objecting++
+		}
+	}
+	return callers, objecting
 }
 
 // suspicion returns the kind of regression that some group suspects, or "".
 func (w *watch) suspicion() (kind Regression) {
 	w.applyCheck()
-	callers, objecting := 0, 0
-	for name, g := range w.groups {
-		if name != Relayed && (w.askedAt-g.calledAt < currentTicks || g.suspicion() != "") {
-			callers++
-			if max(g.errors.level, g.latency.level) > none || g.hangs {
-				objecting++
-			}
-		}
-	}
+	callers, objecting := w.census()
 	for name, g := range w.groups {
 		if g.suspicion() == "" {
 			continue
