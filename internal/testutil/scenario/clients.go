@@ -37,6 +37,8 @@ type client struct {
 	avoids bool
 	// queues is set for a gateway, which holds requests while there is no instance.
 	queues bool
+	// rescues is set for Fairlead's own proxies, which send the safe requests that a release fails to its baseline.
+	rescues bool
 	// dials is set if the application, and not Fairlead, opens or configures the connections to instances.
 	dials    bool
 	grpcOnly bool
@@ -52,6 +54,7 @@ type request struct {
 	service, path string
 	host          string // at a gateway; empty for the service's built-in name
 	header        http.Header
+	safe          bool // it is a GET, and otherwise a POST
 }
 
 // reply is empty if no process answered.
@@ -86,12 +89,16 @@ func (w *world) startClients() {
 	agentA, agentB := append([]string{"agent-a"}, relays...), append([]string{"agent-b"}, relays...)
 	for _, name := range []string{"gateway", "gateway-2"} {
 		w.clients = append(w.clients, &client{
-			name: name, needs: []string{name}, informedBy: []string{name}, avoids: true, queues: true, send: proxyClient(w.roles[name].Addr),
+			name: name, needs: []string{name}, informedBy: []string{name}, avoids: true, queues: true, rescues: true,
+			send: proxyClient(w.roles[name].Addr),
 		})
 	}
 	w.clients = append(w.clients,
 		&client{name: "envoy", informedBy: agentA, avoids: true, send: w.startEnvoy()},
-		&client{name: "node-proxy", needs: []string{nodeProxy}, informedBy: append([]string{callerHost}, relays...), avoids: true, send: nodeProxyClient()},
+		&client{
+			name: "node-proxy", needs: []string{nodeProxy}, informedBy: append([]string{callerHost}, relays...), avoids: true, rescues: true,
+			send: nodeProxyClient(),
+		},
 		&client{name: "resolver", informedBy: relays, avoids: true, send: w.resolverClient()},
 		&client{name: "dns", needs: agentB[:1], informedBy: agentB, dials: true, send: dnsClient()},
 		&client{name: "grpc-xds", informedBy: agentB, grpcOnly: true, dials: true, send: grpcClient("xds:///")})
@@ -118,6 +125,7 @@ func (w *world) sendRequest(c *client, s *service) {
 	if r.feature = rand.IntN(2) * s.newestFeature(); r.feature > 0 {
 		r.path = fmt.Sprint("/app/feature-", r.feature)
 	}
+	r.safe = !speaksGRPC(s.name) && rand.IntN(2) == 0
 	req := w.chooseRoute(&r)
 	var got reply
 	var err error
@@ -176,10 +184,10 @@ func (e statusError) Error() string {
 	return strings.TrimSpace(fmt.Sprint("status ", e.http, " ", e.detail))
 }
 
-// roundTrip sends a gRPC call, or at random a GET or a POST.
+// roundTrip sends a gRPC call, a GET or a POST.
 func roundTrip(ctx context.Context, transport http.RoundTripper, address, host string, r request) (reply, error) {
 	method, body := http.MethodGet, io.Reader(nil)
-	if speaksGRPC(r.service) || rand.IntN(2) == 0 {
+	if !r.safe {
 		method, body = http.MethodPost, bytes.NewReader(make([]byte, 5)) // an empty gRPC message
 	}
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+address+r.path, body)

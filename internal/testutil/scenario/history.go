@@ -74,6 +74,7 @@ type response struct {
 	// called is the service that the client asked for. It differs from service if a rule chose its partner.
 	service, called string
 	path            string
+	safe            bool // it is a GET
 	// routed is set if rules apply to the request, and anonymous if it lacks the credentials that adminPath needs.
 	routed, anonymous bool
 	version           int  // of the routes, as the process saw it
@@ -88,6 +89,9 @@ type response struct {
 	starved bool     // it took about its whole timeout, for half of which the tester was waiting for a CPU
 	excuse  string   // the reason why it was allowed to fail, once it has been judged
 }
+
+// metBadRelease reports whether the client got the answer of a release that fails every request.
+func (r response) metBadRelease() bool { return r.by != nil && r.by.release.behavior == erroring }
 
 func (r response) timedOut() bool { return strings.Contains(strings.ToLower(r.failure), "deadline") }
 

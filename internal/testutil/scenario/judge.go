@@ -20,6 +20,7 @@ const (
 	RuleAffinity    Rule = "a session stays with its instance"
 	RuleGood        Rule = "a good release is never rolled back"
 	RuleBad         Rule = "a bad release never stays"
+	RuleRescue      Rule = "a healthy baseline answers the safe requests that a bad release fails"
 	RuleCommands    Rule = "an accepted command takes effect"
 	RuleAlerts      Rule = "every outage has an alert"
 	RuleStatus      Rule = "status matches the processes"
@@ -84,6 +85,8 @@ func (h *history) judge(service string) (found []Violation) {
 		case h.reachedWithdrawn(r):
 			failed[RuleCommands] = append(failed[RuleCommands], r)
 		case responses[i].excuse != "":
+		case r.metBadRelease():
+			failed[RuleRescue] = append(failed[RuleRescue], r)
 		case h.hasSickProcess(r):
 			residual[r.client] = append(residual[r.client], r)
 		case r.failure != "":
@@ -127,7 +130,7 @@ func (h *history) excuse(r response) string {
 		return slices.ContainsFunc(h.processes, func(p *process) bool { return p.service == r.service && p.listening.from <= r.to && f(p, r) })
 	}
 	switch {
-	case r.by != nil && r.by.release.behavior == erroring: // the model checks that it does not stay
+	case r.metBadRelease() && !h.couldBeRescued(r): // the model checks that it does not stay
 		return "bad release"
 	case r.by != nil && r.feature > r.by.release.features:
 		return "new endpoint"
@@ -154,6 +157,32 @@ func (h *history) excuse(r response) string {
 		return "exclusive handover"
 	}
 	return ""
+}
+
+// couldBeRescued reports whether a proxy had a healthy baseline for r, which a bad release has answered. Any other
+// revision that runs may be the baseline, so all must be able to serve r.
+func (h *history) couldBeRescued(r response) bool {
+	if !r.safe || !r.client.rescues {
+		return false
+	}
+	recently, around := span{r.from - readmissionTime, r.to}, span{r.from - propagationTime, r.to + propagationTime}
+	hasBaseline := false
+	for _, p := range h.processesOf(r.service, recently) {
+		switch {
+		case p.release == r.by.release:
+		case p.release.bad(), p.release.features < r.feature, h.wasUnusable(p, recently):
+			return false
+		case p.release.number < r.by.release.number && p.listening.from <= around.from && p.listening.to >= around.to:
+			hasBaseline = true
+		}
+	}
+	return hasBaseline && !h.during(recently, 0, impaired, r.service, region)
+}
+
+// wasUnusable reports whether p failed requests during s, or the user kept them from it.
+func (h *history) wasUnusable(p *process, s span) bool {
+	return slices.ContainsFunc(h.harm(p), s.overlaps) || h.during(s, 0, failingRoute, p.id) ||
+		h.during(s, 0, withdrawn, p.id, p.zone) || h.during(s, 0, heldBack, p.zone)
 }
 
 // path returns the subjects whose staleness keeps changes from the client of r.

@@ -81,6 +81,48 @@ func TestJudge(t *testing.T) {
 	}
 }
 
+// Release 3 fails a request at 100 s. Release 1 has served since the start.
+func TestJudge_BadRelease(t *testing.T) {
+	type world struct {
+		*history
+		request  *response
+		baseline *process
+	}
+	during := func(e effect, subject string, from, to int) func(world) {
+		return func(w world) { w.conditions = append(w.conditions, &condition{seconds(from, to), e, subject}) }
+	}
+	for _, tc := range []struct {
+		name     string
+		change   func(world)
+		violated bool
+	}{
+		{"the baseline is healthy", func(world) {}, true},
+		{"the control plane is down", during(stale, control, 90, 200), true},
+		{"the baseline was sick long ago", during(sick, "old", 10, 20), true},
+		{"the request is unsafe", func(w world) { w.request.safe = false }, false},
+		{"the client is not our proxy", func(w world) { w.request.client.rescues = false }, false},
+		{"the baseline lacks the endpoint", func(w world) { w.request.feature = 1 }, false},
+		{"the baseline is sick", during(sick, "old", 95, 200), false},
+		{"the baseline is withdrawn", during(withdrawn, "old", 95, 200), false},
+		{"the baseline has stopped", func(w world) { w.baseline.running, w.baseline.listening = seconds(0, 80), seconds(0, 80) }, false},
+		{"the baseline is starting", func(w world) { w.baseline.listening.from = 99 * time.Second }, false},
+		{"the baseline is a bad release", func(w world) {
+			w.processes = append(w.processes, &process{service: "web-1", release: release{2, erroring, 0}, running: seconds(70, 200)})
+		}, false},
+	} {
+		baseline := &process{id: "old", service: "web-1", release: release{1, good, 0}, running: span{0, forever}, listening: span{0, forever}}
+		bad := &process{id: "new", service: "web-1", release: release{3, erroring, 1}, running: seconds(90, 110), listening: seconds(90, 110)}
+		h := &history{processes: []*process{baseline, bad}, responses: []response{{
+			span: seconds(100, 100), service: "web-1", client: &client{name: "gateway", rescues: true}, safe: true, by: bad, failure: "status 500",
+		}}}
+		tc.change(world{h, &h.responses[0], baseline})
+		found := h.judge("web-1")
+		if violated := len(found) == 1 && found[0].Rule == RuleRescue; violated != tc.violated || !violated && len(found) > 0 {
+			t.Errorf("%s: got %v", tc.name, found)
+		}
+	}
+}
+
 // Zone a is evacuated until 100 s, and zone b after that. Requests still reach zone b.
 func TestReachedWithdrawn_NeedsAZoneThatAdmitsTraffic(t *testing.T) {
 	for _, tc := range []struct {

@@ -161,7 +161,7 @@ type session struct {
 // chooseRoute varies a request for the home page or a feature. It returns what to send, and records that in r.
 func (w *world) chooseRoute(r *response) request {
 	c, x := r.client, w.routingOf(r.service)
-	out := request{service: r.service, header: http.Header{}}
+	out := request{service: r.service, header: http.Header{}, safe: r.safe}
 	// A service's built-in name at a gateway has no rules.
 	r.routed = c.appliesRules && (!c.queues || rand.IntN(4) > 0)
 	switch n := rand.IntN(12); {
