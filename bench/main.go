@@ -35,6 +35,7 @@ var benchmarks = []benchmark{
 	{"fault", "a region under faults", benchFault},
 	{"soak", "consecutive deploys while processes are killed", benchSoak},
 	{"platforms", "deploys and failures compared with Nomad and Consul, and with Kubernetes", benchPlatforms},
+	{"badreleases", "what users see of bad releases, and how soon each is undone", benchBadReleases},
 	{"gateway", "gateway compared with Envoy, HAProxy, Caddy and Traefik", benchGateway},
 	{"names", "calls by name compared with Envoy and HAProxy", benchNames},
 	{"network", "traffic into, between and out of instances", benchNetwork},
@@ -99,6 +100,7 @@ type bench struct {
 	profileDir string // empty to save no profiles
 
 	protocols, proxies []string     // of the gateway benchmark
+	rows               []string     // of the badreleases benchmark
 	regionSizes        []regionSize // of the region benchmark
 	fault              faultSettings
 }
@@ -125,8 +127,9 @@ func run(ctx context.Context) error {
 	flag.StringVar(&b.profileDir, "profile", "", "agent, gateway, region: save Fairlead's profiles in `DIR`")
 	sizesFlag(&b.regionSizes)
 	b.fault.defineFlags()
-	subsetFlag(&b.protocols, "protocols", "http1", "http2", "grpc", "download", "upload", "paced")
-	subsetFlag(&b.proxies, "proxies", "fairlead", "envoy", "haproxy", "caddy", "traefik")
+	subsetFlag(&b.protocols, "gateway", "protocols", "http1", "http2", "grpc", "download", "upload", "paced")
+	subsetFlag(&b.proxies, "gateway", "proxies", "fairlead", "envoy", "haproxy", "caddy", "traefik")
+	subsetFlag(&b.rows, "badreleases", "rows", badReleaseRows()...)
 	flag.Usage = usage
 	flag.Parse()
 	b.quick = *quick
@@ -166,10 +169,10 @@ func makeReadableDir(prefix string) (string, error) {
 	return dir, os.Chmod(dir, 0o755)
 }
 
-// subsetFlag defines a flag of the gateway benchmark that selects some of the choices, by default all.
-func subsetFlag(selected *[]string, name string, choices ...string) {
+// subsetFlag defines a flag of one benchmark that selects some of the choices, by default all.
+func subsetFlag(selected *[]string, benchmark, name string, choices ...string) {
 	*selected = choices
-	help := "gateway: comma-separated `list` from " + strings.Join(choices, ",") + " (default all)"
+	help := benchmark + ": comma-separated `list` from " + strings.Join(choices, ",") + " (default all)"
 	flag.Func(name, help, func(list string) error {
 		*selected = strings.Split(list, ",")
 		for _, s := range *selected {

@@ -53,9 +53,6 @@ var (
 	switchTime  = incidentFigure{"the old release last responds after", "%.1f s", func(o *observation) float64 {
 		return o.last(func(r appResponse) bool { return !r.failed && r.started.Before(o.start) })
 	}}
-	failingTime = incidentFigure{"requests stop failing after", "%.1f s", func(o *observation) float64 {
-		return o.last(func(r appResponse) bool { return r.failed })
-	}}
 	replacementTime = incidentFigure{"a replacement responds after", "%.1f s", func(o *observation) float64 {
 		if i := slices.IndexFunc(o.responses, func(r appResponse) bool { return r.started.After(o.start) }); i >= 0 {
 			return (o.responses[i].due + o.responses[i].latency).Seconds()
@@ -70,7 +67,6 @@ var (
 		{"deploy", 15 * time.Second, (*platform).deployGood, []incidentFigure{commandTime, switchTime, instanceCount}},
 		{"an instance hangs", 25 * time.Second, signalInstance(syscall.SIGSTOP), []incidentFigure{replacementTime}},
 		{"a release never passes its check", 20 * time.Second, deployFaulty("unready"), nil},
-		{"a release passes its check but answers 500", 30 * time.Second, deployFaulty("errors"), []incidentFigure{failingTime}},
 	}
 	outageIncidents = []incident{
 		{"the control plane is killed", 15 * time.Second, (*platform).killControlPlane, nil},
@@ -164,6 +160,7 @@ func startPlatform(ctx context.Context, k *kubeCluster, app string, start platfo
 	if err != nil {
 		return nil, err
 	}
+	p.observations = map[string][]*observation{}
 	self := os.Getpid()
 	p.pids = slices.DeleteFunc(after.children[self], func(pid int) bool { return slices.Contains(before.children[self], pid) })
 	if err := p.deployGood(ctx); err != nil {
@@ -241,7 +238,6 @@ func findInstances(variables ...string) (found []procfs.ProcStat) {
 }
 
 func (p *platform) runIncidents(ctx context.Context, rounds int) error {
-	p.observations = map[string][]*observation{}
 	for range rounds {
 		for _, in := range repeatedIncidents {
 			if err := p.observe(ctx, in); err != nil {

@@ -49,7 +49,7 @@ func platformsSection(ctx context.Context, all []*platform, up platformMemory, r
 			"- **Kubernetes:** a Deployment with `maxUnavailable: 0`, readiness and liveness probes and a `preStop` sleep of 5 s, behind a Service " +
 			"with kube-proxy in nftables mode. The outage kills the API server and the controller manager.",
 		"The platforms are not alike. Only Kubernetes starts containers here, which takes longer, and only it has no HTTP proxy that could retry. " +
-			"An ingress controller or a mesh would add that, and Argo Rollouts or Flagger would undo a release by its error rate. None is installed. " +
+			"An ingress controller or a mesh would add that; none is installed. " +
 			"SIGSTOP favors Fairlead's time to a replacement: it sends SIGCONT with SIGTERM, so the instance exits at once, whereas the " +
 			"peers wait 5 s and kill it. They also wait out their 5 s for draining.",
 		fmt.Sprintf("Memory is the proportional set size, including mapped executables, %s or more after the first deploy. It counts each platform's "+
@@ -66,10 +66,7 @@ func (f incidentFigure) compare(all []*platform, in incident) (row []string) {
 		for _, o := range p.observations[in.name] {
 			values = append(values, math.Round(10*f.value(o))/10)
 		}
-		cell := formatMedianRange(values, f.format)
-		if slices.Min(values) == slices.Max(values) {
-			cell = fmt.Sprintf(f.format, values[0])
-		}
+		cell := formatSpread(values, f.format)
 		row, medians = append(row, strings.ReplaceAll(cell, "+Inf s", "never")), append(medians, median(values))
 		if medians[i] < medians[0] {
 			better = append(better, "**"+strings.Fields(p.name)[0]+"**")

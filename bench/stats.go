@@ -34,3 +34,11 @@ func formatMillis(d time.Duration) string { return fmt.Sprintf("%.0f ms", millis
 func formatMedianRange(values []float64, format string) string {
 	return fmt.Sprintf(format+" ("+format+" to "+format+")", median(values), slices.Min(values), slices.Max(values))
 }
+
+// formatSpread is like formatMedianRange, but omits the range of equal values.
+func formatSpread(values []float64, format string) string {
+	if slices.Min(values) == slices.Max(values) {
+		return fmt.Sprintf(format, values[0])
+	}
+	return formatMedianRange(values, format)
+}
