@@ -62,6 +62,11 @@ type logChunk struct {
 // Logs sends a service's existing log lines from all hosts, in time order. If q.Follow is set, it
 // then sends new lines as they arrive, until ctx is done. It calls send from the calling goroutine.
 func (s *Server) Logs(ctx context.Context, q workload.LogQuery, send func(workload.LogBatch) error) error {
+	return s.readLogs(ctx, q, func(string) bool { return true }, send)
+}
+
+// readLogs is like [Server.Logs], for the existing lines of only some hosts.
+func (s *Server) readLogs(ctx context.Context, q workload.LogQuery, asks func(host string) bool, send func(workload.LogBatch) error) error {
 	pattern, err := workload.CompileLogPattern(q.Grep)
 	if err != nil {
 		return err
@@ -72,7 +77,7 @@ func (s *Server) Logs(ctx context.Context, q workload.LogQuery, send func(worklo
 		ctx: ctx, abort: cancel, id: rand.Text(), query: q, pattern: pattern,
 		live: make(chan workload.LogBatch, 16), uploads: map[string]*logUpload{},
 	}
-	uploads := s.startLogRequest(req)
+	uploads := s.startLogRequest(req, asks)
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -93,13 +98,13 @@ func (s *Server) Logs(ctx context.Context, q workload.LogQuery, send func(worklo
 	return err
 }
 
-// startLogRequest sends req to all connected hosts.
-func (s *Server) startLogRequest(req *logRequest) (uploads []*logUpload) {
+// startLogRequest sends req to the connected hosts that asks selects.
+func (s *Server) startLogRequest(req *logRequest, asks func(host string) bool) (uploads []*logUpload) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.logRequests[req.id] = req
 	for _, a := range s.hosts {
-		if a.conn != nil {
+		if a.conn != nil && asks(a.conn.name) {
 			uploads = append(uploads, req.askLocked(a.conn, req.query.Tail))
 		}
 	}

@@ -2,6 +2,7 @@ package hostrpc
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -95,6 +96,24 @@ func TestLogs_SearchesForAHostThatCannot(t *testing.T) {
 		})
 		if slices.Sort(got); err != nil || !slices.Equal(got, []string{"current match", "current note", "earlier match"}) {
 			t.Errorf("Logs = %v; sent %q", err, got)
+		}
+	})
+}
+
+func TestLastLines_AsksOnlyTheListedHostsAndKeepsAShortEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := New(Config{})
+		other, c := s.addConn(fleet.Host{Name: "other"}, nil, 0), s.addConn(fleet.Host{Name: "a"}, nil, 0)
+		go func() {
+			req, upload := s.findLogRequest((<-c.sendQueue).GetLog().GetId(), "a")
+			lines := append(slices.Repeat([]*pb.LogLine{{Text: []byte("early")}}, 50), &pb.LogLine{Text: []byte("x" + strings.Repeat("é", 1000))})
+			if err := req.deliver(upload, &pb.SendLogRequest{Lines: lines, CaughtUp: true}); err != nil {
+				t.Error(err)
+			}
+		}()
+		lines := s.LastLines(t.Context(), workload.LogQuery{Hosts: []string{"a"}})
+		if len(lines) != excerptLines || lines[excerptLines-1] != "x"+strings.Repeat("é", excerptLineBytes/2-1) || len(other.sendQueue) > 0 {
+			t.Errorf("got %q, and sent %d messages to another host", lines, len(other.sendQueue))
 		}
 	})
 }

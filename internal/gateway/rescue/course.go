@@ -144,10 +144,16 @@ func (c *Course) Finish(result Result, status string) (again bool) {
 	if a.side == Revision && result.isFailure() {
 		a.domain = c.request.Domain()
 	}
+	beganOnRevision := a.side == Revision || c.stage != first
 	if c.stage == first {
-		return c.finishFirst(a)
+		again = c.finishFirst(a)
+	} else {
+		again = c.finishRescue(a)
 	}
-	return c.finishRescue(a)
+	if !again && !c.rehearsed && beganOnRevision {
+		c.trial.count(a)
+	}
+	return again
 }
 
 // attempt is a finished one. It has a domain if the revision has failed it.

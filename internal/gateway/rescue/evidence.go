@@ -45,7 +45,16 @@ func (t *Trial) settle(a attempt) {
 		return
 	}
 	r.earn(1)
-	if a.side == Baseline {
+}
+
+// count takes the last attempt of a client's request that began on the revision.
+func (t *Trial) count(a attempt) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case a.result.isFailure():
+		t.unrescued++
+	case a.side == Baseline:
 		t.rescued++
 	}
 }

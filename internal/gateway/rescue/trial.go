@@ -59,6 +59,7 @@ type Trial struct {
 	tests      tests
 	overall    signTest
 	rescued    uint64
+	unrescued  uint64
 	conviction *routing.Conviction // nil while the breaker is closed
 	reopens    time.Time
 }
@@ -93,7 +94,7 @@ func (t *Trial) Conviction() (_ routing.Conviction, ok bool) {
 		return routing.Conviction{}, false
 	}
 	c := *t.conviction
-	c.Rescued = t.rescued
+	c.Rescued, c.Unrescued = t.rescued, t.unrescued
 	return c, true
 }
 

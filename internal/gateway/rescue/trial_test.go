@@ -110,6 +110,9 @@ func TestTrial_ConvictsABadReleaseThatFewUsersSee(t *testing.T) {
 				if got, _ := w.trial.Conviction(); failures > c.maxFailures || c.noise == 0 && got.Request != c.method+" /cart" {
 					t.Fatalf("seed %d: %d requests failed before %+v", seed, failures, got)
 				}
+				if got, _ := w.trial.Conviction(); c.noise == 0 && int(got.Unrescued) != failures {
+					t.Fatalf("seed %d: clients saw %d failures, but the conviction is %+v", seed, failures, got)
+				}
 				if _, sides := w.send("POST", "/other"); !slices.Equal(sides, []Side{Baseline}) {
 					t.Fatalf("seed %d: with the breaker open, a request went to %v", seed, sides)
 				}

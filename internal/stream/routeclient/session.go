@@ -290,7 +290,7 @@ func (c *Client) heartbeatMessage() *pb.WatchRoutesRequest {
 		for service, x := range c.cfg.Convictions() {
 			b.Convictions = append(b.Convictions, &pb.Conviction{
 				Service: service, Revision: x.Revision, Baseline: x.Baseline, Request: x.Request, Status: x.Status, BaselineStatus: x.BaselineStatus,
-				Adverse: x.Adverse, Comparisons: x.Comparisons, Rescued: x.Rescued, Rehearsed: x.Rehearsed,
+				Adverse: x.Adverse, Comparisons: x.Comparisons, Rescued: x.Rescued, Unrescued: x.Unrescued, Rehearsed: x.Rehearsed,
 			})
 		}
 	}

@@ -117,11 +117,14 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	for _, x := range b.GetHandshakeFailures() {
 		g.HandshakeFailures[x.GetService()] = routing.HandshakeFailure{Instance: x.GetInstance(), Reason: x.GetReason(), Error: x.GetError()}
 	}
+	if len(b.GetConvictions()) > 0 {
+		s.changed.Notify()
+	}
 	g.Convictions = map[string]routing.Conviction{}
 	for _, x := range b.GetConvictions() {
 		g.Convictions[x.GetService()] = routing.Conviction{
 			Revision: x.GetRevision(), Baseline: x.GetBaseline(), Request: x.GetRequest(), Status: x.GetStatus(), BaselineStatus: x.GetBaselineStatus(),
-			Adverse: x.GetAdverse(), Comparisons: x.GetComparisons(), Rescued: x.GetRescued(), Rehearsed: x.GetRehearsed(),
+			Adverse: x.GetAdverse(), Comparisons: x.GetComparisons(), Rescued: x.GetRescued(), Unrescued: x.GetUnrescued(), Rehearsed: x.GetRehearsed(),
 		}
 	}
 	for _, x := range b.GetSaturated() {
