@@ -1,8 +1,10 @@
 package e2e
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -72,6 +74,7 @@ func TestRescue_UsersDoNotSeeABadRelease(t *testing.T) {
 			if want := fmt.Sprintf("%s /cart/* got 500 where %s answers 200", c.method, baseline); !strings.Contains(r.all(), want) {
 				t.Errorf("the output lacks %q:\n%s", want, r.all())
 			}
+			w.checkFailureIsKept(name, c.method, "/cart/*", false)
 		})
 	}
 }
@@ -95,6 +98,7 @@ func TestRescue_RehearsalRefusesABrokenRelease(t *testing.T) {
 	if _, body, _ := w.get("web", "/"); !strings.HasPrefix(body, "web-00003 ") || orders.failed.Load() > 0 {
 		t.Errorf("after the fix, %q answered, and %d orders have failed", body, orders.failed.Load())
 	}
+	w.checkFailureIsKept("web", "GET", "/cart", true)
 }
 
 func TestRescue_UsersDoNotSeeAReleaseThatHangs(t *testing.T) {
@@ -126,5 +130,46 @@ func TestRescue_IsOffWithoutAutomaticRollback(t *testing.T) {
 	w.must("deploy", "web", "--env", "FAIL_EVERY=1", "--no-auto-rollback")
 	if code, body, _ := w.get("web", "/"); code != http.StatusInternalServerError {
 		t.Errorf("got %d: %s", code, body)
+	}
+}
+
+// failedChange is part of the output of `rollout history -o json`.
+type failedChange struct {
+	State         string
+	FailedRequest struct {
+		Method, Path, Status, Baseline, BaselineStatus string
+		Rehearsed                                      bool
+	}
+	LastLines []string
+}
+
+// checkFailureIsKept checks that the history says how a revision of testapp failed a request with status 500.
+func (w *fixture) checkFailureIsKept(service, method, path string, rehearsed bool) {
+	w.t.Helper()
+	var history struct{ Changes []failedChange }
+	out := w.must("rollout", "history", service, "-o", "json").stdout
+	if err := json.Unmarshal([]byte(out), &history); err != nil {
+		w.t.Fatal(err)
+	}
+	kept := slices.ContainsFunc(history.Changes, func(c failedChange) bool {
+		r := c.FailedRequest
+		return c.State == "failed" && r.Method == method && r.Path == path && r.Status == "500" && r.BaselineStatus == "200" &&
+			r.Rehearsed == rehearsed && strings.Contains(strings.Join(c.LastLines, "\n"), "starting: revision")
+	})
+	if text := w.must("rollout", "history", service).stdout; !kept || !strings.Contains(text, "  | testapp") {
+		w.t.Errorf("the history lacks the request or the last lines:\n%s\n%s", text, out)
+	}
+}
+
+func TestRescue_HistoryHasNoSecret(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "100ms")
+	w.must("deploy", "web", "--env", "DB_PASSWORD=correct-horse", "--", "/bin/sh", "-c", `echo "using $DB_PASSWORD"; exec `+testapp)
+	w.startClients("GET", "web", "/cart?token=plum")
+	w.run("deploy", "web", "--env", "FAIL_EVERY=1", "--verify")
+	out := w.must("rollout", "history", "web").stdout
+	if !strings.Contains(out, "| using [redacted]") || strings.Contains(out, "correct-horse") || strings.Contains(out, "plum") {
+		t.Errorf("want the log line without the password, and the path without its query:\n%s", out)
 	}
 }

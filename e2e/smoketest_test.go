@@ -27,3 +27,19 @@ func TestSmokeTest_KeepsABadReleaseFromUsers(t *testing.T) {
 	w.must("deploy", "web", "--env", "LABEL=bad", "--smoke-test", "")
 	w.checkHistory("web")
 }
+
+func TestSmokeTest_DecidesOnAPoolsRevision(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "200ms")
+	w.must("deploy", "mailer", "--pool", "--env", "LABEL=good", "--smoke-test", `test "$LABEL" = good`, "--", "/bin/sleep", "600")
+	if r := w.run("deploy", "mailer", "--env", "LABEL=bad"); r.code != 1 || !strings.Contains(r.all(), "exited with 1") {
+		t.Errorf("exit %d, want 1 with the test's result:\n%s", r.code, r.all())
+	}
+	if got := w.status("mailer").serving(); got != "mailer-00001" {
+		t.Errorf("%s gets the tasks", got)
+	}
+	if r := w.run("deploy", "mailer", "--canary", "10", "--gate", "up == 1"); r.code == 0 || !strings.Contains(r.all(), "is a pool") {
+		t.Errorf("exit %d, want a gate to be refused:\n%s", r.code, r.all())
+	}
+}

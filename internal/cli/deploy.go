@@ -286,8 +286,8 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		return nil, nil, err
 	}
 	override, err := cmd.Strategy.override()
-	strategy := workloadpb.StrategyFromProto(base.GetStrategy()).With(override)
-	if err := cmp.Or(err, strategy.ValidateFor(t), cmd.checkVerifiable(strategy, t)); err != nil {
+	declared := workloadpb.StrategyFromProto(base.GetStrategy())
+	if err := cmp.Or(err, declared.ValidateWith(override, t), cmd.checkVerifiable(declared.With(override), t)); err != nil {
 		return nil, nil, err
 	}
 	req := &fairleadv1.DeployRequest{

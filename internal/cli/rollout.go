@@ -122,6 +122,9 @@ func printChange(p *printer, prefix string, c *fairleadv1.ServiceChange) {
 	if c.GetState() != "" {
 		p.line("  %s%s%s", c.GetState(), formatIfSet(" (%s)", c.GetRevision()), formatIfSet(": %s", sanitize(c.GetReason())))
 	}
+	for _, line := range c.GetLastLines() {
+		p.line("  | %s", sanitize(line))
+	}
 }
 
 type retryCmd struct {

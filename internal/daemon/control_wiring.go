@@ -200,6 +200,7 @@ func (c *controlRole) wireComponents() {
 		Requests:    c.discovery,
 		Analyzer:    c.discovery, RecompileRoute: api.RecompileRoute,
 		RunSmokeTest: c.hosts.RunSmokeTest,
+		LastLines:    c.hosts.LastLines,
 		QueryGate:    promquery.Client{URL: c.opts.PrometheusURL, TokenFile: c.opts.PrometheusTokenFile, Log: c.p.log.With("component", "gates")}.Query,
 		Tracer:       controller.NewTracer(c.p.traces.Tracer),
 		Federation:   &c.federation, HasSink: sinkManager.HasSink,

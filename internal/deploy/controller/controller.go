@@ -44,6 +44,8 @@ type Config struct {
 	// workloads that have a smoke test or a gate. Their errors are shown to anyone who may view the workload.
 	RunSmokeTest func(ctx context.Context, instance fleet.Instance, command []string) (workload.SmokeTestResult, error)
 	QueryGate    func(ctx context.Context, query string) ([]float64, error)
+	// LastLines, if set, returns the end of the output that a query selects, without secrets.
+	LastLines func(context.Context, workload.LogQuery) []string
 	// IsVolumeReturning, if set, reports whether a volume's data is waiting to be imported from a backup.
 	IsVolumeReturning func(volume string) bool
 	// Backlog returns the number of unfinished tasks in a queue, by which worker pools scale. It must not

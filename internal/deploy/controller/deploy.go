@@ -243,7 +243,10 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 		return err
 	}
 	if acks.Refusal.Revision == r.Record.Subject {
-		return newFailure(service.FailureRehearsal, "%s failed its rehearsal: %s", r.Record.Subject, acks.Refusal)
+		service.RecordRefusal(r, acks.Refusal)
+		f := newFailure(service.FailureRehearsal, "%s failed its rehearsal: %s", r.Record.Subject, acks.Refusal)
+		f.LastLines = ds.op.lastLines(ctx, ds.op.targetRevision(r).Value)
+		return f
 	}
 	r.SetText("%s; %s", service.RouteText(route), acks.Text())
 	return nil

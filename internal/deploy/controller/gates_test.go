@@ -33,7 +33,7 @@ func (r *rolloutFixture) runSmokeTest(ctx context.Context, i fleet.Instance, _ [
 }
 
 func (r *rolloutFixture) queryGate(ctx context.Context, query string) ([]float64, error) {
-	if want := "errors{of='hello hello-00002 hello-00001'}"; query != want {
+	if want := "errors{of='hello hello-00002'}"; query != want {
 		r.t.Errorf("query = %s, want %s", query, want)
 	}
 	h, _ := r.observe()
@@ -124,7 +124,7 @@ func TestSmokeTest_EndsWithAnAbort(t *testing.T) {
 
 func gatedCanary() service.Strategy {
 	s := canaryAt(10, 50)
-	s.OnInconclusive, s.Gates = service.InconclusivePromote, []string{"errors{of='$service $revision $baseline'} < 1"}
+	s.OnInconclusive, s.Gates = service.InconclusivePromote, []string{"errors{of='$service $revision'} < 1"}
 	return s
 }
 
@@ -152,4 +152,60 @@ func TestGate_HoldsWhileItCannotBeEvaluated(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestGate_IsEvaluatedByTheWatchIfItsStepsAreSkipped(t *testing.T) {
+	deploy := func(r *rolloutFixture, override service.Strategy) {
+		err := r.tryRelease("two", func(e *service.DeployEdit) { e.Strategy, e.StrategyOverride = gatedCanary(), override })
+		if err != nil {
+			r.t.Fatal(err)
+		}
+	}
+	for name, skip := range map[string]func(*rolloutFixture){
+		"an immediate rollout": func(r *rolloutFixture) { deploy(r, service.Strategy{Immediate: true}) },
+		"a promotion": func(r *rolloutFixture) {
+			deploy(r, service.Strategy{})
+			r.awaitShare(time.Minute, rev2, 10)
+			r.promote(true)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, nil, func(r *rolloutFixture) {
+				r.set(rolloutHealth{checks: teamChecks{unavailable: true}})
+				skip(r)
+				r.awaitStatus(watchPeriod+time.Minute, service.PhaseComplete, service.ReasonInconclusive)
+				r.set(rolloutHealth{})
+				r.awaitStatus(time.Minute, service.PhaseComplete, service.ReasonVerified)
+			})
+			withRollout(t, 1, nil, func(r *rolloutFixture) {
+				r.set(rolloutHealth{checks: teamChecks{unavailable: true}})
+				skip(r)
+				r.awaitShare(time.Minute, rev2, 100)
+				r.set(rolloutHealth{checks: teamChecks{value: 1}})
+				r.awaitRollback(time.Minute, alert.Reason(service.FailureGate), 1)
+			})
+		})
+	}
+}
+
+func TestGate_EndsWithTheStepsThatMetIt(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		r.release("two", gatedCanary())
+		r.awaitShare(5*time.Minute, rev2, 100)
+		r.set(rolloutHealth{checks: teamChecks{value: 1}})
+		r.awaitStatus(watchPeriod+time.Minute, service.PhaseComplete, service.ReasonVerified)
+	})
+}
+
+// A ratio to a baseline without requests would be infinite.
+func TestGate_IsNotReadAgainstABaselineWithoutTraffic(t *testing.T) {
+	withRollout(t, 1, nil, func(r *rolloutFixture) {
+		s := gatedCanary()
+		s.Gates = []string{"errors{of='$service $revision'} / errors{of='$baseline'} < 1"}
+		r.set(rolloutHealth{checks: teamChecks{value: 1}})
+		if err := r.tryRelease("two", func(e *service.DeployEdit) { e.Strategy, e.StrategyOverride.Immediate = s, true }); err != nil {
+			t.Fatal(err)
+		}
+		r.awaitStatus(watchPeriod+time.Minute, service.PhaseComplete, service.ReasonInconclusive)
+	})
 }

@@ -43,8 +43,11 @@ func (r *reconciler) run(ctx context.Context) {
 	tick := time.NewTicker(resyncInterval)
 	defer tick.Stop()
 	r.reconcileAll(ctx, r.cache.serviceSnapshots())
-	for {
+	for gatewaysChanged := r.gateways.Changed(); ; {
 		select {
+		case <-gatewaysChanged:
+			gatewaysChanged = r.gateways.Changed()
+			r.rollouts.checkConvicted()
 		case <-r.cache.wake:
 			r.startWorkers(ctx, r.cache.takeDirty())
 		case <-tick.C:

@@ -151,10 +151,39 @@ func (o *rolloutObserver) alerts(s *service.Snapshot, cs *service.ClusterState) 
 type rolloutWriter struct {
 	*shared
 	writing sync.Map // has the services whose decision is being stored
+	due     sync.Map // has the services whose next check is scheduled
+}
+
+// experimentInterval is the time between checks during an experiment, whose periods last only seconds.
+const experimentInterval = 500 * time.Millisecond
+
+// checkSoon schedules the service's next check, unless that has been done.
+func (w *rolloutWriter) checkSoon(name string) {
+	if _, scheduled := w.due.LoadOrStore(name, true); scheduled {
+		return
+	}
+	time.AfterFunc(experimentInterval, func() {
+		w.due.Delete(name)
+		w.cache.markDirty(name)
+	})
+}
+
+// checkConvicted schedules a check of the services that a gateway has a conviction for.
+func (w *rolloutWriter) checkConvicted() {
+	for _, g := range w.gateways.States() {
+		for name := range g.Convictions {
+			if w.cache.snapshot(name).Catalog.Value.Rollout.Active() {
+				w.cache.markDirty(name)
+			}
+		}
+	}
 }
 
 // check evaluates the service's rollout, and stores a new decision in the background.
 func (w *rolloutWriter) check(ctx context.Context, s *service.Snapshot, cs *service.ClusterState) {
+	if r := s.Catalog.Value.Rollout; r.Active() && r.Experiment().Running() {
+		w.checkSoon(s.Service)
+	}
 	if !rollout.Unsettled(s) || !w.cluster.rollouts.evaluate(s, cs).Changed || s.Releases().RolloutFrozen() || ctx.Err() != nil {
 		return
 	}
@@ -208,6 +237,9 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 		staged = append(staged, put(service.KindSaga, failed.Value.ID, failed.Version, failed.Value))
 	}
 	if moved && r.Phase == service.PhaseRolledBack {
+		if r.Reason != service.ReasonAborted {
+			r.Findings.LastLines = w.lastLines(ctx, s.Revision(r.Revision).Value)
+		}
 		records := s.Releases().FinishRollback(r, r.Since)
 		c.Value = records.Catalog
 		staged = append(staged, putRevision(records.Revision))

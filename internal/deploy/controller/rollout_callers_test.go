@@ -105,6 +105,9 @@ func TestCallers_ReleaseThatBreaksOneIsUndoneAndNamed(t *testing.T) {
 				got := r.awaitStatus(time.Minute, service.PhaseRolledBack, service.ReasonBreaksCaller)
 				run := observed()
 				t.Logf("it last had traffic after %s; after %s, %s", run.served, time.Since(run.began), got.Message)
+				if named := time.Since(run.began); tc.rate == 100 && named > 30*time.Second {
+					t.Errorf("the rollback took %s, want at most 30 s", named)
+				}
 				if run.served > 30*time.Second || !strings.Contains(got.Message, "caller web") {
 					t.Error("want it to lose its traffic for good within 30 s, and the caller to be named")
 				}

@@ -19,7 +19,10 @@ const (
 	// maxExperiments is the number of callers that are tested at one share.
 	maxExperiments = 3
 	// A period of an experiment counts the requests after settleTime, by when clients have the route and have reported.
-	settleTime, minPeriod, maxPeriod = 3 * time.Second, 6 * time.Second, 30 * time.Second
+	// It can confirm the suspicion from minPeriod on, but clear the release only from clearAfter, in case a report is late.
+	settleTime, minPeriod, clearAfter, maxPeriod = 3 * time.Second, 4 * time.Second, 6 * time.Second, 30 * time.Second
+	// lastPeriodMargin is how much longer the last period is than the others together.
+	lastPeriodMargin = settleTime + 2*time.Second
 	// A caller's errors must span minFailingSeconds. Its latest ones are those of up to a minute, or the last enoughErrors.
 	minFailingSeconds, enoughErrors, onsetSeconds = 3, 10, 60
 	// recoverySeconds is how long a caller must work to end the hold on the release that broke it.
@@ -147,11 +150,18 @@ func periodStarting(e Evidence) Verdict {
 	return periodRunning(e)
 }
 
+func tooEarlyToClear(e Evidence) Verdict {
+	if e.Elapsed >= clearAfter {
+		return abstain
+	}
+	return periodRunning(e)
+}
+
 // lastPeriodRunning makes the last period longer than the others together, so that a dependency which fails at regular
 // intervals cannot keep step with all three. The baseline serves meanwhile, so no user waits for the verdict.
 func lastPeriodRunning(e Evidence) Verdict {
 	x, _ := e.period()
-	if e.Elapsed >= x.Spent+minPeriod {
+	if e.Elapsed >= x.Spent+lastPeriodMargin {
 		return abstain
 	}
 	return wait(service.ReasonTestingCaller, "%s", experimentText(e, x))

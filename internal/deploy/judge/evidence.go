@@ -27,6 +27,8 @@ type Evidence struct {
 
 	// Conviction is set if a gateway has sent the same requests to both sides, and found that the release fails them.
 	Conviction routing.Conviction
+	// AllGatewaysCounted is set if the conviction has the counts of every gateway.
+	AllGatewaysCounted bool
 	// Requests compares rates, and so covers the requests that cannot be sent twice or pass through no gateway. While
 	// the baseline has no traffic, it describes only the release, and History takes the baseline's place.
 	Requests canary.Result
@@ -84,6 +86,8 @@ const (
 )
 
 func (i Instances) serving() bool { return i.State == Working || i.State == Restarted }
+
+func (i Instances) shareFailure() bool { return i.State == BothBroken || i.State == BothFailCheck }
 
 // Outage describes the latest failure of the release's dependencies, during which its failures are not its own.
 type Outage struct {
@@ -143,6 +147,13 @@ const (
 // Tasks counts the recent attempts at a pool's tasks, as requests.
 type Tasks struct{ Release, Baseline canary.Summary }
 
+// isDisputed reports whether the two sides differ in a way that more requests would not settle.
+func (e Evidence) isDisputed() bool {
+	r := e.Requests
+	failsNewEndpoint := r.Undecided && r.BaselineUnfit
+	return r.Rejecting || r.Dissenter != "" || failsNewEndpoint
+}
+
 // Suspicion returns the way in which the release seems worse than its history, or "".
 func (e Evidence) Suspicion() canary.Regression {
 	kind := e.History.Suspicion
@@ -159,7 +170,10 @@ func (e Evidence) Suspicion() canary.Regression {
 // show it. The history may be that of an outage which has since ended.
 func (e Evidence) failsAsHistoryDid() bool {
 	own := e.Requests.Revision
-	return e.History.Of != "" && own.Requests >= minTellingRequests && failsOften(own) && errorRate(own) >= 0.9*errorRate(e.History.Requests)
+	if e.History.Of == "" || own.Requests < minTellingRequests {
+		return false
+	}
+	return failsOften(own) && errorRate(own) >= 0.9*errorRate(e.History.Requests)
 }
 
 const (

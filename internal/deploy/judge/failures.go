@@ -16,11 +16,22 @@ func convicted(e Evidence) Verdict {
 	if c.Revision == "" || e.Outage.State != NoOutage {
 		return abstain
 	}
-	cause := c.String()
+	return fail(canary.ErrorRate, c.String()+impactText(e))
+}
+
+// impactText says what has become of the requests that the release failed.
+func impactText(e Evidence) (text string) {
+	c := e.Conviction
 	if c.Rescued > 0 {
-		cause += fmt.Sprintf("; %s answered %d of the failed requests instead", c.Baseline, c.Rescued)
+		text = fmt.Sprintf("; %s answered %d of the failed requests instead", c.Baseline, c.Rescued)
 	}
-	return fail(canary.ErrorRate, cause)
+	switch {
+	case c.Unrescued > 0:
+		return text + fmt.Sprintf("; clients saw %d of the failures", c.Unrescued)
+	case e.AllGatewaysCounted:
+		return text + "; no client of a gateway saw an error"
+	}
+	return text
 }
 
 func crashing(e Evidence) Verdict {

@@ -1,6 +1,7 @@
 package judge
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -9,12 +10,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
-// This file has the rules for a team's own conditions on a canary step.
+// This file has the rules for a team's own conditions. They apply to each canary step, and to the watch of a release
+// that has skipped them.
 
 // ViolationsToFail is the number of consecutive readings that must violate a gate to fail the release.
 const ViolationsToFail = 3
 
-// Gate is a condition, and its latest readings during the current step, oldest first.
+// Gate is a condition, and its latest readings during the current step or watch, oldest first.
 type Gate struct {
 	service.Gate
 	Readings []Reading
@@ -79,22 +81,41 @@ func gateViolated(e Evidence) Verdict {
 	return abstain
 }
 
-// gateNotMet holds a step unless the latest reading of each gate meets it. No policy may pass a step in its place.
-func gateNotMet(e Evidence) Verdict {
+// unmetGate says why the first gate that is not met is not, or returns "". available is set if its query has a result.
+func unmetGate(e Evidence) (cause string, available bool) {
 	for _, g := range e.Gates {
 		if n, value := g.violations(); n > 0 {
-			return wait(service.ReasonAnalyzing, "%s stays at %d%% for now: %s.", e.Release, e.Share, g.violatedText(value))
+			return g.violatedText(value), true
 		}
 		if obstacle := g.obstacle(); obstacle != "" {
-			v := inconclusive(e, max(e.Strategy.StepTimeout, GatesBegin(e.Strategy)+afterWarmUp), NeedsOperator,
-				fmt.Sprintf("the gate `%s` cannot be evaluated: %s", g.Gate, obstacle))
-			v.Reason = service.ReasonGateUnavailable
-			return v
+			return fmt.Sprintf("the gate `%s` cannot be evaluated: %s", g.Gate, obstacle), false
 		}
 	}
-	return abstain
+	return "", true
 }
 
-// GatesBegin returns the time in a step from which its gates are read. Earlier, their queries would describe a cold
-// revision, or too few requests.
-func GatesBegin(s service.Strategy) time.Duration { return min(s.WarmUp, s.StepDuration) }
+// MeetsGates reports whether the latest reading of each gate meets it.
+func (e Evidence) MeetsGates() bool {
+	cause, _ := unmetGate(e)
+	return cause == ""
+}
+
+// gateNotMet holds a step. No policy may pass it in the gate's place.
+func gateNotMet(e Evidence) Verdict {
+	cause, available := unmetGate(e)
+	switch {
+	case cause == "":
+		return abstain
+	case available:
+		return wait(service.ReasonAnalyzing, "%s stays at %d%% for now: %s.", e.Release, e.Share, cause)
+	}
+	v := inconclusive(e, max(e.Strategy.StepTimeout, GatesBegin(e.Strategy)+afterWarmUp), NeedsOperator, cause)
+	v.Reason = service.ReasonGateUnavailable
+	return v
+}
+
+// GatesBegin returns the time in a step or watch from which its gates are read. Earlier, their queries would describe a
+// cold revision, or too few requests.
+func GatesBegin(s service.Strategy) time.Duration {
+	return min(s.WarmUp, cmp.Or(s.StepDuration, s.WarmUp))
+}

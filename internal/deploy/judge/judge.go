@@ -47,7 +47,7 @@ var rules = map[Stage][]rule{
 	Ramp:          {convicted, crashing, regressed, breaksOthersCaller, callerFails, stepRunning, stepPassed},
 	UnguardedRamp: {stepRunning, stepPassed},
 	Watching: {
-		dependencyDown, convicted, noTraffic, crashing, regressed, awaitingInstances,
+		dependencyDown, convicted, noTraffic, crashing, regressed, gateViolated, awaitingInstances,
 		checkDue, bothFailing, uncheckable, breaksOthersCaller, callerFails, disputed,
 		untestableCaller, slower, windowOpen,
 	},
@@ -57,12 +57,12 @@ var rules = map[Stage][]rule{
 		predecessorNoBetter, checkBothFailing, checkUndecided, checkPassed,
 	},
 	Closing: {
-		dependencyDown, convicted, noTraffic, crashing, regressed, awaitingInstances,
+		dependencyDown, convicted, noTraffic, crashing, regressed, gateViolated, awaitingInstances,
 		checkDue, bothFailing, uncheckable, breaksOthersCaller, disputed,
 		undecided, failingOften, unproven, verified,
 	},
 	Overtime: {
-		dependencyDown, noTraffic, crashingOnceAwake,
+		dependencyDown, noTraffic, crashingOnceAwake, gateViolated,
 		checkDue, bothFailing, uncheckable, breaksOthersCaller, disputed,
 		failingOften, unproven, verified,
 	},
@@ -73,14 +73,14 @@ var rules = map[Stage][]rule{
 	},
 	Withdrawn: {
 		convicted, crashing, experimentImpossible, periodStarting,
-		callerRecovers, callerFailsAnyway, periodRunning, callerCleared,
+		callerRecovers, tooEarlyToClear, callerFailsAnyway, periodRunning, callerCleared,
 	},
 	Returned: {
 		convicted, crashing, experimentImpossible, periodStarting,
-		callerWorksAnyway, callerFailsAgain, periodRunning, callerCleared,
+		callerFailsAgain, tooEarlyToClear, callerWorksAnyway, periodRunning, callerCleared,
 	},
 	WithdrawnAgain: {
-		convicted, crashing, experimentImpossible, periodStarting,
+		convicted, crashing, experimentImpossible, tooEarlyToClear,
 		callerRelapses, lastPeriodRunning, callerRecoversAgain, callerFailsAnyway, periodRunning, callerCleared,
 	},
 	PoolWatching: {dependencyDown, crashing, failsMoreTasks, tasksSuspected, poolWindowOpen},

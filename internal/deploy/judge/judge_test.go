@@ -215,6 +215,7 @@ var specification = map[Stage][]struct {
 		{"it has no traffic", facts{withoutTraffic, instances(CrashLoop)}, "wait NoTraffic: hold"},
 		{"a gateway convicts it, which needs no check", facts{conviction, seemsToFail}, "fail ErrorRateRegression: roll back"},
 		{"it keeps crashing", facts{instances(CrashLoop)}, "fail CrashLoop: roll back"},
+		{"it violates a gate whose steps it has skipped", facts{gate(high, high, high)}, "fail GateFailed: roll back"},
 		{"it fails more in a manual split", facts{proven(canary.ErrorRate)}, "fail ErrorRateRegression: roll back"},
 		{"both sides crash", facts{instances(BothBroken)}, "unknown BothRevisionsFailing: hold"},
 		{"a dependency is down", facts{outage(Ongoing), conviction, instances(CrashLoop)}, "wait DependencyUnavailable: hold"},
@@ -249,8 +250,9 @@ var specification = map[Stage][]struct {
 		{"that has been fixed", facts{callerWorks, tested(service.ExperimentBlamed)}, "wait Watching: hold"},
 	},
 	Withdrawn: {
-		{"clients may not have the route yet", facts{callerWorks, after(5 * time.Second)}, "wait TestingCaller: hold"},
+		{"clients may not have the route yet", facts{callerWorks, after(3 * time.Second)}, "wait TestingCaller: hold"},
 		{"the caller recovers", facts{callerWorks}, "unknown TestingCaller: record experiment"},
+		{"its report may be late", facts{callerBroken, after(5 * time.Second)}, "wait TestingCaller: hold"},
 		{"it fails as before", facts{callerBroken}, "pass Analyzing: record experiment"},
 		{"it has no requests", nil, "wait TestingCaller: hold"},
 		{"it gets none in time", facts{after(30 * time.Second)}, "pass Analyzing: record experiment"},
@@ -264,7 +266,7 @@ var specification = map[Stage][]struct {
 	WithdrawnAgain: {
 		{"the caller recovers again", facts{callerWorks}, "fail BreaksCaller: roll back"},
 		{"but has another owner", facts{callerWorks, otherOwner}, "unknown BreaksCaller: record experiment"},
-		{"but not yet for longer than the other periods", facts{callerWorks, after(17 * time.Second)}, "wait TestingCaller: hold"},
+		{"but not yet for longer than the other periods", facts{callerWorks, after(16 * time.Second)}, "wait TestingCaller: hold"},
 		{"it has a relapse", facts{callerFailed(100, 1)}, "pass Analyzing: record experiment"},
 		{"it keeps failing", facts{callerBroken}, "pass Analyzing: record experiment"},
 	},
@@ -290,6 +292,9 @@ var specification = map[Stage][]struct {
 		{"nothing is wrong", nil, "pass Verified: finish"},
 		{"it is only slower", facts{isSlower}, "pass Verified: finish"},
 		{"it had too few requests", facts{fewRequests}, "unknown Inconclusive: finish"},
+		{"a gate whose steps it has skipped is met", facts{gate(low)}, "pass Verified: finish"},
+		{"that cannot be evaluated", facts{gate(unreachable)}, "unknown Inconclusive: finish"},
+		{"that is violated once", facts{gate(low, high)}, "unknown Inconclusive: finish"},
 		{"its few requests failed", facts{fails(6, 6)}, "unknown RegressionSuspected: finish"},
 		{"it fails often, if less than its history", facts{fails(300, 1000), historyFailed(100, 100)}, "unknown BothRevisionsFailing: finish"},
 		{"a manual split shows signs of a regression", facts{signs}, "unknown RegressionSuspected: finish"},
@@ -298,11 +303,13 @@ var specification = map[Stage][]struct {
 	},
 	Overtime: {
 		{"enough requests have arrived", nil, "pass Verified: finish"},
+		{"they violate a gate", facts{gate(high, high, high)}, "fail GateFailed: roll back"},
 		{"they fail", facts{seemsToFail}, "unknown ErrorRateRegression: start check"},
 		{"it crashes once it is woken", facts{instances(CrashLoop), sleeps}, "fail CrashLoop: roll back"},
 		{"it crashes, but ran throughout its window", facts{instances(CrashLoop)}, "unknown Inconclusive: finish"},
 	},
 	Expired: {
+		{"a gate was never evaluated", facts{gate(noData)}, "unknown NotVerified: finish"},
 		{"it never had enough requests", facts{fewRequests}, "unknown NotVerified: finish"},
 		{"it seems to fail", facts{seemsToFail}, "unknown RegressionSuspected: finish"},
 		{"it crashes", facts{instances(CrashLoop), sleeps}, "unknown NotVerified: finish"},
@@ -338,6 +345,24 @@ func TestJudge(t *testing.T) {
 					t.Errorf("the explanation is garbled: %+v", v)
 				}
 			})
+		}
+	}
+}
+
+func TestConviction_SaysWhatClientsSaw(t *testing.T) {
+	for _, tc := range []struct {
+		rescued, unrescued uint64
+		allGateways        bool
+		want               string
+	}{
+		{21, 0, true, "; web-1 answered 21 of the failed requests instead; no client of a gateway saw an error"},
+		{21, 0, false, "; web-1 answered 21 of the failed requests instead"},
+		{0, 8, true, "; clients saw 8 of the failures"},
+	} {
+		e := facts{conviction}.about(Watching)
+		e.Conviction.Rescued, e.Conviction.Unrescued, e.AllGatewaysCounted = tc.rescued, tc.unrescued, tc.allGateways
+		if got := Judge(e).Cause; got != e.Conviction.String()+tc.want {
+			t.Errorf("got %q, want it to end with %q", got, tc.want)
 		}
 	}
 }

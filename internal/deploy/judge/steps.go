@@ -13,7 +13,7 @@ import (
 const afterWarmUp = 15 * time.Second
 
 func sharedCrashes(e Evidence) Verdict {
-	if e.Instances.State != BothBroken && e.Instances.State != BothFailCheck {
+	if !e.Instances.shareFailure() {
 		return abstain
 	}
 	return sharedFailure(e)
@@ -58,11 +58,11 @@ func stepNotReady(e Evidence) Verdict {
 // stepInDoubt holds a step that shows signs of a regression. No policy may settle it on the word of one caller, nor
 // tell whether different answers are intended.
 func stepInDoubt(e Evidence) Verdict {
-	r, timeout := e.Requests, max(e.Strategy.StepTimeout, e.Strategy.WarmUp+afterWarmUp)
+	timeout := max(e.Strategy.StepTimeout, e.Strategy.WarmUp+afterWarmUp)
 	switch {
-	case !r.Undecided:
+	case !e.Requests.Undecided:
 		return abstain
-	case r.Dissenter != "", r.BaselineUnfit, r.Rejecting:
+	case e.isDisputed():
 		return inconclusive(e, timeout, NeedsOperator, doubtText(e))
 	}
 	return inconclusive(e, timeout, NeedsRequests, doubtText(e))

@@ -73,11 +73,8 @@ func checkDue(e Evidence) Verdict {
 }
 
 func bothFailing(e Evidence) Verdict {
-	switch {
-	case e.Instances.State == BothBroken, e.Instances.State == BothFailCheck:
-	case e.Requests.BothFailing:
-	case e.Checks.Last == FoundBothFailing && e.warrantsCheck():
-	default:
+	shownByCheck := e.Checks.Last == FoundBothFailing && e.warrantsCheck()
+	if !e.Instances.shareFailure() && !e.Requests.BothFailing && !shownByCheck {
 		return abstain
 	}
 	return unknown(NeedsOperator, service.ReasonBothFailing, "%s", bothFailingText(e))
@@ -90,13 +87,11 @@ func uncheckable(e Evidence) Verdict {
 	return suspected(e, obstacleToCheck(e))
 }
 
-// disputed reports the differences that more requests would not settle.
 func disputed(e Evidence) Verdict {
-	switch r := e.Requests; {
-	case r.Rejecting, r.Dissenter != "", r.Undecided && r.BaselineUnfit:
-		return suspected(e, doubtText(e))
+	if !e.isDisputed() {
+		return abstain
 	}
-	return abstain
+	return suspected(e, doubtText(e))
 }
 
 func slower(e Evidence) Verdict {
@@ -131,7 +126,10 @@ func failingOften(e Evidence) Verdict {
 }
 
 func unproven(e Evidence) Verdict {
+	gate, _ := unmetGate(e)
 	switch {
+	case gate != "":
+		return unknown(NeedsRequests, service.ReasonInconclusive, "%s is not verified, because %s.", e.Release, gate)
 	case !e.Instances.serving():
 		return unknown(NeedsRequests, service.ReasonInconclusive, "%s cannot be verified while its instances do not work.", e.Release)
 	case e.Requests.Compared >= service.DefaultMinRequests:
@@ -151,9 +149,9 @@ func neverProven(e Evidence) Verdict {
 	return NotVerified(e.Release)
 }
 
-// NotVerified is the last verdict on a release that has had too few requests.
+// NotVerified is the last verdict on a release that has had too few requests, or has not met a gate.
 func NotVerified(release string) Verdict {
-	return unknown(NeedsRequests, service.ReasonNotVerified, "%s had too few requests to be verified, and is no longer watched.", release)
+	return unknown(NeedsRequests, service.ReasonNotVerified, "%s had too little evidence to be verified, and is no longer watched.", release)
 }
 
 func verified(e Evidence) Verdict {

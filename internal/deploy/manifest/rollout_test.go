@@ -31,6 +31,9 @@ func TestParse_RolloutErrorsNameTheirLine(t *testing.T) {
 		{"canary: [5]; onInconclusive: skip", "onInconclusive", 8},
 		{"canary: [5]; slowStart: true", "slowStart", 8},
 		{"maxSurge: 1; minRequests: 5", "minRequests", 8},
+		{"gates: [up == 1]", "gates", 7},
+		{"canary: [5]; gates: [up]", "gates", 8},
+		{"canary: [5]; gates: [up == 1]; autoRollback: false", "gates", 8},
 		{"maxSurge: 0", "maxSurge", 7},
 		{"canarry: [5]", "canarry", 7},
 	} {

@@ -16,8 +16,9 @@ func (d Decision) Alerts(s *service.Snapshot) condition.Alerts {
 		return condition.Alerts{d.CallerAlert(s.Service).Suggest(s.Service, "rollback")}
 	case d.Phase == service.PhaseComplete && !d.Suspected:
 		return nil
-	case awaitsAttention(s, d.Rollout), d.Phase == service.PhaseRollingBack && (d.Reason != service.ReasonAborted || d.Waiting):
-		if raised = condition.ReleaseRolledBack; d.Waiting || s.Operations().IsFailedRelease(d.Revision) {
+	case awaitsAttention(s, d.Rollout), d.rollbackNeedsAttention():
+		raised = condition.ReleaseRolledBack
+		if d.Waiting || s.Operations().IsFailedRelease(d.Revision) {
 			commands = append(commands, "retry")
 		}
 	case d.Reason == service.ReasonBothFailing:
@@ -37,6 +38,11 @@ func (d Decision) Alerts(s *service.Snapshot) condition.Alerts {
 		Details: map[string]string{"revision": d.Revision, "baseline": d.Baseline, "cause": string(d.Reason)},
 	})
 	return condition.Alerts{a.Suggest(s.Service, commands...)}
+}
+
+// rollbackNeedsAttention reports whether a rollback is running that no operator has asked for, or that has stalled.
+func (d Decision) rollbackNeedsAttention() bool {
+	return d.Phase == service.PhaseRollingBack && (d.Reason != service.ReasonAborted || d.Waiting)
 }
 
 // CallerAlert returns the alert that both the named service and its BrokenCaller get.

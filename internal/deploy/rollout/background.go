@@ -30,7 +30,8 @@ func (r *release) watchOthers() *release {
 		other := newRelease(r.s, record, r.cs, r.observer)
 		other.background, other.verified, other.working = true, r.verified, r.working
 		other.watch()
-		if other.urgency() > r.urgency() || other.isLatest() && r.mayReturnRecord() {
+		reclaimsRecord := other.isLatest() && r.mayReturnRecord()
+		if reclaimsRecord || other.urgency() > r.urgency() {
 			return other
 		}
 		r.verified, r.working = other.verified, other.working

@@ -29,7 +29,8 @@ func (r *release) evidence(stage judge.Stage) judge.Evidence {
 		Name: r.Baseline, Share: r.share(r.Baseline), State: r.baselineState(),
 		HasOlder: r.hasOlderBaseline(), HasNewer: r.hasNewerBaseline(),
 	}
-	e.Instances, e.Outage, e.Conviction = r.instances(), r.outage.Outage, r.conviction()
+	e.Instances, e.Outage = r.instances(), r.outage.Outage
+	e.Conviction, e.AllGatewaysCounted = r.conviction()
 	return e
 }
 
@@ -43,19 +44,42 @@ func (r *release) baselineState() judge.BaselineState {
 	return judge.Available
 }
 
-// conviction returns a gateway's conviction of the revision against its current baseline, with the rescues of all
-// gateways that have one.
-func (r *release) conviction() (found routing.Conviction) {
+// conviction returns a gateway's conviction of the revision against its current baseline, with the counts of all
+// gateways that have one. unanimous is set if no gateway lacks one.
+func (r *release) conviction() (found routing.Conviction, unanimous bool) {
+	convicting := 0
 	for _, g := range r.cs.Gateways {
 		if g.State == nil || !g.State.Connected {
 			continue
 		}
 		if c := g.State.Convictions[r.service]; c.Revision == r.Revision && c.Baseline == r.Baseline {
 			c.Rescued += found.Rescued
+			c.Unrescued += found.Unrescued
 			found = c
+			convicting++
 		}
 	}
-	return found
+	return found, convicting > 0 && convicting == len(r.cs.Gateways)
+}
+
+// gates returns the strategy's gates, with their readings in the current step or watch.
+func (r *release) gates(e judge.Evidence) (gates []judge.Gate) {
+	round := fmt.Sprint(r.revision(r.Revision).UID, " ", e.Share)
+	due := e.Elapsed >= judge.GatesBegin(r.Strategy) || r.Phase == service.PhaseComplete
+	for _, text := range r.Strategy.Gates {
+		gate, err := service.ParseGate(text)
+		g := judge.Gate{Gate: gate.For(r.service, r.Revision, r.Baseline)}
+		switch {
+		case err != nil:
+			g.Readings = []judge.Reading{{Error: err.Error()}}
+		case gate.NeedsBaseline() && e.Baseline.Share == 0:
+			g.Readings = []judge.Reading{{Error: r.Baseline + " has no traffic"}}
+		case due:
+			g.Readings = r.observer.Readings(r.service, round, g.Query)
+		}
+		gates = append(gates, g)
+	}
+	return gates
 }
 
 // stageCounter returns the time, and the growth of requests, since the phase, the revision's share or a part of stage
@@ -105,7 +129,8 @@ func (r *release) compare(round string) canary.Result {
 func (r *release) hasLostHosts() bool {
 	rev := r.revision(r.Revision)
 	disconnected := r.hasTenthOn(func(host string) bool { return !r.cs.Hosts[host].Reachable() })
-	if disconnectedFor := r.timer(r.Revision+" contact", rev.UID, disconnected); disconnected && disconnectedFor < gatewayNoticeTime {
+	disconnectedFor := r.timer(r.Revision+" contact", rev.UID, disconnected)
+	if disconnected && disconnectedFor < gatewayNoticeTime {
 		return true
 	}
 	unreachable := func(host string) bool { return !r.cs.Hosts[host].Reachable() && r.cs.ReachableOnlyVia(host) == "" }

@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -13,6 +14,7 @@ const recoveryPeriod = 10 * time.Second
 
 func (r *release) rollBack(reason alert.Reason, cause string) {
 	r.RolledBackAt, r.Cause, r.RollbackGeneration = r.share(r.Revision), cause, r.s.Desired.Value.Generation
+	r.Findings = service.Findings{}
 	if r.Phase == service.PhaseConfirming {
 		r.RolledBackAt = r.CheckedAt
 	}
@@ -39,9 +41,18 @@ func (r *release) continueRollback() {
 	case r.share(r.Revision) == 0:
 		r.Percent = 0
 		r.enter(service.PhaseRolledBack, r.Reason, "%s was rolled back at %d%%: %s.", r.Revision, r.RolledBackAt, r.Cause)
+		r.Message += r.durationText()
 	case r.share(r.Revision) <= r.Percent && r.hasRoomToShiftBack():
 		r.Percent = r.view().NextPercent()
 	}
+}
+
+// durationText says how soon a conviction was acted on.
+func (r *release) durationText() string {
+	if r.Findings.Conviction.Revision == "" || r.Began.IsZero() {
+		return ""
+	}
+	return fmt.Sprintf(" Its rollout lasted %s.", max(r.cs.Now.Sub(r.Began), 0).Round(100*time.Millisecond))
 }
 
 func (r *release) deploying() bool { return r.s.Operations().HasOpenSaga(service.WorkDeploy) }

@@ -5,7 +5,6 @@
 package rollout
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -64,18 +63,26 @@ type Decision struct {
 func Unsettled(s *service.Snapshot) bool {
 	s = s.AfterWithdrawal()
 	c := &s.Catalog.Value
-	if c.Rollout.Revision == "" || s.Desired.Value.Deleted || s.Routes.Value.Withheld || !s.Desired.Exists() {
+	gone := !s.Desired.Exists() || s.Desired.Value.Deleted
+	switch {
+	case gone, s.Routes.Value.Withheld, c.Rollout.Revision == "":
 		return false
+	case c.Rollout.Active(), s.Hold.Baseline != "", inOvertime(s):
+		return true
 	}
-	return c.Rollout.Active() || s.Hold.Baseline != "" || inOvertime(s) || len(otherWatched(s)) > 0
+	return len(otherWatched(s)) > 0
 }
+
+// unresolved lists the reasons with which a window ends without a result.
+var unresolved = []alert.Reason{service.ReasonInconclusive, service.ReasonSuspected, service.ReasonBothFailing, service.ReasonBreaksCaller}
 
 // inOvertime reports whether the rollout's window has ended without a result, and its revision still serves.
 func inOvertime(s *service.Snapshot) bool {
 	c := &s.Catalog.Value
-	open := []alert.Reason{service.ReasonInconclusive, service.ReasonSuspected, service.ReasonBothFailing, service.ReasonBreaksCaller}
-	unresolved := c.Rollout.Phase == service.PhaseComplete && slices.Contains(open, c.Rollout.Reason)
-	return unresolved && c.Serves(c.Rollout.Revision) && s.CurrentRollout().IsCurrent() && !s.Stopped()
+	if c.Rollout.Phase != service.PhaseComplete || !slices.Contains(unresolved, c.Rollout.Reason) {
+		return false
+	}
+	return c.Serves(c.Rollout.Revision) && s.CurrentRollout().IsCurrent() && !s.Stopped()
 }
 
 // Evaluate decides on the service's rollout. A rollback or traffic command that has failed has moved no traffic,
@@ -110,13 +117,24 @@ func Evaluate(stored *service.Snapshot, cs *service.ClusterState, o Observer) De
 
 // Moved reports whether next differs from old in more than its explanation.
 func Moved(old, next service.Rollout) bool {
-	switch {
-	case next.Revision != old.Revision, next.Baseline != old.Baseline:
-		return true
-	case next.Phase != old.Phase, next.Step != old.Step, next.Percent != old.Percent, next.Experiment() != old.Experiment():
-		return true
+	return positionOf(old) != positionOf(next)
+}
+
+// position is the part of a rollout's record whose changes are stored.
+type position struct {
+	revision, baseline string
+	phase              service.Phase
+	step, percent      int
+	experiment         service.Experiment
+	result             alert.Reason // set once it is complete
+}
+
+func positionOf(r service.Rollout) position {
+	p := position{revision: r.Revision, baseline: r.Baseline, phase: r.Phase, step: r.Step, percent: r.Percent, experiment: r.Experiment()}
+	if r.Phase == service.PhaseComplete {
+		p.result = r.Reason
 	}
-	return next.Phase == service.PhaseComplete && next.Reason != old.Reason
+	return p
 }
 
 // Start returns the catalog c with a record for the revision whose deploy is finishing. watchPeriod is as in
@@ -139,125 +157,14 @@ func Start(s *service.Snapshot, c service.Catalog, revision string, cs *service.
 	if previous.Phase == service.PhaseConfirming {
 		r.Suspects = append(slices.Clone(previous.Suspects), previous.Revision)
 	}
-	r.Since, r.ExitsBefore, r.UnavailableBefore = now, r.exitsBySlot(), unavailableDependencies(s, cs)
+	r.Began, r.Since = now, now
+	r.GatesPending = len(r.Strategy.Gates) > 0
+	r.ExitsBefore = r.exitsBySlot()
+	r.UnavailableBefore = unavailableDependencies(s, cs)
 	c.Rollout = r.Rollout
-	if c.Warm != "" && previous.SetsTraffic() && !c.Serves(previous.Baseline) {
-		c.Warm = previous.Baseline // in place of an unfinished canary that had most of the traffic
+	replacesUnfinished := previous.SetsTraffic() && !c.Serves(previous.Baseline)
+	if replacesUnfinished && c.Warm != "" {
+		c.Warm = previous.Baseline // in place of the canary, which had most of the traffic
 	}
 	return c
 }
-
-// release is the rollout of one revision while it is being decided. Its methods change the record in place.
-type release struct {
-	progress
-	s  *service.Snapshot
-	cs *service.ClusterState
-
-	verified string   // the service's last verified revision
-	working  []string // see [service.Catalog.Working]
-
-	// background is set if the rollout is not the stored one. It then must not start a comparison.
-	background bool
-	outage     outage
-	overdue    bool                  // see [Overdue]
-	counted    map[string]crashCount // by revision
-
-	suspected    bool   // see [Decision.Suspected]
-	retry        bool   // see [Decision.Retry]
-	brokenCaller string // see [Decision.BrokenCaller]
-}
-
-// newRelease also makes the observations that must be repeated in every phase.
-func newRelease(s *service.Snapshot, record service.Rollout, cs *service.ClusterState, o Observer) *release {
-	c := &s.Catalog.Value
-	r := &release{
-		Rollout: record, service: s.Service, observer: o, window: o.WatchPeriod(),
-		s: s, cs: cs, verified: c.Verified, working: c.Working, counted: map[string]crashCount{},
-	}
-	r.outage = r.findOutage()
-	r.overdue = Overdue(s, r.Revision, cs, o) && !r.outage.recent()
-	r.crashes(r.Revision)
-	r.crashes(r.Baseline)
-	return r
-}
-
-// decide obeys operators and the application first, and otherwise has the revision judged.
-func (r *release) decide() {
-	v := r.view()
-	switch {
-	case r.s.Hold.Baseline != "":
-		r.followApplication()
-	case inOvertime(r.s):
-		r.watchInOvertime()
-	case !r.Active():
-	case !v.IsCurrent():
-		r.yieldToRollback()
-	case v.Overruled():
-		r.keepForOperator()
-	case r.Phase == service.PhaseRollingBack:
-		r.continueRollback()
-	case r.s.Desired.Value.AbortedRollout == r.Revision:
-		r.rollBack(service.ReasonAborted, "an operator aborted its rollout")
-	case r.SetsTraffic() && !v.InEffect(): // an operator has set the traffic split
-		r.startWatch()
-	case r.s.Stopped():
-		r.awaitStart()
-	case r.Experiment().Running():
-		r.experiment()
-	case r.Phase == service.PhaseProgressing:
-		r.step()
-	case r.Phase == service.PhaseConfirming:
-		r.check()
-	default:
-		r.watch()
-	}
-}
-
-// followApplication rolls the revision back because another workload of its release has failed.
-func (r *release) followApplication() {
-	if latest := r.s.EffectiveLatestRevision(); r.Revision != latest { // an earlier rollback has returned to it
-		r.Rollout = r.s.Releases().NewWatch(latest)
-	}
-	r.Baseline = r.s.Hold.Baseline
-	r.rollBack(alert.Reason(service.FailureRelease), r.s.Hold.Cause)
-}
-
-// yieldToRollback ends the rollout once an operator's rollback has moved the traffic. Until then, that may fail or be aborted.
-func (r *release) yieldToRollback() {
-	if r.s.Catalog.Value.Latest != cmp.Or(r.Latest, r.Revision) {
-		r.enter(service.PhaseCanceled, service.ReasonAborted, "The rollout of %s was canceled by a rollback.", r.Revision)
-	}
-}
-
-func (r *release) keepForOperator() {
-	r.becomeFallback() // or it would be watched, and rolled back again on the evidence that the operator has seen
-	r.Step, r.Percent = len(r.Strategy.Canary), 100
-	r.enter(service.PhaseComplete, service.ReasonNotVerified, "%s could not be rolled back to %s, and an operator has chosen to keep it.",
-		r.Revision, r.Baseline)
-}
-
-// awaitStart holds the rollout of a stopped workload, whose step or watch begins again when it is started.
-func (r *release) awaitStart() {
-	r.timer(r.Revision, "stopped")
-	if r.Phase == service.PhaseConfirming {
-		r.startWatch()
-		return
-	}
-	r.waiting = r.Phase == service.PhaseProgressing
-	r.explain(service.ReasonNoTraffic, "%s is judged once %s is started.", r.Revision, r.service)
-}
-
-func (r *release) decision() Decision {
-	return Decision{
-		Rollout: r.Rollout, Serving: r.share(r.Revision), Waiting: r.waiting, WatchLeft: r.windowLeft,
-		Crashes: r.crashes(r.Revision).exits, BaselineCrashes: r.crashes(r.Baseline).exits,
-		Verified: r.verified, Working: r.working, Suspected: r.suspected, Retry: r.retry, BrokenCaller: r.brokenCaller,
-	}
-}
-
-func (r *release) view() service.RolloutView { return r.s.ViewRollout(r.Rollout) }
-
-func (r *release) revision(name string) service.Revision { return r.s.Revision(name).Value }
-
-// share returns the percentage of the traffic that the named revision has now.
-func (r *release) share(name string) int { return service.PercentOf(r.s.Catalog.Value.Traffic, name) }

@@ -41,39 +41,76 @@ func (m Move) Forgotten() Move {
 func (m Move) Next(current, desired map[string]int, strategy service.Strategy, now time.Time) Move {
 	next := Move{Declared: m.Declared, From: current, To: desired, Started: now}
 	next.Generation = m.Generation + 1
-	for _, name := range slices.Sorted(maps.Keys(desired)) {
-		if gain := desired[name] - current[name]; gain > desired[next.Revision]-current[next.Revision] {
-			next.Revision = name
-		} else if -gain > current[next.Baseline]-desired[next.Baseline] {
-			next.Baseline = name
-		}
-	}
-	stepping, back := m.Phase == service.PhaseProgressing, next.Baseline == m.Revision && next.Revision == m.Baseline
-	undoes := back && desired[m.Revision] <= m.From[m.Revision]
-	if next.Revision == "" || next.Baseline == "" || !Retains(desired, current) {
+	next.Revision, next.Baseline = largestChanges(current, desired)
+	switch next.relationTo(m, strategy) {
+	case nothingToJudge:
 		return m.Forgotten()
-	}
-	if stepping && undoes || next.withdrawsCanary(m) {
-		return m.Forgotten()
-	}
-	switch sameTrial := next.Revision == m.Revision || back && !undoes && (stepping || len(strategy.Canary) == 0); {
-	case !m.Active() || !Retains(desired, m.From):
-	case sameTrial: // another share for the same source
+	case sameTrial:
 		next.Revision, next.Baseline, next.From = m.Revision, m.Baseline, m.From
-	case stepping: // a rollback must not return to an unfinished canary
+	case interruption: // a rollback must not return to an unfinished canary
 		m.Phase = ""
 		return m.Next(m.From, desired, strategy, now)
+	case newTrial:
 	}
-	next.Strategy, next.Since = strategy.WithDefaults(false), now
-	next.Strategy.Canary = slices.DeleteFunc(slices.Clone(strategy.Canary), func(p int) bool {
-		return p <= current[next.Revision] || p >= desired[next.Revision]
-	})
-	next.Strategy.PauseAt = slices.DeleteFunc(slices.Clone(strategy.PauseAt), func(p int) bool { return !slices.Contains(next.Strategy.Canary, p) })
-	if len(next.Strategy.Canary) == 0 {
-		next.Strategy = next.Strategy.WithoutSteps()
-	}
-	next.Phase = service.PhaseProgressing
+	next.Strategy = stepsBetween(strategy, current[next.Revision], desired[next.Revision])
+	next.Phase, next.Since = service.PhaseProgressing, now
 	return next.atStep(0)
+}
+
+// largestChanges returns the source that gains the most traffic, and the one that loses the most.
+func largestChanges(current, desired map[string]int) (gainer, loser string) {
+	gain := func(name string) int { return desired[name] - current[name] }
+	for _, name := range slices.Sorted(maps.Keys(desired)) {
+		if gain(name) > gain(gainer) {
+			gainer = name
+		}
+		if gain(name) < gain(loser) {
+			loser = name
+		}
+	}
+	return gainer, loser
+}
+
+// relation is how a move follows from the previous one.
+type relation int
+
+const (
+	newTrial       relation = iota
+	sameTrial               // it gives the same source another share
+	interruption            // it tries another source before the previous steps are done
+	nothingToJudge          // it moves no traffic, withdraws a trial, or could not be rolled back
+)
+
+func (m Move) relationTo(previous Move, strategy service.Strategy) relation {
+	stepping := previous.Phase == service.PhaseProgressing
+	reverses := m.Baseline == previous.Revision && m.Revision == previous.Baseline
+	undoes := reverses && m.To[previous.Revision] <= previous.From[previous.Revision]
+	reduces := reverses && !undoes
+	switch {
+	case m.Revision == "", m.Baseline == "", !Retains(m.To, m.From):
+		return nothingToJudge
+	case stepping && undoes, m.withdrawsCanary(previous):
+		return nothingToJudge
+	case !previous.Active(), !Retains(m.To, previous.From):
+		return newTrial
+	case m.Revision == previous.Revision, reduces && stepping, reduces && len(strategy.Canary) == 0:
+		return sameTrial
+	case stepping:
+		return interruption
+	}
+	return newTrial
+}
+
+// stepsBetween returns s with its defaults, and only the canary steps that lie between two shares.
+func stepsBetween(s service.Strategy, from, to int) service.Strategy {
+	s = s.WithDefaults(false)
+	outside := func(percent int) bool { return percent <= from || percent >= to }
+	s.Canary = slices.DeleteFunc(slices.Clone(s.Canary), outside)
+	s.PauseAt = slices.DeleteFunc(slices.Clone(s.PauseAt), outside)
+	if len(s.Canary) == 0 {
+		return s.WithoutSteps()
+	}
+	return s
 }
 
 // withdrawsCanary reports whether m takes all traffic from a source that was being tried beside the one that gains
@@ -103,9 +140,10 @@ func Retains(desired, from map[string]int) bool {
 // atStep returns m at a step of its canary or, after the last one, with the desired shares.
 func (m Move) atStep(step int) Move {
 	m.Step, m.Reason = step, service.ReasonShifting
-	if m.Percent = m.To[m.Revision]; step < len(m.Strategy.Canary) {
+	if step < len(m.Strategy.Canary) {
 		m.Percent = m.Strategy.Canary[step]
 	} else {
+		m.Percent = m.To[m.Revision]
 		m.Phase, m.Reason = service.PhaseWatching, service.ReasonWatching
 	}
 	m.Message = fmt.Sprintf("%s gets %d%% of the traffic while it has healthy instances.", m.Revision, m.Percent)
@@ -141,7 +179,8 @@ func (m Move) Aborted() Move {
 }
 
 func (m Move) rolledBack() Move {
-	if m.RolledBackAt = m.Percent; m.Phase == service.PhaseConfirming {
+	m.RolledBackAt = m.Percent
+	if m.Phase == service.PhaseConfirming {
 		m.RolledBackAt = m.To[m.Revision]
 	}
 	m.Phase, m.Percent = service.PhaseRolledBack, m.From[m.Revision]

@@ -22,6 +22,7 @@ func (r *release) apply(e judge.Evidence, v judge.Verdict) {
 		r.explain(v.Reason, "%s", v.Message)
 	case judge.RollBack:
 		r.rollBack(v.Reason, rollbackCause(v))
+		r.Findings.Conviction = e.Conviction
 	case judge.Advance:
 		r.advance(e)
 	case judge.StartCheck:
@@ -102,6 +103,9 @@ func (r *release) watchEvidence() judge.Evidence {
 		r.addHistory(&e, r.reference(), r.observer.Suspect(r.service, r.Revision, r.reference(), options))
 	}
 	r.addCallers(&e)
+	if r.GatesPending {
+		e.Gates = r.gates(e)
+	}
 	if r.Phase != service.PhaseComplete && !r.outage.ongoing() {
 		e.WindowLeft = r.window - elapsed
 	}
@@ -142,6 +146,7 @@ func (r *release) watchInOvertime() {
 	e := r.watch()
 	switch {
 	case r.Phase != service.PhaseComplete, r.Reason == service.ReasonVerified, r.Reason == stored.Reason:
+		return
 	case r.Reason == service.ReasonNoTraffic, r.Reason == service.ReasonDependencyUnavailable:
 		r.Rollout = stored
 	case stored.Reason != service.ReasonInconclusive:

@@ -33,6 +33,7 @@ type Outcome struct {
 	Revision string    `json:"revision,omitempty"`
 	Code     saga.Code `json:"code,omitempty"`
 	Reason   string    `json:"reason,omitempty"`
+	Findings *Findings `json:"findings,omitempty"`
 }
 
 // ChangeLog has the records that show what has become of a service's changes. It changes none of them.
@@ -269,7 +270,7 @@ func (p changeProgress) outcome(state ChangeState) Outcome {
 
 func (p changeProgress) failure(state ChangeState) Outcome {
 	o := p.outcome(state)
-	o.Code, o.Reason = p.saga.Code, p.saga.Error
+	o.Code, o.Reason, o.Findings = p.saga.Code, p.saga.Error, findingsOf(p.saga)
 	return o
 }
 
@@ -306,7 +307,7 @@ func (l ChangeLog) withRollbackRecorded(r Rollout, code saga.Code, author Author
 	}
 	for i, c := range next.Changes {
 		if c.Outcome.Revision == r.Revision && c.Outcome.State == ChangeDone && c.isAbout(release) {
-			next.Changes[i].Outcome = Outcome{State: state, Revision: r.Revision, Code: code, Reason: r.Message}
+			next.Changes[i].Outcome = Outcome{State: state, Revision: r.Revision, Code: code, Reason: r.Message, Findings: r.Findings.orNil()}
 		}
 	}
 	return next

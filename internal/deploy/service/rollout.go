@@ -64,13 +64,18 @@ type Rollout struct {
 	// Reason and Message explain the phase. They are stored only when the phase or step changes.
 	Reason  alert.Reason `json:"reason,omitempty"`
 	Message string       `json:"message,omitempty"`
-	// Since is when the phase or step began, for display only.
+	// Began is when the deploy finished, and Since when the phase or step began. They are for display only.
+	Began time.Time `json:"began,omitzero"`
 	Since time.Time `json:"since,omitzero"`
+	// GatesPending is set until a canary step has ended with the strategy's gates met. The watch then evaluates them.
+	GatesPending bool `json:"gatesPending,omitempty"`
 	// Analysis is the comparison that led to the last change.
 	Analysis canary.Result `json:"analysis,omitzero"`
 	// RolledBackAt is the share at which a rollback began, and Cause says why.
 	RolledBackAt int    `json:"rolledBackAt,omitempty"`
 	Cause        string `json:"cause,omitempty"`
+	// Findings is set for a rollback, and has its last lines once that has finished.
+	Findings Findings `json:"findings,omitzero"`
 	// RollbackGeneration is the generation of the desired state when a rollback began.
 	RollbackGeneration int32 `json:"rollbackGeneration,omitempty"`
 	// EndGeneration is the generation of the desired state when a rollback finished.

@@ -29,7 +29,7 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	if e.StrategyOverride.Immediate && (len(s.Canary) > 0 || s.SlowStart) {
 		return naming.Invalidf("use only one of them", "an immediate rollout cannot have canary steps or a slow start")
 	}
-	if err := cmp.Or(d.Strategy.Validate(), s.ValidateFor(d.Template)); err != nil {
+	if err := cmp.Or(d.Strategy.Validate(), d.Strategy.ValidateWith(e.StrategyOverride, d.Template)); err != nil {
 		return err
 	}
 	baseline, replaces := findRevision(revs, c.baseline())
@@ -40,6 +40,8 @@ func (d *Desired) applyStrategy(e DeployEdit, c Catalog, revs []Revision) error 
 	case e.NoTraffic && c.Rollout.SetsTraffic() && c.Rollout.Phase != PhaseRollingBack:
 		return naming.Invalidf("wait for it to finish, or run: fairlead abort "+d.Service,
 			"cannot use --no-traffic during the rollout of %s: it would keep its share without being checked", c.Rollout.Revision)
+	case len(e.StrategyOverride.Gates) > 0 && c.baseline() == "":
+		return naming.Invalidf("deploy it without --gate, or check it with --smoke-test", "cannot evaluate a gate: %s has no earlier revision to return to", d.Service)
 	case !s.gradual():
 		return nil
 	case replaces && baseline.Exclusive():

@@ -7,6 +7,7 @@ import (
 	"unicode"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 const maxGates, maxGateBytes = 10, 2000
@@ -76,6 +77,9 @@ func (g Gate) For(service, revision, baseline string) Gate {
 	return g
 }
 
+// NeedsBaseline reports whether the query concerns the baseline.
+func (g Gate) NeedsBaseline() bool { return strings.Contains(g.Query, "$baseline") }
+
 // Allows reports whether one of the query's results meets the condition.
 func (g Gate) Allows(value float64) bool { return comparisons[g.Comparison](value, g.Limit) }
 
@@ -89,7 +93,9 @@ func (s Strategy) checkGates() error {
 	case len(s.Gates) == 0:
 		return nil
 	case len(s.Canary) == 0 || s.SlowStart:
-		return naming.Invalidf("add canary steps, such as --canary 10", "a gate applies only to the steps of a canary")
+		return naming.Invalidf("add canary steps, such as --canary 10", "a gate needs the steps of a canary")
+	case s.AutoRollback != nil && !*s.AutoRollback:
+		return errGateWithoutWatch()
 	case len(s.Gates) > maxGates:
 		return naming.Invalidf("combine some of them", "a rollout has at most %d gates, not %d", maxGates, len(s.Gates))
 	}
@@ -99,4 +105,21 @@ func (s Strategy) checkGates() error {
 		}
 	}
 	return nil
+}
+
+func errGateWithoutWatch() error {
+	return naming.Invalidf("remove the gates, or turn automatic rollback on", "a gate needs automatic rollback, whose watch evaluates it if steps are skipped")
+}
+
+// ValidateWith returns an input error unless a revision with template t can use s with an override. Only the gates of s
+// may lose their steps to an immediate rollout.
+func (s Strategy) ValidateWith(override Strategy, t workload.Template) error {
+	s = s.With(override)
+	if len(s.Gates) > 0 && !*s.WithDefaults(t.Exclusive()).AutoRollback {
+		return errGateWithoutWatch()
+	}
+	if override.Immediate {
+		s.Gates = override.Gates
+	}
+	return s.ValidateFor(t)
 }

@@ -71,13 +71,9 @@ func (s Strategy) Equal(o Strategy) bool {
 	return same && reflect.DeepEqual(s, o)
 }
 
-// With returns s with the fields that are set in override replaced. It adds the gates of override, and drops those of
-// s only for an immediate rollout.
+// With returns s with the fields that are set in override replaced. It adds the gates of override.
 func (s Strategy) With(override Strategy) Strategy {
 	gates := slices.Clone(s.Gates)
-	if override.Immediate {
-		gates = nil
-	}
 	for _, gate := range override.Gates {
 		if !slices.Contains(gates, gate) {
 			gates = append(gates, gate)
@@ -106,9 +102,9 @@ func (s Strategy) With(override Strategy) Strategy {
 	return s
 }
 
-// WithoutSteps returns s without its canary, slow start and surge limit.
+// WithoutSteps returns s without its canary, slow start and surge limit. Its gates then apply to the watch.
 func (s Strategy) WithoutSteps() Strategy {
-	return Strategy{AutoRollback: s.AutoRollback, RollbackOnLatency: s.RollbackOnLatency, WarmUp: s.WarmUp}
+	return Strategy{Gates: s.Gates, AutoRollback: s.AutoRollback, RollbackOnLatency: s.RollbackOnLatency, WarmUp: s.WarmUp}
 }
 
 // RollsBackOnLatency reports whether slowness rolls a revision back outside a canary step.
