@@ -156,8 +156,8 @@ func TestCallers_CoincidenceRollsNothingBack(t *testing.T) {
 }
 
 func TestCallers_FlappingDependencyRollsNothingBack(t *testing.T) {
-	for _, down := range []int{1, 3, 4, 6, 9} {
-		for _, up := range []int{2, 4, 6, 7, 8, 9, 10, 11, 12, 20} {
+	for _, down := range []int{1, 2, 3, 4, 5, 6, 9} {
+		for _, up := range []int{2, 4, 5, 6, 7, 8, 9, 10, 11, 12, 20} {
 			t.Run(fmt.Sprintf("down for %d s and up for %d", down, up), func(t *testing.T) {
 				withRollout(t, 1, nil, func(r *rolloutFixture) {
 					r.startCaller(20, 3, func(since time.Duration, _ float64) float64 {

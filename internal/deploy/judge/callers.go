@@ -197,8 +197,12 @@ func callerFailsAgain(e Evidence) Verdict {
 // callerRelapses clears the release if the errors return without its traffic.
 func callerRelapses(e Evidence) Verdict {
 	x, now := e.period()
-	latest := e.Callers.named(x.Caller).Recent.Last(minFailingSeconds)
-	if !canary.FailsMore(now, x.Without) && !canary.FailsMore(latest, x.Without) {
+	latest := e.Callers.named(x.Caller).Recent.Last(minFailingSeconds) // from clearAfter on, these are part of the period
+	calm := canary.Summary{ // the requests without it, before the latest
+		Requests: x.Without.Requests + now.Requests - latest.Requests,
+		Errors:   x.Without.Errors + now.Errors - latest.Errors,
+	}
+	if !canary.FailsMore(now, x.Without) && !canary.FailsMore(latest, calm) {
 		return abstain
 	}
 	return callerCleared(e)

@@ -19,7 +19,7 @@ func TestExport_KeepsSmokeTestsAndGates(t *testing.T) {
 		gates    []string
 	}{
 		"Service":    {smokeTest + ", rollout: {canary: [10], gates: ['" + gate + "']}", []string{gate}},
-		"WorkerPool": {smokeTest + ", queue: mail", nil},
+		"WorkerPool": {smokeTest, nil},
 	} {
 		text := "apiVersion: " + nativeAPIVersion + "\nkind: " + kind + "\nmetadata: {name: web}\n" +
 			"spec: {template: {spec: {containers: [{image: 'web:1'}]}}}\nfairlead: {" + tc.settings + "}\n"

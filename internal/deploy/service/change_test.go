@@ -103,7 +103,7 @@ func TestChangeLog_OutcomeOutlastsItsSaga(t *testing.T) {
 	failed := saga.Record{ID: "1", Kind: WorkDeploy, Subject: "s-00002", Generation: 2, State: saga.Failed, Code: FailureCrashLoop, Error: "exit 1"}
 	next := ChangeLog{&d, c, []saga.Record{failed}}.Settled().Next(ChangeDeploy, Author{})
 	got, _ := ChangeLog{Desired: &next, Catalog: c}.Outcome(next.Changes[1])
-	if want := (Outcome{ChangeFailed, "s-00002", FailureCrashLoop, "exit 1"}); got != want {
+	if want := (Outcome{State: ChangeFailed, Revision: "s-00002", Code: FailureCrashLoop, Reason: "exit 1"}); got != want {
 		t.Errorf("outcome = %+v, want %+v", got, want)
 	}
 	if next.Changes[2].Outcome.State != "" || d.Changes[1].Outcome.State != "" {
