@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,20 +30,21 @@ type releaseResult struct {
 	entry            string // the service that was visited
 	failed, repeated int    // visits
 	// affected counts the visits to the affected page, from the first to the last that reached the release.
-	affected        int
-	undone, refused bool // it is refused if it was undone before it had traffic
-	undoneAfter     time.Duration
-	reason          string
+	affected            int
+	undone, refused     bool // it is refused if it was undone before it had traffic
+	undoneAfter         time.Duration
+	reason, lastFailure string
 }
 
 // visit is one user's requests.
 type visit struct {
-	shop           *shop
-	service        string
-	number         int
-	at             time.Time
-	affected       bool // it is for the page that the release affects
-	unsafe, failed bool
+	shop     *shop
+	service  string
+	number   int
+	at       time.Time
+	affected bool // it is for the page that the release affects
+	unsafe   bool
+	failure  error
 }
 
 // send returns the body of the response.
@@ -51,19 +53,22 @@ func (v *visit) send(ctx context.Context, method, path string, body io.Reader) s
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, method, "http://"+v.shop.gateway+path, body)
 	if err != nil {
-		v.failed = true
+		v.failure = err
 		return ""
 	}
 	req.Host = v.service + ".localhost"
 	req.Header.Set("Visit", strconv.Itoa(v.number))
 	resp, err := v.shop.transport.RoundTrip(req)
 	if err != nil {
-		v.failed = true
+		v.failure = err
 		return ""
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(resp.Body)
-	v.failed = v.failed || err != nil || resp.StatusCode != http.StatusOK
+	if err == nil && resp.StatusCode != http.StatusOK {
+		err = fmt.Errorf("status %d %q", resp.StatusCode, text)
+	}
+	v.failure = err
 	return string(text)
 }
 
@@ -77,7 +82,7 @@ func (v *visit) postCart(ctx context.Context) {
 }
 
 func (v *visit) getPageAndAsset(ctx context.Context) {
-	if asset := v.send(ctx, http.MethodGet, "/", nil); !v.failed {
+	if asset := v.send(ctx, http.MethodGet, "/", nil); v.failure == nil {
 		v.send(ctx, http.MethodGet, asset, nil)
 	}
 }
@@ -136,7 +141,7 @@ func (s *shop) observe(ctx context.Context, row badRelease, service string) (r r
 	case first.IsZero() && !r.refused:
 		return r, fmt.Errorf("no visit reached the release of %s: %s", service, r.reason)
 	}
-	fmt.Fprintf(os.Stderr, "%s: %d failed. %s\n", service, r.failed, r.reason)
+	fmt.Fprintf(os.Stderr, "%s: %d failed (%s). %s\n", service, r.failed, cmp.Or(r.lastFailure, "none"), r.reason)
 	return r, nil
 }
 
@@ -157,7 +162,7 @@ func (s *shop) create(ctx context.Context, row badRelease, service string) (entr
 }
 
 // awaitFailure returns the service's failed change, and when an automatic rollback was recorded. The change is nil if
-// there is none within the window.
+// there is none within the window, which opens when the release gets traffic.
 func (s *shop) awaitFailure(ctx context.Context, service string, window time.Duration) (_ *pb.ServiceChange, undoneAt time.Time, _ error) {
 	api := fairleadv1connect.NewServiceAPIServiceClient(s.apiClient(), "http://api")
 	for end := time.Now().Add(window); time.Now().Before(end); sleep(ctx, time.Second) {
@@ -168,6 +173,9 @@ func (s *shop) awaitFailure(ctx context.Context, service string, window time.Dur
 		changes := resp.GetChanges()
 		if i := slices.IndexFunc(changes, func(c *pb.ServiceChange) bool { return c.GetState() == "failed" }); i >= 0 {
 			return changes[i], changes[len(changes)-1].GetAt().AsTime(), nil
+		}
+		if changes[len(changes)-1].GetState() == "open" {
+			end = time.Now().Add(window)
 		}
 	}
 	return nil, undoneAt, nil
@@ -189,7 +197,10 @@ func (s *shop) arrivals(ctx context.Context, service string) (map[int][]arrival,
 	for line := range strings.Lines(log) {
 		var number, release int
 		var at int64
-		_, fields, _ := strings.Cut(line, "visit ")
+		fields, ok := strings.CutPrefix(line, "visit ")
+		if !ok { // it names the instance
+			continue
+		}
 		if _, err := fmt.Sscan(fields, &number, &release, &at); err != nil {
 			return nil, fmt.Errorf("cannot read the line %q in the log of %s: %w", line, service, err)
 		}
@@ -206,8 +217,9 @@ func (r *releaseResult) count(visits []*visit, arrivals map[int][]arrival, began
 			continue
 		}
 		own := arrivals[v.number]
-		if v.failed {
+		if v.failure != nil {
 			r.failed++
+			r.lastFailure = fmt.Sprintf("the last %.1f s after the deploy began, with %v", v.at.Sub(began).Seconds(), v.failure)
 		}
 		if v.unsafe && len(own) > 1 {
 			r.repeated++

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"io"
 	"testing"
 	"time"
 )
@@ -11,8 +12,8 @@ func TestReleaseResult_Count(t *testing.T) {
 	for i := range 8 {
 		visits = append(visits, &visit{number: i, at: at(int64(i)), affected: i%2 == 0})
 	}
-	visits[0].failed = true // before the deploy
-	visits[4].failed, visits[4].unsafe = true, true
+	visits[0].failure = io.EOF // before the deploy
+	visits[4].failure, visits[4].unsafe = io.EOF, true
 	arrivals := map[int][]arrival{
 		2: {{1, at(2)}},
 		3: {{2, at(3)}, {1, at(3)}},
@@ -22,7 +23,7 @@ func TestReleaseResult_Count(t *testing.T) {
 	}
 	var got releaseResult
 	first := got.count(visits, arrivals, at(1))
-	if want := (releaseResult{failed: 1, repeated: 1, affected: 1}); got != want || !first.Equal(at(3)) {
+	if want := (releaseResult{failed: 1, repeated: 1, affected: 1}); got.failed != want.failed || got.repeated != want.repeated || got.affected != want.affected || !first.Equal(at(3)) {
 		t.Errorf("got %+v from %s, want %+v", got, first, want)
 	}
 }

@@ -154,9 +154,9 @@ func (w *fixture) checkFailureIsKept(service, method, path string, rehearsed boo
 	kept := slices.ContainsFunc(history.Changes, func(c failedChange) bool {
 		r := c.FailedRequest
 		return c.State == "failed" && r.Method == method && r.Path == path && r.Status == "500" && r.BaselineStatus == "200" &&
-			r.Rehearsed == rehearsed && strings.Contains(strings.Join(c.LastLines, "\n"), "starting: revision")
+			r.Rehearsed == rehearsed && strings.Contains(strings.Join(c.LastLines, "\n"), method+" /cart")
 	})
-	if text := w.must("rollout", "history", service).stdout; !kept || !strings.Contains(text, "  | testapp") {
+	if text := w.must("rollout", "history", service).stdout; !kept || !strings.Contains(text, "  | request ") {
 		w.t.Errorf("the history lacks the request or the last lines:\n%s\n%s", text, out)
 	}
 }
@@ -165,7 +165,7 @@ func TestRescue_HistoryHasNoSecret(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)
 	w.up("--min-ready", "100ms")
-	w.must("deploy", "web", "--env", "DB_PASSWORD=correct-horse", "--", "/bin/sh", "-c", `echo "using $DB_PASSWORD"; exec `+testapp)
+	w.must("deploy", "web", "--env", "DB_PASSWORD=correct-horse", "--", "/bin/sh", "-c", testapp+` | while read -r line; do echo "using $DB_PASSWORD"; done`)
 	w.startClients("GET", "web", "/cart?token=plum")
 	w.run("deploy", "web", "--env", "FAIL_EVERY=1", "--verify")
 	out := w.must("rollout", "history", "web").stdout

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 )
@@ -36,8 +37,8 @@ func TestSmokeTest_DecidesOnAPoolsRevision(t *testing.T) {
 	if r := w.run("deploy", "mailer", "--env", "LABEL=bad"); r.code != 1 || !strings.Contains(r.all(), "exited with 1") {
 		t.Errorf("exit %d, want 1 with the test's result:\n%s", r.code, r.all())
 	}
-	if got := w.status("mailer").serving(); got != "mailer-00001" {
-		t.Errorf("%s gets the tasks", got)
+	if out := w.must("rollout", "history", "mailer").stdout; !regexp.MustCompile(`mailer-00001 +active`).MatchString(out) {
+		t.Errorf("the first revision has lost its tasks:\n%s", out)
 	}
 	if r := w.run("deploy", "mailer", "--canary", "10", "--gate", "up == 1"); r.code == 0 || !strings.Contains(r.all(), "is a pool") {
 		t.Errorf("exit %d, want a gate to be refused:\n%s", r.code, r.all())

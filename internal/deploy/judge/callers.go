@@ -198,7 +198,7 @@ func callerFailsAgain(e Evidence) Verdict {
 func callerRelapses(e Evidence) Verdict {
 	x, now := e.period()
 	latest := e.Callers.named(x.Caller).Recent.Last(minFailingSeconds) // from clearAfter on, these are part of the period
-	calm := canary.Summary{ // the requests without it, before the latest
+	calm := canary.Summary{                                            // the requests without it, before the latest
 		Requests: x.Without.Requests + now.Requests - latest.Requests,
 		Errors:   x.Without.Errors + now.Errors - latest.Errors,
 	}
