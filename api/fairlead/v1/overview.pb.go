@@ -860,9 +860,9 @@ const file_fairlead_v1_overview_proto_rawDesc = "" +
 	"\vpermissions\x18\x01 \x03(\tR\vpermissions2\xd0\x04\n" +
 	"\x12OverviewAPIService\x12i\n" +
 	"\vListChanges\x12\x1f.fairlead.v1.ListChangesRequest\x1a .fairlead.v1.ListChangesResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\rservices.read\x18\x02(\x01\x12c\n" +
+	"\rservices.read\x18\x03(\x01\x12c\n" +
 	"\tListCalls\x12\x1d.fairlead.v1.ListCallsRequest\x1a\x1e.fairlead.v1.ListCallsResponse\"\x17\xea\xe0\x18\x13\n" +
-	"\rservices.read\x18\x02(\x01\x12x\n" +
+	"\rservices.read\x18\x03(\x01\x12x\n" +
 	"\x10ListCertificates\x12$.fairlead.v1.ListCertificatesRequest\x1a%.fairlead.v1.ListCertificatesResponse\"\x17\xea\xe0\x18\x13\n" +
 	"\rservices.read\x18\x02(\x01\x12x\n" +
 	"\x11ListHostInstances\x12%.fairlead.v1.ListHostInstancesRequest\x1a&.fairlead.v1.ListHostInstancesResponse\"\x14\xea\xe0\x18\x10\n" +

@@ -32,9 +32,9 @@ const (
 //
 // OverviewAPIService answers questions that span a region's workloads. It changes nothing.
 type OverviewAPIServiceClient interface {
-	// ListChanges returns the changes that services and pools remember, newest first.
+	// ListChanges returns the changes that the caller's services and pools remember, newest first.
 	ListChanges(ctx context.Context, in *ListChangesRequest, opts ...grpc.CallOption) (*ListChangesResponse, error)
-	// ListCalls returns who has called whom in about the last 30 seconds.
+	// ListCalls returns who has called whom in about the last 30 seconds, among the workloads that the caller may read.
 	ListCalls(ctx context.Context, in *ListCallsRequest, opts ...grpc.CallOption) (*ListCallsResponse, error)
 	// ListCertificates returns the certificates with which gateways serve HTTPS.
 	ListCertificates(ctx context.Context, in *ListCertificatesRequest, opts ...grpc.CallOption) (*ListCertificatesResponse, error)
@@ -108,9 +108,9 @@ func (c *overviewAPIServiceClient) ListPermissions(ctx context.Context, in *List
 //
 // OverviewAPIService answers questions that span a region's workloads. It changes nothing.
 type OverviewAPIServiceServer interface {
-	// ListChanges returns the changes that services and pools remember, newest first.
+	// ListChanges returns the changes that the caller's services and pools remember, newest first.
 	ListChanges(context.Context, *ListChangesRequest) (*ListChangesResponse, error)
-	// ListCalls returns who has called whom in about the last 30 seconds.
+	// ListCalls returns who has called whom in about the last 30 seconds, among the workloads that the caller may read.
 	ListCalls(context.Context, *ListCallsRequest) (*ListCallsResponse, error)
 	// ListCertificates returns the certificates with which gateways serve HTTPS.
 	ListCertificates(context.Context, *ListCertificatesRequest) (*ListCertificatesResponse, error)

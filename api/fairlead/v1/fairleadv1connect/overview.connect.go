@@ -52,9 +52,9 @@ const (
 
 // OverviewAPIServiceClient is a client for the fairlead.v1.OverviewAPIService service.
 type OverviewAPIServiceClient interface {
-	// ListChanges returns the changes that services and pools remember, newest first.
+	// ListChanges returns the changes that the caller's services and pools remember, newest first.
 	ListChanges(context.Context, *v1.ListChangesRequest) (*v1.ListChangesResponse, error)
-	// ListCalls returns who has called whom in about the last 30 seconds.
+	// ListCalls returns who has called whom in about the last 30 seconds, among the workloads that the caller may read.
 	ListCalls(context.Context, *v1.ListCallsRequest) (*v1.ListCallsResponse, error)
 	// ListCertificates returns the certificates with which gateways serve HTTPS.
 	ListCertificates(context.Context, *v1.ListCertificatesRequest) (*v1.ListCertificatesResponse, error)
@@ -164,9 +164,9 @@ func (c *overviewAPIServiceClient) ListPermissions(ctx context.Context, req *v1.
 
 // OverviewAPIServiceHandler is an implementation of the fairlead.v1.OverviewAPIService service.
 type OverviewAPIServiceHandler interface {
-	// ListChanges returns the changes that services and pools remember, newest first.
+	// ListChanges returns the changes that the caller's services and pools remember, newest first.
 	ListChanges(context.Context, *v1.ListChangesRequest) (*v1.ListChangesResponse, error)
-	// ListCalls returns who has called whom in about the last 30 seconds.
+	// ListCalls returns who has called whom in about the last 30 seconds, among the workloads that the caller may read.
 	ListCalls(context.Context, *v1.ListCallsRequest) (*v1.ListCallsResponse, error)
 	// ListCertificates returns the certificates with which gateways serve HTTPS.
 	ListCertificates(context.Context, *v1.ListCertificatesRequest) (*v1.ListCertificatesResponse, error)
