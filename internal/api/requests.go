@@ -13,7 +13,6 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
-	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/discovery/requestlog"
 	"github.com/fairlead-platform/fairlead/internal/discovery/timeline"
@@ -85,10 +84,8 @@ func (a requestAPI) check(ctx context.Context, service string, m *pb.RequestFilt
 func (a requestAPI) selectRows(ctx context.Context, filter requestlog.Filter, rows []requests.Row) []requests.Row {
 	user := a.authorizer.permissions(ctx)
 	for i := range rows {
-		if c := authz.ParseCaller(rows[i].Caller); c.Role != "gateway" {
-			if allowed, _ := user.allows(ctx, rbac.ReadServices, cmp.Or(c.Workload, c.Name)); !allowed { // also after an error
-				rows[i].Caller = ""
-			}
+		if c := authz.ParseCaller(rows[i].Caller); c.Role != "gateway" && !user.canRead(ctx, cmp.Or(c.Workload, c.Name)) {
+			rows[i].Caller = ""
 		}
 	}
 	return filter.Apply(rows)

@@ -62,11 +62,12 @@ var procedures = strings.Fields(`
 	OverrideAPIService/AddOverride OverrideAPIService/ListOverrides OverrideAPIService/RemoveOverride
 	OverviewAPIService/ListCalls OverviewAPIService/ListCertificates OverviewAPIService/ListChanges
 	OverviewAPIService/ListHostInstances OverviewAPIService/ListPermissions
-	PeeringAPIService/ListPeers ResourceService/GetResource ResourceService/ListResources
+	PeeringAPIService/ListPeers RequestAPIService/GetRequestSummary ResourceService/GetResource ResourceService/ListResources
 	ServiceAPIService/AbortService ServiceAPIService/ExplainService ServiceAPIService/GetService ServiceAPIService/GetStatus
 	ServiceAPIService/ListEvents ServiceAPIService/ListRevisions ServiceAPIService/ListServices
 	ServiceAPIService/PromoteService ServiceAPIService/RetryService ServiceAPIService/RollbackService
 	ServiceAPIService/ScaleService ServiceAPIService/StreamLogs
+	TimelineAPIService/GetHostTimeline TimelineAPIService/GetServiceTimeline TimelineAPIService/GetVolumeTimeline
 	UserAPIService/WhoAmI VolumeAPIService/ListVolumes`)
 
 // contentSecurityPolicy stops pages from loading anything from other sites, and from being framed.

@@ -2,6 +2,7 @@
 import { useQuery } from "../api.js";
 import { Ago, Badge, Card, Empty, Notice, Page, Prose, Table, html, loaded } from "../ui.js";
 import * as fmt from "../format.js";
+import { VolumeHistory } from "./history.js";
 
 /**
  * The messages as JSON, in which a 64-bit number is a string.
@@ -79,6 +80,7 @@ export function Backups() {
         ${loaded(volumes, () => html`<${Table} label="Volumes" rows=${volumes.data.volumes} columns=${volumeColumns(backups)}
           empty=${html`<${Empty} text="There are no volumes." />`} />`)}
       <//>
+      ${volumes.data?.volumes && html`<${VolumeHistory} volumes=${volumes.data.volumes.map((/** @type {Volume} */ v) => v.name)} />`}
       <${Card} title="Latest backups" note="Up to 200, newest first.">
         ${loaded(history, () => html`<${Table} label="Latest backups" rows=${backups} columns=${backupColumns}
           empty=${html`<${Empty} text="There are no backups yet." />`} />`)}

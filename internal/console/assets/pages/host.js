@@ -3,6 +3,7 @@ import { useQuery } from "../api.js";
 import { href, useParam } from "../state.js";
 import { Badge, Card, Empty, Filter, Notice, Page, Prose, Stat, Table, html, loaded } from "../ui.js";
 import * as fmt from "../format.js";
+import { HostHistory } from "./history.js";
 
 /**
  * The messages as JSON, in which a 64-bit number is a string.
@@ -106,5 +107,6 @@ export function Host({ host: name }) {
       <${Card} title="Instances and tasks" note="Those that use the most memory come first." tools=${html`<${Filter} label="Filter by name or state" />`}>
         ${loaded(list, table)}
       <//>
+      ${host && html`<${HostHistory} host=${name} />`}
     <//>`;
 }

@@ -7,6 +7,7 @@ import * as fmt from "../format.js";
 import { Calls } from "./calls.js";
 import { JobLogs } from "./logs.js";
 import { Settings, applicationLink } from "./settings.js";
+import { History } from "./history.js";
 
 export const RunState = ({ run }) => html`<${Badge} state=${fmt.enumName(run.state)} />`;
 const runTime = (run) => fmt.duration(run.startedAt ? (new Date(run.finishedAt ?? Date.now()) - new Date(run.startedAt)) / 1000 : null);
@@ -64,6 +65,7 @@ export function Job({ job: name }) {
       <//>
       ${job?.latestRun && html`<${JobLogs} key=${job.latestRun.name} job=${name} tasks=${job.spec.tasks} />`}
       <${Calls} workload=${name} calleesOnly />
+      ${job?.latestRun && html`<${History} service=${name} />`}
       ${job && html`<${Settings} template=${job.spec.template} usage=${job.usage} unit="task" />`}
     <//>`;
 }

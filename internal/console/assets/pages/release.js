@@ -7,11 +7,12 @@ import { ChangeState, changeTitle, changeTones, releaseLink } from "./changes.js
 import { EventTable, maxEvents } from "./events.js";
 import { ServiceLogs, plainText } from "./logs.js";
 import { Rollout } from "./rollout.js";
+import { RevisionFailures } from "./history.js";
 
 /**
  * @import {Change, FailedRequest, SettingChange} from "./changes.js"
  * @import {Event} from "./events.js"
- * @typedef {{traffic?: {revision: string, percent?: number}[], rollout?: {revision: string, generation?: number, phase: string}}} Status
+ * @typedef {{kind?: string, traffic?: {revision: string, percent?: number}[], rollout?: {revision: string, generation?: number, phase: string}}} Status
  */
 
 /** @type {Record<string, string>} */
@@ -86,6 +87,7 @@ function Details({ service, change, later, status }) {
   return html`
     <${Verdict} service=${service} change=${change} next=${later[0]} status=${status} />
     ${hasRollout && html`<${Rollout} rollout=${rollout} />`}
+    ${revision && status?.kind !== "pool" && html`<${RevisionFailures} service=${service} revision=${revision} />`}
     <${Card} title="What changed" note="Credentials and the values of variables are not recorded.">
       <${Table} label="What changed" rows=${diff} columns=${diffColumns} empty=${html`<${Empty} text="No setting changed." />`} />
     <//>

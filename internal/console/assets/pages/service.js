@@ -16,6 +16,8 @@ import { Overrides, instanceName, isStandby } from "./instance.js";
 import { ServiceLogs } from "./logs.js";
 import { Rollout } from "./rollout.js";
 import { Settings, applicationLink, instanceUsageColumns, useRelease } from "./settings.js";
+import { History } from "./history.js";
+import { Requests } from "./requests.js";
 
 const verdicts = ["eligible", "degraded", "unknown", "ineligible"];
 const operations = { traffic: "traffic change", scale: "scaling", delete: "deletion", collect: "cleanup" };
@@ -39,6 +41,8 @@ export function Service({ service, tab = "" }) {
   const health = status?.health ?? instances.data?.health;
   const tabs = [
     ["", "Overview", Summary, true],
+    ["requests", "Requests", Requests, !isPool],
+    ["history", "History", History, true],
     ["instances", "Instances", isPool ? Workers : Instances, true],
     ["releases", "Releases", ServiceChanges, status],
     ["logs", "Logs", ServiceLogs, status],
