@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -18,8 +17,7 @@ import (
 	"strings"
 	"time"
 
-	"sigs.k8s.io/yaml"
-
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -82,7 +80,7 @@ type checkDefinition struct {
 type duration time.Duration
 
 func (d *duration) UnmarshalText(text []byte) error {
-	parsed, err := time.ParseDuration(cmp.Or(string(text), "0"))
+	parsed, err := userfile.Duration(cmp.Or(string(text), "0"))
 	if *d = duration(parsed); err != nil || parsed < 0 {
 		return fmt.Errorf("%q is not a duration such as 10s", text)
 	}
@@ -90,17 +88,13 @@ func (d *duration) UnmarshalText(text []byte) error {
 }
 
 // decodeDefinition decodes JSON whose field names may have any case, and underscores.
-func decodeDefinition(text []byte, out any, strict bool) error {
+func decodeDefinition(text []byte, out any) error {
 	var tree any
 	if err := json.Unmarshal(text, &tree); err != nil {
 		return err
 	}
 	text, _ = json.Marshal(withoutUnderscores(tree)) // it was just decoded
-	d := json.NewDecoder(bytes.NewReader(text))
-	if strict {
-		d.DisallowUnknownFields()
-	}
-	err := d.Decode(out)
+	err := json.Unmarshal(text, out)
 	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		return fmt.Errorf("%s cannot be this %s; quote text that looks like a number", strings.ToLower(cmp.Or(wrong.Field, "the document")), wrong.Value)
 	} else if err != nil {
@@ -126,44 +120,6 @@ func withoutUnderscores(tree any) any {
 		return out
 	}
 	return tree
-}
-
-// parseFile converts the contents of the --register file.
-func parseFile(ctx context.Context, text []byte) (out []*registration, err error) {
-	var file struct {
-		Service  *definition
-		Services []definition
-	}
-	if text, err = yaml.YAMLToJSONStrict(text); err != nil {
-		return nil, err
-	}
-	if err := decodeDefinition(text, &file, true); err != nil {
-		return nil, err
-	}
-	if file.Service != nil {
-		file.Services = append(file.Services, *file.Service)
-	}
-	if file.Services == nil { // the file may have been truncated
-		return nil, errors.New("it has no list of services; to register nothing, write `services: []`")
-	} else if len(file.Services) > maxRegistrations {
-		return nil, fmt.Errorf("it has %d services: use at most %d", len(file.Services), maxRegistrations)
-	}
-	for i, d := range file.Services {
-		if d.ID == "" && slices.ContainsFunc(out, func(e *registration) bool { return e.ID == d.Name }) {
-			d.ID = fmt.Sprint(d.Name, "-", d.Port)
-		}
-		e, err := d.registration(ctx)
-		switch {
-		case err != nil:
-			return nil, fmt.Errorf("service %d (%s): %w", i+1, d.Name, err)
-		case slices.ContainsFunc(out, e.collides):
-			return nil, fmt.Errorf("service %d (%s) repeats the id, or the name and port, of another: give each its own id and address", i+1, d.Name)
-		case slices.ContainsFunc(e.Checks, func(c *check) bool { return c.Type == checkTTL }):
-			return nil, fmt.Errorf("service %d (%s) has a TTL check, which only a program that registers itself can update", i+1, d.Name)
-		}
-		out = append(out, e)
-	}
-	return out, nil
 }
 
 // registration validates and converts d. The control plane limits the number and size of its tags and labels.

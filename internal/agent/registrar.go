@@ -25,6 +25,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/prober/netprobe"
 )
 
@@ -180,7 +181,7 @@ func NewRegistrar(ctx context.Context, cfg RegistrarConfig) (*Registrar, error) 
 		}
 	}
 	if text, err = []byte("services: []"), nil; cfg.File != "" {
-		text, err = os.ReadFile(cfg.File)
+		text, err = userfile.Read(cfg.File, userfile.MaxSettingsBytes)
 	}
 	if r.applyFile(ctx, text, err); r.fileErr != nil {
 		return nil, r.fileErr
@@ -193,12 +194,12 @@ func NewRegistrar(ctx context.Context, cfg RegistrarConfig) (*Registrar, error) 
 func (r *Registrar) applyFile(ctx context.Context, text []byte, err error) {
 	var listed []*registration
 	if err == nil {
-		listed, err = parseFile(ctx, text)
+		listed, err = parseFile(ctx, r.cfg.File, text)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.fileErr, r.fileApplied = nil, text; err != nil {
-		r.fileErr = errcode.New(errcode.Invalid, "see docs/reference/registration.md", "cannot use %s: %w", r.cfg.File, err)
+		r.fileErr = errcode.New(errcode.Invalid, "see docs/reference/registration.md", "cannot use --register: %w", err)
 		return
 	}
 	r.fileChanged = true
@@ -211,7 +212,7 @@ func (r *Registrar) applyFile(ctx context.Context, text []byte, err error) {
 
 // followFile applies a change of the file once two reads agree, so that it does not see a partial write.
 func (r *Registrar) followFile(ctx context.Context) {
-	text, err := os.ReadFile(r.cfg.File)
+	text, err := userfile.Read(r.cfg.File, userfile.MaxSettingsBytes)
 	stable := bytes.Equal(text, r.fileRead)
 	if r.fileRead = text; !stable || bytes.Equal(text, r.fileApplied) {
 		return

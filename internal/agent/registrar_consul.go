@@ -69,7 +69,7 @@ const JoinHint = "start it with a token from `fairlead token create --role agent
 func decodeBody(r *http.Request, out any) error {
 	text, err := io.ReadAll(r.Body)
 	if err == nil {
-		err = decodeDefinition(text, out, false)
+		err = decodeDefinition(text, out)
 	}
 	if err != nil {
 		return errcode.New(errcode.Invalid, "", "cannot decode the request: %w", err)

@@ -275,7 +275,7 @@ func TestParseFile(t *testing.T) {
 		"service: {name: a}":                                               "",
 		"service: {name: a_b, port: 1}":                                    "",
 		"service: {name: a, port: 65536}":                                  "",
-		"service: {name: a, port: 1, revision: 1.10}":                      "",
+		"service: {name: a, port: 1, revision: 1.10}":                      "a",
 		"service: {name: a, port: 1, revision: a b}":                       "",
 		"service: {name: a, port: 1, protocol: udp}":                       "",
 		"service: {name: a, port: 1, ports: {b: 0}}":                       "",
@@ -289,7 +289,7 @@ func TestParseFile(t *testing.T) {
 		"services: [{name: a, port: 1}, {name: a, id: b, port: 1}]":        "",
 		"services: [{name: a, id: x, port: 1}, {name: b, id: x, port: 2}]": "",
 	} {
-		all, err := parseFile(t.Context(), []byte(file))
+		all, err := parseFile(t.Context(), "f", []byte(file))
 		var got []string
 		for _, e := range all {
 			got = append(got, e.ID)
@@ -299,6 +299,22 @@ func TestParseFile(t *testing.T) {
 		}
 		if strings.Join(got, " ") != want || (err == nil) != (want != "") {
 			t.Errorf("%s: got %q, %v; want %q", file, got, err, want)
+		}
+	}
+}
+
+func TestParseFile_IsReadLikeOtherFiles(t *testing.T) {
+	const file = "\ufeffservices:\r\n- name: a\r\n  port: '80'\r\n  revision: 1.10\r\n  check: {kind: tcp, tls: yes, interval: 1d}\r\n"
+	all, err := parseFile(t.Context(), "f", []byte(file))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if e, c := all[0], all[0].Checks[0]; e.Port != 80 || e.Revision != "1.10" || !c.Probe.TLS || c.Interval != 24*time.Hour {
+		t.Errorf("got %+v with %+v", e, c)
+	}
+	for _, line := range []string{"  prot: 1", "\tid: a", "  port: 81", "  tags: a", "  ports: {b: 010}", "  checks: [{interval: 5}]", "- name: b"} {
+		if _, err := parseFile(t.Context(), "f", []byte(file+line)); err == nil || !strings.HasPrefix(err.Error(), "f:6: ") {
+			t.Errorf("%q: error = %v, want one for line 6", line, err)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 // ReadTokens reads a file of "WORKLOAD TOKEN" lines and returns the workloads keyed by token.
@@ -31,12 +32,12 @@ func ReadTokens(path string) (map[string]string, error) {
 	if fsutil.OpenToOthers(info.Mode()) && !fsutil.OnReadOnlyMount(path) {
 		return nil, invalid("the file is accessible to other users (mode %04o)", info.Mode().Perm())
 	}
-	text, err := os.ReadFile(path)
+	text, err := userfile.ReadText(path)
 	if err != nil {
 		return nil, invalid("%w", err)
 	}
 	tokens := map[string]string{}
-	for i, line := range strings.Split(string(text), "\n") {
+	for i, line := range strings.Split(text, "\n") {
 		fields := strings.Fields(line)
 		if len(fields) == 0 || strings.HasPrefix(fields[0], "#") {
 			continue

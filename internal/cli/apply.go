@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -15,6 +14,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -31,24 +31,6 @@ type fileFlags struct {
 	composeFlags
 }
 
-// readInput returns the contents of a file, or of standard input for "-".
-func (inv *invocation) readInput(name string) ([]byte, error) {
-	in := inv.env.Stdin
-	if name != "-" {
-		file, err := os.Open(name)
-		if err != nil {
-			return nil, errcode.New(errcode.Invalid, "", "cannot read input file: %w", err)
-		}
-		defer file.Close()
-		in = file
-	}
-	text, err := io.ReadAll(io.LimitReader(in, maxInputBytes+1))
-	if err == nil && len(text) > maxInputBytes {
-		err = errcode.New(errcode.Invalid, "", "cannot read input file: larger than %d bytes", maxInputBytes)
-	}
-	return text, err
-}
-
 // read returns the names and contents of the files.
 func (f fileFlags) read(c *invocation) (names []string, texts [][]byte, err error) {
 	names, first := f.Files, f.Files[0]
@@ -57,12 +39,28 @@ func (f fileFlags) read(c *invocation) (names []string, texts [][]byte, err erro
 			return nil, nil, errcode.New(errcode.Invalid, "", "cannot read %s: %w", first, err)
 		}
 	}
-	for _, name := range names {
-		text, readErr := c.readInput(name)
-		texts, err = append(texts, text), cmp.Or(err, readErr)
+	if len(names) > maxSetFiles {
+		return nil, nil, userfile.Errorf(first, 0, "there are more than %d files; apply its directories one by one", maxSetFiles)
 	}
-	return names, texts, err
+	total := 0
+	for _, name := range names {
+		text, err := c.readInput(name, userfile.MaxManifestBytes)
+		if err != nil {
+			return nil, nil, err
+		}
+		if total += len(text); total > maxSetBytes {
+			return nil, nil, userfile.Errorf(first, 0, "the files are larger than %d MiB in all; apply them in parts", maxSetBytes>>20)
+		}
+		texts = append(texts, text)
+	}
+	return names, texts, nil
 }
+
+// Limits on the files of one command.
+const (
+	maxSetFiles = 10_000
+	maxSetBytes = 2 * userfile.MaxManifestBytes
+)
 
 // findManifests returns the files below dir that are not hidden. It follows symbolic links, and fails on a
 // broken one, because a prune deletes whatever it misses.
@@ -117,8 +115,6 @@ func repositoryName(url string) string {
 
 // repositoryPrefix matches the start of a Git URL, and captures its host without the credentials and port.
 var repositoryPrefix = regexp.MustCompile(`^\w+://(?:[^/]*@)?([^/:]*)(?::\d+)?|^[^/]*@([^/:]*)`)
-
-const maxInputBytes = 8 << 20
 
 type applyCmd struct {
 	fileFlags

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 
@@ -13,13 +12,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/backup/backupfile"
 	"github.com/fairlead-platform/fairlead/internal/backup/restic"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 func readPassphrase(path string) (string, error) {
-	content, err := os.ReadFile(path)
+	content, err := userfile.Read(path, userfile.MaxSettingsBytes) // decoding it could lock the user out of earlier backups
 	passphrase := strings.TrimRight(string(content), "\r\n")
 	if err == nil && (passphrase == "" || strings.ContainsAny(passphrase, "\r\n")) {
 		err = fmt.Errorf("%s must have exactly one line", path)

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
 	"github.com/fairlead-platform/fairlead/internal/backup/restic"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 // backupSourceFlags select and decrypt a backup.
@@ -87,11 +88,11 @@ func (f *backupSourceFlags) identities() ([]age.Identity, error) {
 		return []age.Identity{identity}, err
 	}
 	const hint = "pass the file that age-keygen wrote"
-	content, err := os.ReadFile(f.IdentityFile)
+	text, err := userfile.ReadText(f.IdentityFile)
 	if err != nil {
 		return nil, errcode.New(errcode.Invalid, hint, "cannot read the private key: %w", err)
 	}
-	identities, err := age.ParseIdentities(strings.NewReader(string(content)))
+	identities, err := age.ParseIdentities(strings.NewReader(text))
 	if err != nil {
 		return nil, errcode.New(errcode.Invalid, hint, "%s does not hold an age private key", f.IdentityFile)
 	}

@@ -9,6 +9,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 )
 
@@ -107,9 +108,9 @@ func printRemovals(p *printer, heading string, removals []*fairleadv1.ReplayedEj
 
 func readContract(inv *invocation, file string) (*fairleadv1.HealthContract, error) {
 	m := &fairleadv1.HealthContract{}
-	text, err := inv.readInput(file)
+	text, err := inv.readInput(file, userfile.MaxSettingsBytes)
 	if err == nil {
-		err = errcode.Wrap(errcode.Invalid, "see docs/reference/health-contract.md for the supported fields", manifest.ParseMessage(text, m))
+		err = errcode.Wrap(errcode.Invalid, "see docs/reference/health-contract.md for the supported fields", manifest.ParseMessage(fileLabel(file), text, m))
 	}
 	return m, err
 }

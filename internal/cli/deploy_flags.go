@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
-	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
@@ -190,9 +190,9 @@ func (f environmentFlags) apply(t *workload.Template) error {
 	maps.Copy(env, t.Env)
 	var fromFiles map[string]string
 	for _, file := range f.EnvFile {
-		text, err := os.ReadFile(file)
+		text, err := userfile.Read(file, userfile.MaxSettingsBytes)
 		if err != nil {
-			return naming.Invalidf("", "cannot read --env-file: %v", err)
+			return fmt.Errorf("cannot read --env-file: %w", err)
 		}
 		if fromFiles, err = compose.ReadVariables(file, text, os.Environ(), fromFiles); err != nil {
 			return err
@@ -324,11 +324,11 @@ func (f limitFlags) apply(t *workload.Template) error {
 	maps.Copy(selector, t.HostSelector)
 	t.HostSelector = selector
 	err := cmp.Or(
-		parseIfGiven(&r.MemoryBytes, "--memory", f.Memory, manifest.ParseMemory),
-		parseIfGiven(&r.MilliCPU, "--cpu", f.CPU, manifest.ParseCPU),
-		parseIfGiven(&r.MilliCPURequest, "--cpu-request", f.CPURequest, manifest.ParseCPU),
+		parseIfGiven(&r.MemoryBytes, "--memory", f.Memory, userfile.Size),
+		parseIfGiven(&r.MilliCPU, "--cpu", f.CPU, userfile.MilliCores),
+		parseIfGiven(&r.MilliCPURequest, "--cpu-request", f.CPURequest, userfile.MilliCores),
 		editMap(selector, "--host-selector", f.HostSelector),
-		parseIfGiven(&t.Container.ShmBytes, "--shm-size", f.ShmSize, manifest.ParseMemory),
+		parseIfGiven(&t.Container.ShmBytes, "--shm-size", f.ShmSize, userfile.Size),
 	)
 	if r.MilliCPU > 0 && f.CPURequest == nil {
 		r.MilliCPURequest = min(r.MilliCPURequest, r.MilliCPU)

@@ -9,14 +9,14 @@ import (
 	"github.com/alecthomas/kong"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/fairlead-platform/fairlead/internal/daemon/options"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
-// parseDuration is like time.ParseDuration, but also accepts whole days and years, such as 7d.
+// parseDuration parses a flag's value, which is spelled as in a file.
 func parseDuration(text string) (time.Duration, error) {
-	d, err := time.ParseDuration(text)
-	if err != nil && (*options.Period)(&d).UnmarshalText([]byte(text)) != nil {
-		return 0, fmt.Errorf("invalid duration %q: use a number with a unit, such as 30s, 10m, 24h or 7d", text)
+	d, err := userfile.Duration(text)
+	if err != nil {
+		return 0, fmt.Errorf("invalid duration %q: it %w", text, err)
 	}
 	return d, nil
 }

@@ -11,7 +11,7 @@ import (
 )
 
 func TestDurationFlags(t *testing.T) {
-	for text, want := range map[string]time.Duration{"90s": 90 * time.Second, "1h30m": 90 * time.Minute, "7d": 168 * time.Hour, "7": 0, "1.5d": 0} {
+	for text, want := range map[string]time.Duration{"90s": 90 * time.Second, "1h30m": 90 * time.Minute, "7d": 168 * time.Hour, "7": 0, "1.5d": 36 * time.Hour} {
 		var flags struct{ Optional *time.Duration }
 		_, err := kong.Must(&flags, durationFlags()).Parse([]string{"--optional", text})
 		if (err != nil) != (want == 0) || err == nil && *flags.Optional != want {

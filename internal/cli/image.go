@@ -17,7 +17,7 @@ type secretSetRegistryCmd struct {
 }
 
 func (cmd *secretSetRegistryCmd) Run(c *invocation, cl *client) error {
-	password, err := readSecretFile("-", c.env.Stdin)
+	password, err := c.readSecretFile("-")
 	if err != nil {
 		return errcode.Wrap(errcode.Invalid, "pipe the password to this command", err)
 	}

@@ -3,12 +3,12 @@ package cli
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"path/filepath"
 
 	"sigs.k8s.io/yaml"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 // kubeconfigFile is a kubeconfig whose entries are passed on without being interpreted. The control plane
@@ -32,7 +32,7 @@ type kubeconfigEntry struct {
 // embedKubeconfig returns one context of a kubeconfig file, with the certificates that it refers to
 // included. An empty context selects the current one.
 func embedKubeconfig(path, context string) (string, error) {
-	text, err := os.ReadFile(path)
+	text, err := userfile.Read(path, userfile.MaxManifestBytes)
 	var file kubeconfigFile
 	if err == nil {
 		err = yaml.Unmarshal(text, &file)
@@ -81,6 +81,6 @@ func embedFile(fields map[string]any, name, dir string) (err error) {
 		path = filepath.Join(dir, path)
 	}
 	delete(fields, name)
-	fields[name+"-data"], err = os.ReadFile(path) // encoded as base64
+	fields[name+"-data"], err = userfile.Read(path, userfile.MaxSettingsBytes) // encoded as base64
 	return err
 }

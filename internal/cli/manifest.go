@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // manifestSet is a valid set of manifests together with the local programs that it refers to.
@@ -106,23 +107,27 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 		set.name = cmp.Or(f.Set, "application/"+set.compose.Name)
 		names, texts = names[:1], [][]byte{set.compose.Manifests}
 	}
-	dirs := map[any]string{} // the directory of the file that declares each workload, secret and resource
+	dirs := map[any]string{}   // the directory of the file that declares each workload, secret and resource
+	resources, secrets := 0, 0 // in the earlier files
 	file, problems := manifest.ParseAll(texts, func(i int, file *manifest.File) {
+		dir := filepath.Dir(names[i])
 		for _, s := range file.Services[len(set.services):] {
-			set.services = append(set.services, &manifestService{Service: s})
+			added := &manifestService{Service: s}
+			set.services, dirs[added] = append(set.services, added), dir
 		}
 		for _, j := range file.Jobs[len(set.jobs):] {
-			set.jobs = append(set.jobs, &manifestJob{Job: j, program: &manifestService{Service: j.Service}})
+			added := &manifestJob{Job: j, program: &manifestService{Service: j.Service}}
+			set.jobs, dirs[added.program] = append(set.jobs, added), dir
 		}
-		declare := func(key any) { dirs[key] = cmp.Or(dirs[key], filepath.Dir(names[i])) }
-		for _, s := range set.programs() {
-			declare(s)
+		for _, r := range file.Resources[resources:] {
+			dirs[r] = dir
 		}
-		for _, r := range file.Resources {
-			declare(r)
-		}
-		for name := range file.Secrets {
-			declare(name)
+		resources = len(file.Resources)
+		if len(file.Secrets) > secrets {
+			for name := range file.Secrets {
+				dirs[name] = cmp.Or(dirs[name], dir)
+			}
+			secrets = len(file.Secrets)
 		}
 	})
 	for i, name := range names {
@@ -163,8 +168,6 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 	return set, err
 }
 
-func fileLabel(name string) string { return cmp.Or(map[string]string{"-": "stdin"}[name], name) }
-
 // resolveReference returns what a value such as ${env:NAME} stands for, or [apikind.Hidden] to keep the stored
 // value if the variable is not set. Paths are relative to dir. field is empty for the value of a secret.
 func (inv *invocation) resolveReference(dir, field, value, kubeContext string) (string, error) {
@@ -182,7 +185,7 @@ func (inv *invocation) resolveReference(dir, field, value, kubeContext string) (
 		if field != "" {
 			return inv.readValue(field, name, kubeContext)
 		}
-		text, err := inv.readInput(name) // a secret's value is used as it is
+		text, err := inv.readInput(name, workload.MaxSecretBytes) // a secret's value is used as it is
 		return string(text), err
 	}
 	return value, nil

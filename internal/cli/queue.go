@@ -1,18 +1,18 @@
 package cli
 
 import (
-	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"io"
-	"os"
 	"slices"
 	"strings"
 	"unicode/utf8"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/schema/tasklimit"
 )
 
@@ -38,7 +38,7 @@ type queuePublishCmd struct {
 
 // Run validates all input first. It then publishes it in batches, each of which is atomic.
 func (cmd *queuePublishCmd) Run(c *invocation, cl *client) error {
-	batches, err := cmd.readBatches(c.env.Stdin)
+	batches, err := cmd.readBatches(c)
 	if err != nil {
 		return err
 	}
@@ -100,59 +100,71 @@ func (cmd *queuePublishCmd) checkRoom(c *invocation, cl *client, batches [][]str
 	return nil
 }
 
-func (cmd *queuePublishCmd) readBatches(stdin io.Reader) (batches [][]string, err error) {
-	payloads := cmd.Payload
-	if len(payloads) == 0 {
-		if payloads, err = readJSONValues(cmd.File, stdin); err != nil {
-			return nil, err
-		}
-	}
+func (cmd *queuePublishCmd) readBatches(c *invocation) (batches [][]string, err error) {
+	payloads, err := cmd.readPayloads(c)
 	size := 0
 	for i, p := range payloads {
-		var buf bytes.Buffer
-		switch err := json.Compact(&buf, []byte(p)); {
-		case err != nil:
-			return nil, errcode.New(errcode.Invalid, `a payload is one JSON value, such as '{"id": 1}' or '"text"'`,
-				"payload %d is not valid JSON: %w", i+1, err)
-		case !utf8.ValidString(p):
-			return nil, errcode.New(errcode.Invalid, "", "payload %d is not valid UTF-8", i+1)
-		case buf.Len() > tasklimit.PayloadBytes:
-			return nil, errcode.New(errcode.Invalid, "store the data elsewhere and publish a reference to it",
-				"payload %d has %d bytes; the limit is %d", i+1, buf.Len(), tasklimit.PayloadBytes)
+		if size += len(p); i == 0 || size > tasklimit.BatchBytes || len(batches[len(batches)-1]) == tasklimit.BatchTasks {
+			batches, size = append(batches, nil), len(p)
 		}
-		if size += buf.Len(); i == 0 || size > tasklimit.BatchBytes || len(batches[len(batches)-1]) == tasklimit.BatchTasks {
-			batches, size = append(batches, nil), buf.Len()
-		}
-		batches[len(batches)-1] = append(batches[len(batches)-1], buf.String())
+		batches[len(batches)-1] = append(batches[len(batches)-1], p)
 	}
-	return batches, nil
+	return batches, err
 }
 
-// readJSONValues reads the values in a file, or in stdin if name is empty or "-".
-func readJSONValues(name string, stdin io.Reader) (values []string, err error) {
-	const hint = "use --payload JSON or --file FILE, or pipe JSON lines to this command"
-	if name != "" && name != "-" {
-		f, err := os.Open(name)
-		if err != nil {
-			return nil, errcode.New(errcode.Invalid, "", "cannot read the tasks: %w", err)
+// readPayloads returns the compact payloads from the flags, or else from the file or standard input.
+func (cmd *queuePublishCmd) readPayloads(c *invocation) (payloads []string, _ error) {
+	add := func(value []byte) error {
+		payload, err := compactPayload(value)
+		payloads = append(payloads, payload)
+		return err
+	}
+	for i, value := range cmd.Payload {
+		if err := add([]byte(value)); err != nil {
+			return nil, errcode.New(errcode.Invalid, "", "--payload %d: %w", i+1, err)
 		}
-		defer f.Close()
-		stdin = f
-	} else if f, ok := stdin.(*os.File); ok && isTerminal(f) {
+	}
+	if len(payloads) > 0 {
+		return payloads, nil
+	}
+	const hint = "use --payload JSON or --file FILE, or pipe JSON lines to this command"
+	file := cmp.Or(cmd.File, "-")
+	if c.wouldPrompt(file) {
 		return nil, errcode.New(errcode.Invalid, hint, "no tasks specified")
 	}
-	for dec := json.NewDecoder(bufio.NewReader(stdin)); ; {
-		var v json.RawMessage
-		switch err := dec.Decode(&v); {
-		case err == io.EOF && len(values) == 0:
-			return nil, errcode.New(errcode.Invalid, hint, "the input has no tasks")
-		case err == io.EOF:
-			return values, nil
-		case err != nil:
-			return nil, errcode.New(errcode.Invalid, "", "payload %d is not valid JSON: %w", len(values)+1, err)
-		}
-		values = append(values, string(v))
+	content, err := c.readInput(file, userfile.MaxTaskBytes)
+	if err == nil {
+		err = userfile.JSONValues(fileLabel(file), content, add)
 	}
+	switch {
+	case err != nil:
+		return nil, err
+	case len(payloads) == 0:
+		return nil, errcode.New(errcode.Invalid, hint, "the input has no tasks")
+	case len(payloads) == 1 && isListOfTasks(content, payloads[0]):
+		return nil, userfile.Errorf(fileLabel(file), 1, "the file is one array, which would be one task; "+
+			"for a task from each element, pipe it through `jq -c '.[]'`; for one task, write it on one line")
+	}
+	return payloads, nil
+}
+
+// isListOfTasks reports whether a file's only payload looks like an export of records: an array of objects, on several lines.
+func isListOfTasks(content []byte, payload string) bool {
+	return strings.HasPrefix(payload, "[{") && bytes.Count(bytes.TrimSpace(content), []byte("\n")) > 1
+}
+
+func compactPayload(value []byte) (string, error) {
+	var compact bytes.Buffer
+	switch err := json.Compact(&compact, value); {
+	case err != nil:
+		return "", fmt.Errorf(`invalid JSON: %w; write one value, such as '{"id": 1}' or '"text"'`, err)
+	case !utf8.Valid(value):
+		return "", errors.New("the payload is not UTF-8 text; convert it")
+	case compact.Len() > tasklimit.PayloadBytes:
+		return "", fmt.Errorf("the payload has %d bytes, and the limit is %d; store the data elsewhere, and publish a reference to it",
+			compact.Len(), tasklimit.PayloadBytes)
+	}
+	return compact.String(), nil
 }
 
 type queueTasksCmd struct {

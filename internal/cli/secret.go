@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -31,7 +30,7 @@ func (cmd *secretSetCmd) Run(c *invocation, cl *client) error {
 	if err = cmp.Or(err, workload.CheckSecretName(name)); err != nil {
 		return err
 	}
-	values, err := cmd.readValues(c.env.Stdin)
+	values, err := cmd.readValues(c)
 	if err != nil {
 		return err
 	}
@@ -56,14 +55,14 @@ func setSecret(c *invocation, cl *client, secret string, values workload.SecretV
 	})
 }
 
-func (cmd *secretSetCmd) readValues(stdin io.Reader) (workload.SecretValues, error) {
+func (cmd *secretSetCmd) readValues(c *invocation) (workload.SecretValues, error) {
 	values, files := workload.SecretValues{}, cmd.FromFile
 	if cmd.FromEnvFile != "" {
-		text, err := readSecretFile(cmd.FromEnvFile, stdin)
+		text, err := c.readSecretFile(cmd.FromEnvFile)
 		if err != nil {
 			return nil, err
 		}
-		vars, err := compose.ReadVariables(cmd.FromEnvFile, text, os.Environ(), nil)
+		vars, err := compose.ReadVariables(fileLabel(cmd.FromEnvFile), text, os.Environ(), nil)
 		if err != nil {
 			return nil, err
 		}
@@ -79,7 +78,7 @@ func (cmd *secretSetCmd) readValues(stdin io.Reader) (workload.SecretValues, err
 			return nil, errcode.New(errcode.Invalid, "use --from-file KEY=FILE", "key %q is given twice", key)
 		}
 		var err error
-		if values[key], err = readSecretFile(file, stdin); err != nil {
+		if values[key], err = c.readSecretFile(file); err != nil {
 			return nil, err
 		}
 	}
@@ -99,33 +98,16 @@ func splitSecretFileArg(arg string) (key, file string) {
 
 // readSecretFile reads a file, or stdin if name is "-". It refuses empty input, which usually means
 // that the command that should have produced it failed.
-func readSecretFile(name string, stdin io.Reader) ([]byte, error) {
+func (inv *invocation) readSecretFile(name string) ([]byte, error) {
 	const hint = "use --from-file FILE, or pipe the value to this command"
-	in := stdin
-	if name == "-" {
-		name = "standard input"
-		if f, ok := stdin.(*os.File); ok && isTerminal(f) {
-			return nil, errcode.New(errcode.Invalid, hint, "no value specified")
-		}
-	} else {
-		f, err := os.Open(name)
-		if err != nil {
-			return nil, errcode.New(errcode.Invalid, "", "cannot read the secret: %w", err)
-		}
-		defer f.Close()
-		in = f
+	if inv.wouldPrompt(name) {
+		return nil, errcode.New(errcode.Invalid, hint, "no value specified")
 	}
-	data, err := io.ReadAll(io.LimitReader(in, workload.MaxSecretBytes+1))
-	switch {
-	case err != nil:
-		return nil, errcode.New(errcode.Invalid, "", "cannot read the secret: %w", err)
-	case len(data) == 0:
-		return nil, errcode.New(errcode.Invalid, hint, "%s is empty", name)
-	case len(data) > workload.MaxSecretBytes:
-		return nil, errcode.New(errcode.Invalid, "",
-			"%s is too large: the limit is %s", name, formatBytes(workload.MaxSecretBytes))
+	data, err := inv.readInput(name, workload.MaxSecretBytes)
+	if err == nil && len(data) == 0 {
+		return nil, errcode.New(errcode.Invalid, hint, "%s is empty", fileLabel(name))
 	}
-	return data, nil
+	return data, err
 }
 
 func listSecrets(c *invocation, cl *client) error {

@@ -19,7 +19,7 @@ func TestSecretSet_ReadsValues(t *testing.T) {
 		{secretSetCmd{FromFile: []string{"-", "-"}}, "hunter2", ""},
 		{secretSetCmd{}, "", ""},
 	} {
-		values, err := c.cmd.readValues(strings.NewReader(c.stdin))
+		values, err := c.cmd.readValues(&invocation{ctx: t.Context(), env: Env{Stdin: strings.NewReader(c.stdin)}})
 		got := ""
 		if err == nil {
 			got = fmt.Sprintf("%q", values)

@@ -1,19 +1,19 @@
 package cli
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"os"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/alecthomas/kong"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -26,13 +26,13 @@ type serverConfigFile string
 
 // addResolver loads the file, and makes the parser take unset flags from it.
 func (path serverConfigFile) addResolver(ctx *kong.Context) error {
-	content, err := os.ReadFile(string(path))
+	content, err := userfile.Read(string(path), userfile.MaxSettingsBytes)
 	if err != nil {
 		return fmt.Errorf("cannot read --config: %w", err)
 	}
-	values, err := parseServerConfig(content, configurableFlags(ctx.Selected()))
+	values, err := parseServerConfig(string(path), content, configurableFlags(ctx.Selected()))
 	if err != nil {
-		return fmt.Errorf("%s: %w", path, err)
+		return err
 	}
 	ctx.AddResolver(kong.ResolverFunc(func(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any, error) {
 		if slices.ContainsFunc(flag.Envs, func(name string) bool { return os.Getenv(name) != "" }) {
@@ -56,67 +56,48 @@ func configurableFlags(command *kong.Node) map[string]*kong.Flag {
 
 // parseServerConfig checks every setting, including those that a flag overrides. It returns the values
 // in the form that kong's decoders accept.
-func parseServerConfig(content []byte, flags map[string]*kong.Flag) (map[string]any, error) {
-	var document, extra yaml.Node
-	decoder := yaml.NewDecoder(bytes.NewReader(content))
-	for _, into := range []*yaml.Node{&document, &extra} {
-		if err := decoder.Decode(into); err != nil && !errors.Is(err, io.EOF) {
-			return nil, errors.New(strings.TrimPrefix(err.Error(), "yaml: "))
-		}
-	}
-	if !extra.IsZero() {
-		return nil, fmt.Errorf("line %d: the file must have only one YAML document", extra.Line)
-	}
-	if document.IsZero() || document.Content[0].Tag == "!!null" {
-		return nil, nil
-	}
-	root := document.Content[0]
-	if root.Kind != yaml.MappingNode {
-		return nil, fmt.Errorf("line %d: expected settings such as `log-level: info`", root.Line)
+func parseServerConfig(file string, content []byte, flags map[string]*kong.Flag) (map[string]any, error) {
+	root, err := userfile.Mapping(file, content)
+	if err != nil {
+		return nil, err
 	}
 	values := map[string]any{}
-	for pair := range slices.Chunk(root.Content, 2) {
-		name, line := pair[0].Value, pair[0].Line
+	for key, node := range userfile.Entries(root) {
+		name := key.Value
 		if flags[name] == nil {
 			hint := "use the name of a flag, without the leading dashes"
 			if near := naming.Closest(name, slices.Sorted(maps.Keys(flags))); near != "" {
 				hint = "did you mean " + near + "?"
 			}
-			return nil, fmt.Errorf("line %d: unknown setting %q; %s", line, name, hint)
+			return nil, userfile.Errorf(file, key.Line, "unknown setting %q; %s", name, hint)
 		}
-		if values[name] != nil {
-			return nil, fmt.Errorf("line %d: %s is set twice", line, name)
+		if values[name], err = settingValue(flags[name], node); err != nil {
+			return nil, userfile.Errorf(file, key.Line, "%s: %v", name, err)
 		}
-		value, err := settingValue(flags[name], pair[1])
-		if err != nil {
-			return nil, fmt.Errorf("line %d: %s: %w", line, name, err)
-		}
-		values[name] = value
 	}
 	return values, nil
 }
 
 // settingValue checks a flag's value. Scalars stay text, so that they mean the same as on the command line.
 func settingValue(flag *kong.Flag, node *yaml.Node) (value any, err error) {
-	isNested := func(n *yaml.Node) bool { return n.Kind != yaml.ScalarNode || n.Tag == "!!null" }
+	isNested := func(n *yaml.Node) bool { return userfile.Resolve(n).Kind != yaml.ScalarNode || userfile.IsNull(n) }
 	switch {
-	case node.Tag == "!!null":
-		return nil, errors.New("the value is missing")
+	case userfile.IsNull(node):
+		return nil, errors.New("the value is missing; give one, or remove the line")
 	case node.Kind == yaml.ScalarNode:
-		if flag.Enum != "" && !flag.EnumMap()[node.Value] {
-			return nil, fmt.Errorf("must be one of %s", strings.Join(flag.EnumSlice(), ", "))
+		if value, err = scalarSetting(flag, node.Value); err != nil {
+			return nil, err
 		}
-		value = node.Value
 	case node.Kind == yaml.SequenceNode && flag.IsSlice() && !slices.ContainsFunc(node.Content, isNested):
 		items := []any{}
 		for _, item := range node.Content {
-			items = append(items, item.Value)
+			items = append(items, userfile.Resolve(item).Value)
 		}
 		value = items
 	case node.Kind == yaml.MappingNode && flag.IsMap() && !slices.ContainsFunc(node.Content, isNested):
 		entries := map[string]any{}
-		for pair := range slices.Chunk(node.Content, 2) {
-			entries[pair[0].Value] = pair[1].Value
+		for key, entry := range userfile.Entries(node) {
+			entries[key.Value] = entry.Value
 		}
 		value = entries
 	case flag.IsSlice():
@@ -128,4 +109,20 @@ func settingValue(flag *kong.Flag, node *yaml.Node) (value any, err error) {
 	}
 	scan, scratch := kong.Scan().PushTyped(value, kong.FlagValueToken), reflect.New(flag.Target.Type()).Elem()
 	return value, flag.Mapper.Decode(&kong.DecodeContext{Value: flag.Value, Scan: scan}, scratch)
+}
+
+// scalarSetting converts the spellings that all files share to those of the command line.
+func scalarSetting(flag *kong.Flag, text string) (string, error) {
+	switch flag.Target.Interface().(type) {
+	case bool, *bool:
+		on, err := userfile.Bool(text)
+		return strconv.FormatBool(on), err
+	case int, *int, int32, int64, uint16, uint32, uint64:
+		n, err := userfile.Whole(text)
+		return strconv.FormatInt(n, 10), err
+	}
+	if flag.Enum != "" && !flag.EnumMap()[text] {
+		return "", fmt.Errorf("must be one of %s", strings.Join(flag.EnumSlice(), ", "))
+	}
+	return text, nil
 }

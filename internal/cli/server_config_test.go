@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -76,10 +77,10 @@ func TestServerConfig_ErrorsNameTheLine(t *testing.T) {
 	for _, line := range []string{
 		"gatway: :80", "listen: :80", "config: other.yaml", "pprof: false", "drain: soon", "drain:", "log-level: loud",
 		"isolate: maybe", "ops: [a, b]", "zones: [[a]]", "zones: {a: b}", "volume: [a]", "trusted-proxy: [nonsense]",
-		"port-range: 9-1", "a: b: c", "---\ndrain: 1s",
+		"port-range: 9-1", "a: b: c", "---\ndrain: 1s", "\tdrain: 1s", "max-upgrades: 010", "max-artifacts: 10GB", "region: caf\xe9",
 	} {
 		o, code, output := runUpWithConfig(t, "pprof: true\n"+line+"\n", "--drain", "1s")
-		if code != ExitInvalid || o.Data != "" || !strings.Contains(output, "role.yaml: line 2: ") {
+		if code != ExitInvalid || o.Data != "" || !strings.Contains(output, fmt.Sprintf("role.yaml:%d: ", 2+strings.Count(line, "\n"))) {
 			t.Errorf("%q: exit code %d, want %d and the line: %s", line, code, ExitInvalid, output)
 		}
 	}

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -14,6 +13,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 )
 
@@ -78,6 +78,7 @@ func (cmd *setCmd) parse(c *invocation) (all []manifest.Assignment, _ error) {
 	for i, a := range all {
 		if file, ok := strings.CutPrefix(a.Value, "@"); ok && a.Path != "schedule" { // as in @daily
 			var err error
+			all[i].File = fileLabel(file)
 			if all[i].Value, err = c.readValue(a.Path, file, kubeContext); err != nil {
 				return nil, err
 			}
@@ -92,11 +93,15 @@ func (inv *invocation) readValue(field, file, kubeContext string) (string, error
 	if field == "kubernetes.kubeconfig" && file != "-" {
 		return embedKubeconfig(file, kubeContext)
 	}
-	text, err := inv.readInput(file)
-	if err == nil && len(bytes.TrimSpace(text)) == 0 {
+	content, err := inv.readInput(file, userfile.MaxManifestBytes)
+	if err != nil {
+		return "", err
+	}
+	text, err := userfile.Text(fileLabel(file), content)
+	if err == nil && strings.TrimSpace(text) == "" {
 		err = errcode.New(errcode.Invalid, "", "the file for %s is empty", field)
 	}
-	return strings.TrimRight(string(text), " \r\n"), err
+	return strings.TrimRight(text, " \n"), err
 }
 
 // awaitReady prints a resource once it is ready or failing. It exits with ExitFailed unless it is ready.

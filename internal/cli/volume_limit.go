@@ -3,7 +3,7 @@ package cli
 import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 type volumeLimitCmd struct {
@@ -16,7 +16,7 @@ func (cmd *volumeLimitCmd) Run(c *invocation, cl *client) error {
 	var limit int64
 	if cmd.Size != "none" {
 		var err error
-		limit, err = manifest.ParseMemory(cmd.Size)
+		limit, err = userfile.Size(cmd.Size)
 		if err != nil || limit <= 0 {
 			return errcode.New(errcode.Invalid, "use a size such as 10Gi, or none", "invalid size %q", cmd.Size)
 		}

@@ -34,6 +34,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/base/localport"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/migrate"
@@ -88,8 +89,8 @@ func newProcess(p options.Process) (*process, error) {
 		ops.EnableProfiling()
 	}
 	if p.MetricsTokenFile != "" {
-		content, err := os.ReadFile(p.MetricsTokenFile)
-		token := strings.TrimSpace(string(content))
+		text, err := userfile.ReadText(p.MetricsTokenFile)
+		token := strings.TrimSpace(text)
 		if token == "" {
 			return nil, errcode.New(errcode.Invalid, "write a random token to the file",
 				"cannot use --metrics-token-file: %w", cmp.Or(err, errors.New("the file is empty")))

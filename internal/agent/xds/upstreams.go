@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -16,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 // upstreamsInterval is how often the upstreams file is read.
@@ -82,8 +82,8 @@ func (s *Server) LoadUpstreams() error {
 }
 
 func (s *Server) readUpstreams() (string, error) {
-	text, err := os.ReadFile(s.cfg.UpstreamsFile)
-	return string(text), fsutil.IgnoreNotExist(err)
+	text, err := userfile.ReadText(s.cfg.UpstreamsFile)
+	return text, fsutil.IgnoreNotExist(err)
 }
 
 // Run applies changes of [Config.UpstreamsFile] until ctx is done. It waits until two consecutive reads

@@ -9,20 +9,25 @@ import (
 	"time"
 
 	"k8s.io/apimachinery/pkg/api/resource"
+
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // The errors of these functions complete a sentence that begins with the name of a field or flag.
 var (
-	errDuration    = errors.New("must be a duration with a unit, such as 30s, 10m, 24h or 7d")
-	errSize        = errors.New("must be a size such as 512Mi or 2G")
-	errMillibytes  = errors.New("must be a size such as 512Mi or 2G; the suffix m means thousandths of a byte")
-	errCores       = errors.New("must be a number of cores such as 2, 0.5 or 500m")
-	errCount       = errors.New("must be a whole number from 0 to 2147483647")
-	errWhole       = errors.New("must be a whole number")
-	errLeadingZero = errors.New("must have no leading zero, which some programs take for octal")
-	errNumber      = errors.New("must be a number such as 2 or 0.5")
-	errBool        = errors.New("must be true or false")
+	errDuration    = invalid("must be a duration with a unit, such as 30s, 10m, 24h or 7d")
+	errSeconds     = invalid("must be a number of seconds, or a duration such as 30s or 10m")
+	errSize        = invalid("must be a size such as 512Mi or 2G")
+	errMillibytes  = invalid("must be a size such as 512Mi or 2G; the suffix m means thousandths of a byte")
+	errCores       = invalid("must be a number of cores such as 2, 0.5 or 500m")
+	errCount       = invalid("must be a whole number from 0 to 2147483647")
+	errWhole       = invalid("must be a whole number")
+	errLeadingZero = invalid("must have no leading zero, which some programs take for octal")
+	errNumber      = invalid("must be a number such as 2 or 0.5")
+	errBool        = invalid("must be true or false")
 )
+
+func invalid(message string) error { return errcode.New(errcode.Invalid, "", "%s", message) }
 
 const (
 	day          = 24 * time.Hour
@@ -71,6 +76,21 @@ func durationOf(number, unit string) (_ time.Duration, ok bool) {
 	}
 	d, err := time.ParseDuration(number + unit)
 	return d, err == nil
+}
+
+// Seconds parses a field whose number is in seconds. It may also be written as a [Duration].
+func Seconds(text string) (float64, error) {
+	if leadingZero.MatchString(text) {
+		return 0, errLeadingZero
+	}
+	seconds, err := Number(text)
+	if d, durationErr := Duration(text); durationErr == nil {
+		seconds, err = d.Seconds(), nil
+	}
+	if err != nil || seconds < 0 || seconds > math.MaxInt32 {
+		return 0, errSeconds
+	}
+	return seconds, nil
 }
 
 // Size returns the number of bytes in a Kubernetes quantity such as 512Mi, which may also be written as 512 MiB. Empty means 0.

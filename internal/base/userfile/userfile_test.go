@@ -180,6 +180,7 @@ func TestScalars(t *testing.T) {
 		"0": 0, "3s": 3 * time.Second, "1h30m": 90 * time.Minute, "2 m 5 s": 125 * time.Second, "12 ms": 12 * time.Millisecond,
 		"1.5d": 36 * time.Hour, "1d12h": 36 * time.Hour, "5y": 1827 * day, "-1s": -time.Second, "1.5µs": 1500,
 	}, "", "30", "1 30s", "1,5s", "3S", "s", "1.5y", "256y", "255y255y", "999999d")
+	checkScalars(t, Seconds, map[string]float64{"3": 3, "3s": 3, "0.02": 0.02, "20ms": 0.02, "2m": 120}, "", "-1", "-1s", "010", "1e10")
 	checkScalars(t, Size, map[string]int64{
 		"": 0, "512": 512, "512Mi": 512 << 20, "512 MiB": 512 << 20, "2G": 2e9, "1.5Gi": 3 << 29, "7B": 7, "1288490188800m": 1288490189,
 	}, "512m", "512MB", "1,5Gi", "-1", "1e99", "Mi", "B")

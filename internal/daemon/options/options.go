@@ -58,7 +58,7 @@ type ControlPlane struct {
 
 	HistoryRetention  Period `placeholder:"5y" default:"5y" help:"How long newly archived history is kept and locked, and new audit segments are locked."`
 	EvidenceRetention Period `placeholder:"7d" default:"7d" help:"How long health evidence is kept."`
-	MaxEvidence       uint32 `placeholder:"MIB" default:"16384" help:"Evidence limit in MiB, or 0 for none. Above it, the oldest is deleted, with an alert."`
+	MaxEvidence       MiB    `placeholder:"MIB" default:"16384" help:"Evidence limit in MiB, or 0 for none. Above it, the oldest is deleted, with an alert."`
 
 	MinReady       time.Duration `placeholder:"3s" default:"3s" help:"How long an instance must stay ready to count. Lower values miss early crashes."`
 	RollbackWindow time.Duration `placeholder:"10m" default:"10m" help:"How long a replaced revision keeps running while the new one is watched."`
@@ -66,7 +66,7 @@ type ControlPlane struct {
 	PrometheusURL       string `name:"prometheus-url" env:"FAIRLEAD_PROMETHEUS_URL" placeholder:"URL" help:"Prometheus server that evaluates the gates of rollouts. Anyone who may deploy can read the value of any query on it."`
 	PrometheusTokenFile string `placeholder:"FILE" help:"File with the bearer token for --prometheus-url."`
 
-	MaxArtifacts uint32 `placeholder:"MIB" default:"10240" help:"Artifact limit in MiB, or 0 for none. Above it, the oldest unreferenced ones are deleted."`
+	MaxArtifacts MiB `placeholder:"MIB" default:"10240" help:"Artifact limit in MiB, or 0 for none. Above it, the oldest unreferenced ones are deleted."`
 
 	Registries
 

@@ -2,6 +2,7 @@ package options
 
 import (
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"slices"
@@ -9,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
-	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -28,16 +29,14 @@ func (r RegionName) Validate() error {
 // Period is a whole number of hours, days or years, such as 36h, 90d or 5y.
 type Period time.Duration
 
-// UnmarshalText parses a period. Years are rounded up to include leap days.
+// UnmarshalText parses a period.
 func (p *Period) UnmarshalText(text []byte) error {
-	const maxHours = 100 * 366 * 24
-	split := max(len(text)-1, 0)
-	n, err := strconv.ParseUint(string(text[:split]), 10, 32)
-	hours := map[string]uint64{"h": n, "d": n * 24, "y": (n*365 + (n+3)/4) * 24}[string(text[split:])]
-	if err != nil || hours == 0 || hours > maxHours {
+	const longest = 100 * 366 * 24 * time.Hour
+	d, err := userfile.Duration(string(text))
+	if err != nil || d <= 0 || d > longest || d%time.Hour != 0 {
 		return fmt.Errorf("invalid period %q: use hours, days or years between 1h and 100y, such as 36h, 90d or 5y", text)
 	}
-	*p = Period(time.Duration(hours) * time.Hour)
+	*p = Period(d)
 	return nil
 }
 
@@ -64,7 +63,7 @@ type MilliCPU int64
 
 // UnmarshalText parses a quantity.
 func (m *MilliCPU) UnmarshalText(text []byte) error {
-	n, err := manifest.ParseCPU(string(text))
+	n, err := userfile.MilliCores(string(text))
 	*m = MilliCPU(n)
 	return err
 }
@@ -74,8 +73,22 @@ type Bytes int64
 
 // UnmarshalText parses a quantity.
 func (m *Bytes) UnmarshalText(text []byte) error {
-	bytes, err := manifest.ParseMemory(string(text))
+	bytes, err := userfile.Size(string(text))
 	*m = Bytes(bytes)
+	return err
+}
+
+// MiB is a size in mebibytes, written as their number or as a size with a unit.
+type MiB uint32
+
+// UnmarshalText parses a size, and rounds it up.
+func (m *MiB) UnmarshalText(text []byte) error {
+	size := string(text)
+	if strings.Trim(size, "0123456789.") == "" {
+		size += "Mi"
+	}
+	bytes, err := userfile.Size(size)
+	*m = MiB(min((bytes+1<<20-1)>>20, math.MaxUint32))
 	return err
 }
 

@@ -2,21 +2,20 @@ package compose
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"os"
 	"slices"
+	"sort"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/compose-spec/compose-go/v2/dotenv"
+	"github.com/compose-spec/compose-go/v2/template"
 	"github.com/compose-spec/compose-go/v2/types"
-	"golang.org/x/text/encoding"
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -80,7 +79,7 @@ func shellVariables(environ []string) types.Mapping {
 func readDotenvFiles(files []string, shell types.Mapping) (map[string]string, error) {
 	values := map[string]string{}
 	for _, file := range files {
-		content, err := os.ReadFile(file)
+		content, err := userfile.Read(file, userfile.MaxSettingsBytes)
 		if err != nil {
 			return nil, err
 		}
@@ -91,10 +90,19 @@ func readDotenvFiles(files []string, shell types.Mapping) (map[string]string, er
 	return values, nil
 }
 
+// Limits on the references in one file of variables.
+const (
+	maxReferencedBytes = 4 << 20
+	maxLineReferences  = 100 // compose-go scans the rest of the line again for each
+)
+
 var (
-	errorLine = naming.LazyRegexp(`: (line \d+): `)
-	// requiredVariable matches the error for ${NAME:?}.
-	requiredVariable = naming.LazyRegexp(`required variable \w+ is missing a value`)
+	// nameError matches compose-go's errors for the part of a line before the equals sign.
+	nameError = naming.LazyRegexp(`: line \d+: (key cannot|unexpected character)`)
+	// openQuote captures the first line of a value whose quote is not closed.
+	openQuote = naming.LazyRegexp(`: line \d+: unterminated quoted value (.*)$`)
+
+	errTooLarge = fmt.Errorf("references to variables add more than %d MiB; check for values that repeat one another", maxReferencedBytes>>20)
 )
 
 // parseDotenv adds a file's variables to values. Its errors never quote the content.
@@ -103,33 +111,66 @@ func parseDotenv(r io.Reader, file string, values map[string]string, lookup func
 	if err != nil {
 		return err
 	}
-	err = dotenv.ParseWithFormat(strings.NewReader(text), file, values, lookup, dotenv.DotEnv)
-	switch {
-	case err == nil:
-		return nil
-	case strings.Contains(err.Error(), "unterminated quoted value"): // its line is the file's last
-		return errcode.New(errcode.Invalid, "", "cannot parse %s: a quote is not closed", file)
-	case errorLine().MatchString(err.Error()):
-		return errcode.New(errcode.Invalid, "write one NAME=VALUE on each line", "cannot parse %s of %s", errorLine().FindStringSubmatch(err.Error())[1], file)
-	case requiredVariable().MatchString(err.Error()):
-		return errcode.New(errcode.Invalid, "", "cannot read %s: %s", file, requiredVariable().FindString(err.Error()))
+	lines := slices.Collect(strings.Lines(text))
+	if i := slices.IndexFunc(lines, func(line string) bool { return strings.Count(line, "${") > maxLineReferences }); i >= 0 {
+		return userfile.Errorf(file, i+1, "the line has more than %d references to variables; split it", maxLineReferences)
 	}
-	return errcode.New(errcode.Invalid, "put a value with a literal $ in single quotes", "cannot parse %s: a value has an invalid ${...} reference", file)
+	earlier := maps.Clone(values)
+	if err = expandDotenv(text, values, lookup); err == nil {
+		return nil
+	}
+	if value := openQuote().FindStringSubmatch(err.Error()); value != nil {
+		before, _, _ := strings.CutLast(text, value[1]+"\n")
+		return userfile.Errorf(file, strings.Count(before, "\n")+1, "a quote is not closed; add one at the end of the value")
+	}
+	// Most of compose-go's errors have no line, so find the shortest beginning of the file that fails.
+	line := sort.Search(len(lines), func(count int) bool {
+		err := expandDotenv(strings.Join(lines[:count], ""), maps.Clone(earlier), lookup)
+		return err != nil && !openQuote().MatchString(err.Error())
+	})
+	return userfile.Errorf(file, line, "%s", describeDotenvError(err))
 }
 
-// readText returns a file as UTF-8, in lines that each end with a line feed.
-func readText(r io.Reader, file string) (string, error) {
-	content, err := io.ReadAll(transform.NewReader(r, unicode.BOMOverride(encoding.Nop.NewDecoder())))
-	if err != nil {
-		return "", fmt.Errorf("cannot read %s: %w", file, err)
-	}
-	text := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(content)) + "\n"
-	for i, line := range strings.Split(text, "\n") {
-		if !utf8.ValidString(line) || strings.Contains(line, "\x00") {
-			return "", errcode.New(errcode.Invalid, "save the file as UTF-8", "cannot parse line %d of %s: it is not UTF-8 text", i+1, file)
+// expandDotenv runs compose-go's parser, within the limit on what references may add.
+func expandDotenv(text string, values map[string]string, lookup func(string) (string, bool)) error {
+	added := 0
+	err := dotenv.ParseWithFormat(strings.NewReader(text), "", values, func(name string) (string, bool) {
+		value, found := lookup(name)
+		if !found {
+			value, found = values[name]
 		}
+		if added += len(value); added > maxReferencedBytes {
+			return "", true
+		}
+		return value, found
+	}, dotenv.DotEnv)
+	if added > maxReferencedBytes {
+		return errTooLarge
 	}
-	return text, nil
+	return err
+}
+
+func describeDotenvError(err error) string {
+	required, isRequired := errors.AsType[*template.MissingRequiredError](err)
+	switch {
+	case errors.Is(err, errTooLarge):
+		return err.Error()
+	case isRequired:
+		return "required variable " + required.Variable + " is missing a value; set it"
+	case nameError().MatchString(err.Error()):
+		return "the line does not begin with a variable's name; write one NAME=VALUE on each line"
+	}
+	return "the value has an invalid ${...} reference; put a value with a literal $ in single quotes"
+}
+
+// readText returns a file as text, in lines that each end with a line feed.
+func readText(r io.Reader, file string) (string, error) {
+	content, err := userfile.ReadFrom(file, r, userfile.MaxSettingsBytes)
+	if err != nil {
+		return "", err
+	}
+	text, err := userfile.Text(file, content)
+	return text + "\n", err
 }
 
 // parseRawVariables reads an env_file with "format: raw", in which quotes and $ are ordinary characters.

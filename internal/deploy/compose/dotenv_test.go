@@ -39,8 +39,11 @@ func TestReadVariables_AgreesWithEnvFile(t *testing.T) {
 
 func TestReadVariables_RefusesWithoutQuoting(t *testing.T) {
 	for line, want := range map[string]string{
-		"A=x$hunter2": "the value of A", "A=$FAIRLEAD_TOKEN": "the value of A", "A=${hunter2": "invalid ${", `A="hunter2`: "quote",
-		"hunter2!=1": "line 2", "=hunter2": "line 2", "A=hunter2\xff": "line 2", "A=hunter2\x00": "line 2",
+		"A=x$hunter2": "the value of A", "A=$FAIRLEAD_TOKEN": "the value of A", "A=${hunter2\nC=1": "env:2: the value has an invalid ${",
+		"A=\"hunter2\nC=1": "env:2: a quote", "C='1\n2'\nA=${NONE:?hunter2}\nD=1": "env:4: required variable NONE",
+		"hunter2!=1": "env:2: ", "=hunter2": "env:2: ", "A=hunter2\xff": "env:2: ", "A=hunter2\x00": "env:2: ",
+		"A=hunter2" + strings.Repeat("${B:-}", maxLineReferences+1): "env:2: the line has more than",
+		"A=hunter2\n" + strings.Repeat("A=$A$A\n", 40):              "env:21: references to variables add more than",
 	} {
 		_, err := ReadVariables("env", []byte("B=1\n"+line), []string{"FAIRLEAD_TOKEN=x"}, nil)
 		if errcode.CodeOf(err) != errcode.Invalid || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hunter2") {

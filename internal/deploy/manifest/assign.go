@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"errors"
 	"regexp"
 	"strings"
 
@@ -9,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -19,6 +21,7 @@ type Assignment struct {
 	Operator string
 	// Value is YAML, except for a field that is text. A list may also be written with commas.
 	Value string
+	File  string // from which Value was read, if any
 }
 
 var assignment = regexp.MustCompile(`(?s)^([^=]+?)(?:([-+]?=)(.*)|(-))$`)
@@ -29,14 +32,14 @@ func ParseAssignment(text string) (Assignment, error) {
 	if m == nil {
 		return Assignment{}, naming.Invalidf("use FIELD=VALUE, FIELD+=VALUE, FIELD-=VALUE or FIELD-", "an argument assigns no field")
 	}
-	return Assignment{m[1], m[2] + m[4], m[3]}, nil
+	return Assignment{Path: m[1], Operator: m[2] + m[4], Value: m[3]}, nil
 }
 
 // Apply changes spec. The error is a [*naming.InputError].
 func (a Assignment) Apply(spec proto.Message) error {
 	r := &report{lines: map[string]int{}}
 	a.apply(r, spec.ProtoReflect(), "", a.Path)
-	return r.err()
+	return r.err(a.File)
 }
 
 func (a Assignment) apply(r *report, m protoreflect.Message, parent, path string) {
@@ -58,12 +61,12 @@ func (a Assignment) apply(r *report, m protoreflect.Message, parent, path string
 		m.Clear(f)
 	case a.Operator == "=":
 		m.Clear(f)
-		r.decodeField(a.Path, a.node(r, f), m, f)
+		a.decode(r, m, f)
 	case !f.IsList():
 		r.add(Invalid, a.Path, "is not a list; use =")
 	default:
 		given := m.New()
-		r.decodeField(a.Path, a.node(r, f), given, f)
+		a.decode(r, given, f)
 		a.editList(r, m.Mutable(f).List(), given.Get(f).List())
 	}
 }
@@ -101,8 +104,21 @@ func refersTo(given, element protoreflect.Value) bool {
 	return given.Equal(element)
 }
 
+// decode stores a's value in the field f of m.
+func (a Assignment) decode(r *report, m protoreflect.Message, f protoreflect.FieldDescriptor) {
+	n, err := a.node(f)
+	if err != nil {
+		p := FileProblem(err)
+		p.Path = a.Path
+		r.problems = append(r.problems, p)
+		return
+	}
+	r.lines[a.Path] = n.Line
+	r.decodeField(a.Path, n, m, f)
+}
+
 // node parses a's value for the field f.
-func (a Assignment) node(r *report, f protoreflect.FieldDescriptor) *yaml.Node {
+func (a Assignment) node(f protoreflect.FieldDescriptor) (*yaml.Node, error) {
 	text := strings.TrimSpace(a.Value)
 	structured := strings.HasPrefix(text, "{") || strings.HasPrefix(text, "[") && strings.HasSuffix(text, "]") || strings.Contains(text, "\n") ||
 		strings.Contains(text, ": ")
@@ -110,10 +126,12 @@ func (a Assignment) node(r *report, f protoreflect.FieldDescriptor) *yaml.Node {
 	switch {
 	case f.Kind() == protoreflect.StringKind && !f.IsList():
 	case structured:
-		documents, err := splitDocuments([]byte(a.Value))
-		if err != nil || len(documents) != 1 {
-			r.add(Invalid, a.Path, "must be one YAML value")
-			return n
+		documents, err := userfile.YAML(a.File, []byte(a.Value))
+		if err != nil {
+			return nil, err
+		}
+		if len(documents) != 1 {
+			return nil, errors.New("must be one YAML document; remove any ---")
 		}
 		if n = documents[0]; f.IsList() && n.Kind != yaml.SequenceNode {
 			n = &yaml.Node{Kind: yaml.SequenceNode, Content: documents}
@@ -124,5 +142,5 @@ func (a Assignment) node(r *report, f protoreflect.FieldDescriptor) *yaml.Node {
 			n.Content = append(n.Content, encodeText(item))
 		}
 	}
-	return n
+	return n, nil
 }

@@ -42,7 +42,7 @@ func TestAssignment(t *testing.T) {
 		{"Service", "policy.owner.name=a", "policy.owner: has no fields"},
 		{"Service", "endpoints.zone=a", "endpoints: has no fields"},
 		{"Service", "policy=a", "policy: must be a mapping"},
-		{"Service", "policy={a", "policy: must be"},
+		{"Service", "policy={a", "policy: invalid YAML"},
 		{"Service", "sources-=a", "sources: does not contain"},
 		{"Queue", "maxAttempts=-1", "maxAttempts: must be a whole number"},
 		{"Queue", "leaseDuration=5", "leaseDuration: must be a duration"},

@@ -2,9 +2,9 @@ package manifest
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"reflect"
 	"regexp"
 	"slices"
@@ -16,6 +16,7 @@ import (
 	"go.yaml.in/yaml/v3"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -40,10 +41,8 @@ func hasKey(n *yaml.Node, key string) bool {
 	return n.Decode(&values) == nil && values[key].Kind != 0
 }
 
-func isNull(n *yaml.Node) bool { return n.ShortTag() == "!!null" }
-
 func isEmpty(n *yaml.Node) bool {
-	return isNull(n) || len(n.Content) == 0 && n.Value == "" || n.ShortTag() == "!!bool" && n.Value == "false"
+	return userfile.IsNull(n) || len(n.Content) == 0 && n.Value == "" || n.ShortTag() == "!!bool" && n.Value == "false"
 }
 
 // decode stores n in v. Unlike the YAML package, it reports every problem with its field's path,
@@ -52,7 +51,7 @@ func (r *report) decode(path string, n *yaml.Node, v reflect.Value) {
 	switch {
 	case n.Kind == yaml.AliasNode:
 		r.decode(path, n.Alias, v)
-	case isNull(n):
+	case userfile.IsNull(n):
 	case v.Type().Implements(messageType):
 		v.Set(reflect.New(v.Type().Elem()))
 		r.decodeMessage(path, n, v.Interface().(proto.Message).ProtoReflect())
@@ -63,7 +62,7 @@ func (r *report) decode(path string, n *yaml.Node, v reflect.Value) {
 		r.decodeStruct(path, n, v)
 	case v.Kind() == reflect.Map && n.Kind == yaml.MappingNode:
 		v.Set(reflect.MakeMap(v.Type()))
-		for key, value := range r.entries(path, n) {
+		for key, value := range entries(n) {
 			element := reflect.New(v.Type().Elem()).Elem()
 			r.lines[elementPath(path, key)] = value.Line
 			r.decode(elementPath(path, key), &value, element)
@@ -78,27 +77,26 @@ func (r *report) decode(path string, n *yaml.Node, v reflect.Value) {
 			}
 			r.decode(elementPath(path, i), item, v.Index(i))
 		}
-	case n.Kind != yaml.ScalarNode || !decodeScalar(n, v):
+	case n.Kind != yaml.ScalarNode:
 		r.add(Invalid, path, "must be %s", describeType(v.Type()))
+	default:
+		r.check(path, decodeScalar(n, v))
 	}
 }
 
 // entries returns a mapping's values by key, with merge keys applied.
-func (r *report) entries(path string, n *yaml.Node) (values map[string]yaml.Node) {
-	if n.Decode(&values) != nil {
-		r.add(Invalid, path, "must be a mapping with text keys")
-	}
-	for pair := range slices.Chunk(n.Content, 2) {
-		if value, ok := values[pair[0].Value]; ok {
-			value.Line = pair[0].Line // a nested block starts on a later line than its key
-			values[pair[0].Value] = value
-		}
+func entries(mapping *yaml.Node) map[string]yaml.Node {
+	values := map[string]yaml.Node{}
+	for key, value := range userfile.Entries(mapping) {
+		atKey := *value
+		atKey.Line = key.Line // a nested block starts on a later line than its key
+		values[key.Value] = atKey
 	}
 	return values
 }
 
 func (r *report) decodeStruct(parent string, n *yaml.Node, v reflect.Value) {
-	values := r.entries(parent, n)
+	values := entries(n)
 	var known []string
 	for _, f := range fieldsOf(v.Type()) {
 		name := f.Tag.Get("yaml")
@@ -108,7 +106,7 @@ func (r *report) decodeStruct(parent string, n *yaml.Node, v reflect.Value) {
 			continue
 		}
 		delete(values, name)
-		if isNull(&value) {
+		if userfile.IsNull(&value) {
 			if f.Tag.Get("required") != "" {
 				r.add(Invalid, path, "is required")
 			}
@@ -177,26 +175,36 @@ func usualParent(name string) string {
 	return ""
 }
 
-// quotedNumber matches the text that is accepted for a number, as it is by Cloud Run's API.
-var quotedNumber = regexp.MustCompile(`^(0|[1-9][0-9]{0,8})$`)
+// fileMode is the one kind of number for which a leading zero means octal.
+type fileMode int
 
-// decodeScalar stores n in v, and reports whether it is valid. Any scalar is accepted as text.
-func decodeScalar(n *yaml.Node, v reflect.Value) bool {
-	if k := v.Kind(); (k == reflect.Int || k == reflect.Float64) && quotedNumber.MatchString(n.Value) {
-		n = &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!int", Value: n.Value}
+// decodeScalar stores n in v. Any scalar is accepted as text and, as by Cloud Run's API, a number may be quoted.
+func decodeScalar(n *yaml.Node, v reflect.Value) error {
+	switch {
+	case v.Type() == durationType:
+		d, err := userfile.Duration(n.Value)
+		v.SetInt(int64(d))
+		return err
+	case v.Kind() == reflect.Int:
+		text := n.Value
+		if v.Type() == reflect.TypeFor[fileMode]() && strings.HasPrefix(text, "0") && !strings.HasPrefix(text, "0o") {
+			text = "0o" + text
+		}
+		count, err := userfile.Count(text)
+		v.SetInt(int64(count))
+		return err
+	case v.Kind() == reflect.Bool:
+		flag, err := userfile.Bool(n.Value)
+		v.SetBool(flag)
+		return err
+	case v.Kind() == reflect.Float64:
+		seconds, err := userfile.Seconds(n.Value)
+		v.SetFloat(seconds)
+		return err
+	case v.Kind() != reflect.String, n.Decode(v.Addr().Interface()) != nil, !utf8.ValidString(v.String()):
+		return errors.New("must be " + describeType(v.Type()))
 	}
-	if n.Decode(v.Addr().Interface()) != nil {
-		return false
-	}
-	switch v.Kind() {
-	case reflect.Int:
-		return n.ShortTag() == "!!int" && v.Int() >= 0 && v.Int() <= math.MaxInt32
-	case reflect.Float64:
-		return v.Float() >= 0 && v.Float() <= math.MaxInt32
-	case reflect.String:
-		return utf8.ValidString(v.String())
-	}
-	return true
+	return nil
 }
 
 func describeType(t reflect.Type) string {
@@ -261,10 +269,14 @@ func FormatDuration(d time.Duration) string {
 	return text
 }
 
+// olderScalar matches the text that readers of YAML 1.1, such as kubectl, take for a switch or a number.
+var olderScalar = regexp.MustCompile(`^((?i:y|n|yes|no|on|off)|[-+]?[0-9][0-9_]*(:[0-5]?[0-9])+(\.[0-9_]*)?)$`)
+
 func encodeText(s string) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: s}
-	if strings.ContainsFunc(s, func(c rune) bool { return !unicode.IsPrint(c) }) {
-		n.Style = yaml.DoubleQuotedStyle // block styles do not preserve all leading white space
+	// Block styles do not preserve all leading white space.
+	if strings.ContainsFunc(s, func(c rune) bool { return !unicode.IsPrint(c) }) || olderScalar.MatchString(s) {
+		n.Style = yaml.DoubleQuotedStyle
 	}
 	return n
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -188,10 +189,10 @@ func (c converter) resources() {
 	}
 	in := c.container.Resources
 	c.t.Resources = workload.Resources{
-		MemoryBytes:        quantity("limits.memory", in.Limits.Memory, ParseMemory),
-		MemoryRequestBytes: quantity("requests.memory", in.Requests.Memory, ParseMemory),
-		MilliCPU:           quantity("limits.cpu", in.Limits.CPU, ParseCPU),
-		MilliCPURequest:    quantity("requests.cpu", in.Requests.CPU, ParseCPU),
+		MemoryBytes:        quantity("limits.memory", in.Limits.Memory, userfile.Size),
+		MemoryRequestBytes: quantity("requests.memory", in.Requests.Memory, userfile.Size),
+		MilliCPU:           quantity("limits.cpu", in.Limits.CPU, userfile.MilliCores),
+		MilliCPURequest:    quantity("requests.cpu", in.Requests.CPU, userfile.MilliCores),
 	}
 	c.checkPart(c.path+".resources", workload.Template{Resources: c.t.Resources})
 	c.extendedResources()
@@ -292,7 +293,7 @@ func (c converter) extensions() {
 	var err error
 	c.out.HostNames, err = service.NormalizeHostNames(c.out.Name, in.HostNames)
 	c.check("fairlead.hostNames", err)
-	t.Container.ShmBytes, err = ParseMemory(in.ShmSize)
+	t.Container.ShmBytes, err = userfile.Size(in.ShmSize)
 	c.check("fairlead.shmSize", err)
 	c.checkPart("fairlead.shmSize", workload.Template{Container: workload.Container{ShmBytes: t.Container.ShmBytes}})
 }

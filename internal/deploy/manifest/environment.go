@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
@@ -75,7 +76,11 @@ func (c converter) expand(at, value string) string {
 		switch earlier, defined := c.t.Env[name]; {
 		case earlier == Redacted || len(earlier) > maxReferencedBytes:
 			c.add(Invalid, at, "cannot expand %s: its value is hidden or too long", reference)
+		case c.set.expandedBytes > userfile.MaxExpandedBytes: // it has been reported
 		case defined:
+			if c.set.expandedBytes += len(earlier); c.set.expandedBytes > userfile.MaxExpandedBytes {
+				c.add(Invalid, at, "references to variables add more than %d MiB to the manifests; use fewer", userfile.MaxExpandedBytes>>20)
+			}
 			return earlier
 		case name == "PORT" && c.t.Container.Port != 0:
 			return strconv.Itoa(c.t.Container.Port)

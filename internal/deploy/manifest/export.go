@@ -172,7 +172,7 @@ func (pod *revisionSpec) addSecret(c *container, ref workload.SecretRef) {
 	if _, ambiguous := keyAsVersion(ref.Key); ambiguous {
 		key.Version = &ref.Version
 	}
-	files := volumeFiles{Version: key.Version, Optional: ref.Optional, Mode: int(ref.Mode), Owner: ref.Owner}
+	files := volumeFiles{Version: key.Version, Optional: ref.Optional, Mode: fileMode(ref.Mode), Owner: ref.Owner}
 	switch {
 	case ref.Path != "" && ref.AllKeys:
 		pod.mount(c, volume{Secret: &secretVolume{ref.Name, files}}, volumeMount{MountPath: ref.Path})

@@ -247,14 +247,14 @@ type volumeFiles struct {
 	Items    []volumeItem `yaml:"items" doc:"If omitted, each key becomes a file."`
 	Version  *int         `yaml:"version" doc:"Zero means the latest."`
 	Optional bool         `yaml:"optional"`
-	Mode     int          `yaml:"defaultMode" doc:"The permissions of the files in a container, such as 0400."`
+	Mode     fileMode     `yaml:"defaultMode" doc:"The permissions of the files in a container, such as 0400."`
 	Owner    string       `yaml:"owner" doc:"The UID:GID of the files in a container. An empty part stands for its user."`
 }
 
 type volumeItem struct {
-	Key  string `yaml:"key" doc:"Unless version is set, latest or a number is a version, as in Cloud Run."`
-	Path string `yaml:"path" required:"true"`
-	Mode int    `yaml:"mode" doc:"Overrides defaultMode."`
+	Key  string   `yaml:"key" doc:"Unless version is set, latest or a number is a version, as in Cloud Run."`
+	Path string   `yaml:"path" required:"true"`
+	Mode fileMode `yaml:"mode" doc:"Overrides defaultMode."`
 }
 
 type emptyDir struct {

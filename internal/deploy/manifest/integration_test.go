@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
 
@@ -126,8 +127,8 @@ func TestExportResource_RoundTripsEveryFieldOfEveryKind(t *testing.T) {
 			}
 			checkAgainstSchema(t, text.String())
 			f := &File{}
-			if documents, _ := splitDocuments([]byte(text.String())); routeType(k) != nil {
-				f.addDocument(documents[0]) // these values are refused, after they have been read
+			if documents, _ := userfile.YAML("", []byte(text.String())); routeType(k) != nil {
+				f.addDocument(documents[0], newSetState()) // these values are refused, after they have been read
 			} else {
 				f = mustParse(t, text.String())
 			}

@@ -55,7 +55,7 @@ func (f *File) addJob(r *report, n *yaml.Node) {
 	if r.decode("", n, reflect.ValueOf(&doc).Elem()); r.failed() {
 		return
 	}
-	f.checkName(r, doc.Metadata.Name)
+	r.checkName(doc.Metadata.Name)
 	run, task := doc.Spec.Template.Spec, doc.Spec.Template.Spec.Template.Spec
 	spec := &fairleadv1.JobSpec{Tasks: wire.ClampInt32(run.TaskCount), Parallelism: wire.ClampInt32(run.Parallelism)}
 	if task.MaxRetries != nil {
@@ -161,7 +161,7 @@ func dropServiceSettings(r *report, doc *jobDocument) {
 // template less deep. The problems that it reports have the job's paths.
 func convertTask(r *report, doc jobDocument) Service {
 	task, ext := doc.Spec.Template.Spec.Template.Spec, doc.Fairlead
-	inner := &report{lines: map[string]int{}}
+	inner := &report{lines: map[string]int{}, set: r.set}
 	for path, line := range r.lines {
 		if !strings.HasPrefix(path, executionPath) || strings.HasPrefix(path, taskPath) {
 			inner.lines[strings.Replace(path, taskPath, podPath, 1)] = line

@@ -84,7 +84,7 @@ spec: {template: {spec: {template: {spec: {containers: [{image: web}]}}}}}
 		{minimal + "---\n" + job, Invalid, "metadata.name"},
 		{edit("run.googleapis.com", "batch"), Unsupported, "kind"},
 		{edit("containers:", "taskCount: 2, containers:"), UnknownField, taskPath + ".taskCount"},
-		{edit("containers:", "timeoutSeconds: 10m, containers:"), Invalid, taskPath + ".timeoutSeconds"},
+		{edit("containers:", "timeoutSeconds: soon, containers:"), Invalid, taskPath + ".timeoutSeconds"},
 		{edit("image: web", "image: '${IMAGE}'"), Invalid, container + ".image"},
 		{edit("{image: web}", "{image: a}, {command: [b]}"), Invalid, taskPath + ".containers[1].image"},
 		{edit("image: web", "image: web, ports: [{containerPort: 80}]"), NoEffect, container + ".ports"},

@@ -4,11 +4,8 @@
 package manifest
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/base64"
-	"errors"
-	"io"
 	"reflect"
 	"slices"
 	"strings"
@@ -17,6 +14,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -47,13 +45,14 @@ type Secret struct {
 // stream, with that stream's index.
 func ParseAll(texts [][]byte, added func(int, *File)) (*File, [][]Problem) {
 	f, reports := &File{Secrets: map[string]Secret{}}, make([][]*report, len(texts))
+	set := newSetState()
 	for i, text := range texts {
-		documents, err := splitDocuments(text)
+		documents, err := userfile.YAML("", text)
 		if err != nil {
-			reports[i] = []*report{{problems: []Problem{{Reason: Invalid, Message: describeSyntaxError(err, text)}}}}
+			reports[i] = []*report{{problems: []Problem{FileProblem(err)}}}
 		}
 		for _, n := range documents {
-			reports[i] = append(reports[i], f.addDocument(n)...)
+			reports[i] = append(reports[i], f.addDocument(n, set)...)
 		}
 		added(i, f)
 	}
@@ -63,7 +62,7 @@ func ParseAll(texts [][]byte, added func(int, *File)) (*File, [][]Problem) {
 			f.checkConfigMaps(document)
 			problems[i], failed = append(problems[i], document.problems...), failed || document.failed()
 		}
-		slices.SortStableFunc(problems[i], func(a, b Problem) int { return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Path, b.Path)) })
+		slices.SortStableFunc(problems[i], compareProblems)
 	}
 	if failed {
 		return nil, problems
@@ -74,32 +73,20 @@ func ParseAll(texts [][]byte, added func(int, *File)) (*File, [][]Problem) {
 // Empty reports whether f declares nothing.
 func (f *File) Empty() bool { return len(f.Services)+len(f.Jobs)+len(f.Secrets)+len(f.Resources) == 0 }
 
-// splitDocuments returns the non-empty documents of a YAML stream.
-func splitDocuments(text []byte) (documents []*yaml.Node, err error) {
-	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var n yaml.Node
-		if err := decoder.Decode(&n); errors.Is(err, io.EOF) {
-			return documents, nil
-		} else if err != nil {
-			return nil, err
-		}
-		// A full decode rejects duplicate keys, and aliases that are cyclic or expand excessively.
-		var value any
-		if err := n.Decode(&value); err != nil {
-			return nil, err
-		}
-		if value != nil {
-			documents = append(documents, n.Content[0])
-		}
-	}
+// setState is what the checks of one document need to know of the earlier ones.
+type setState struct {
+	declared      map[[2]string]bool // by kind and name
+	expandedBytes int                // that references to variables have added
 }
 
-func describeSyntaxError(err error, text []byte) string {
-	message := "invalid YAML: " + strings.Join(strings.Fields(strings.TrimPrefix(err.Error(), "yaml:")), " ")
-	if bytes.Contains(text, []byte("{{")) {
-		message += "; if the file is a template, render it first"
-	}
-	return message
+func newSetState() *setState { return &setState{declared: map[[2]string]bool{}} }
+
+// declare reports whether the name is new among those of its kind.
+func (s *setState) declare(kind, name string) bool {
+	key := [2]string{kind, name}
+	isNew := !s.declared[key]
+	s.declared[key] = true
+	return isNew
 }
 
 // skippedKinds often accompany a service, and do not restrict access to it. Any other kind might,
@@ -109,8 +96,8 @@ const skippedKinds = "Namespace ServiceAccount Role RoleBinding ClusterRole Clus
 	"Broker Trigger Channel InMemoryChannel Subscription ApiServerSource KafkaSource PingSource"
 
 // addDocument returns a report for the document, and for each of its items if it is a list.
-func (f *File) addDocument(n *yaml.Node) (reports []*report) {
-	r := &report{lines: map[string]int{"": n.Line}}
+func (f *File) addDocument(n *yaml.Node, set *setState) (reports []*report) {
+	r := &report{lines: map[string]int{"": n.Line}, set: set}
 	var header struct {
 		APIVersion string      `yaml:"apiVersion"`
 		Kind       string      `yaml:"kind"`
@@ -125,7 +112,7 @@ func (f *File) addDocument(n *yaml.Node) (reports []*report) {
 		r.add(Invalid, "", "a manifest must be a mapping with the fields apiVersion and kind")
 	case kind == "List" || kind == "ServiceList" || kind == "JobList" || kind == "WorkerPoolList":
 		for _, item := range header.Items {
-			reports = append(reports, f.addDocument(&item)...)
+			reports = append(reports, f.addDocument(&item, set)...)
 		}
 	case kind == "Service" && (!core || hasKey(&header.Spec, "template")): // a v1 Service has no template
 		f.addService(r, n)
@@ -177,7 +164,7 @@ func (f *File) addService(r *report, n *yaml.Node) {
 	if r.decode("", n, reflect.ValueOf(&doc).Elem()); r.failed() {
 		return
 	}
-	f.checkName(r, doc.Metadata.Name)
+	r.checkName(doc.Metadata.Name)
 	if _, hasTemplate := r.lines["spec.template"]; !hasTemplate {
 		f.addSettings(r, doc)
 		return
@@ -196,9 +183,8 @@ func (f *File) addService(r *report, n *yaml.Node) {
 }
 
 // checkName refuses a name that another workload in the file has.
-func (f *File) checkName(r *report, name string) {
-	if slices.ContainsFunc(f.Services, func(s Service) bool { return s.Name == name }) ||
-		slices.ContainsFunc(f.Jobs, func(j Job) bool { return j.Name == name }) {
+func (r *report) checkName(name string) {
+	if !r.set.declare("workload", name) {
 		r.add(Invalid, "metadata.name", "duplicate name %s; names must be unique across kinds and namespaces", name)
 	}
 }

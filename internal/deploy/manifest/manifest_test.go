@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+	"github.com/fairlead-platform/fairlead/internal/testutil/requesttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -164,7 +165,7 @@ func TestParse_ReportsProblemsByField(t *testing.T) {
 		{annotated("serving.knative.dev/progress-deadline: 5m") + "\nfairlead: {readyTimeout: 1m}", NoEffect, "deadline]"},
 		{annotated("run.googleapis.com/sessionAffinity: sticky"), Invalid, "sessionAffinity]"},
 		{mounting("configMap: {name: c}", ""), Differs, "volumeMounts[0]"},
-		{inContainer("resources: {limits: {memory: 512m}}"), Invalid, "resources"},
+		{inContainer("resources: {limits: {memory: 512m}}"), Invalid, "resources.limits.memory"},
 		{inContainer("securityContext: {capabilities: {drop: [CHWON]}}"), Invalid, "drop"},
 		{inPod("containerConcurrency: 0"), Differs, "containerConcurrency"},
 		{inContainer("readynessProbe: {}"), UnknownField, "readynessProbe"},
@@ -320,7 +321,7 @@ func FuzzParse(f *testing.F) {
 		}
 		for _, s := range file.Services {
 			if req, err := s.Request(nil, testDigest, false); err == nil {
-				deployed := applyRequest(nil, req)
+				deployed := requesttest.Stated(nil, req)
 				deployed.Service = s.Name
 				checkRoundTrip(t, deployed, deployed)
 			}

@@ -2,11 +2,12 @@ package manifest
 
 import (
 	"cmp"
+	"errors"
 	"math"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
@@ -14,11 +15,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/structpb"
+
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 // The functions in this file let a format type have fields that are API messages. Those have the fields of
-// their JSON form, except that a duration is written as in Go, and may also be in days. In a list, a
-// message may be written as the value of its first field.
+// their JSON form, with scalars spelled as in every other file. In a list, a message may be written as the value
+// of its first field.
 
 var messageType = reflect.TypeFor[proto.Message]()
 
@@ -37,13 +40,13 @@ func (r *report) decodeMessage(parent string, n *yaml.Node, m protoreflect.Messa
 		r.add(Invalid, parent, "must be a mapping")
 		return
 	}
-	values, fields := r.entries(parent, n), m.Descriptor().Fields()
+	values, fields := entries(n), m.Descriptor().Fields()
 	var known []string
 	for i := range fields.Len() {
 		f := fields.Get(i)
 		value, path := values[f.JSONName()], fieldPath(parent, f.JSONName())
 		known = append(known, f.JSONName())
-		if delete(values, f.JSONName()); isNull(&value) {
+		if delete(values, f.JSONName()); userfile.IsNull(&value) {
 			continue
 		}
 		r.lines[path] = value.Line
@@ -71,7 +74,8 @@ func sectionWith(parent, name string, fields protoreflect.FieldDescriptors) stri
 func (r *report) decodeField(path string, n *yaml.Node, m protoreflect.Message, f protoreflect.FieldDescriptor) {
 	switch n = cmp.Or(n.Alias, n); {
 	case f.IsMap() && n.Kind == yaml.MappingNode:
-		for key, value := range r.entries(path, n) {
+		for key, value := range entries(n) {
+			r.lines[elementPath(path, key)] = value.Line
 			element := r.decodeValue(elementPath(path, key), &value, f.MapValue(), m.Mutable(f).Map().NewValue())
 			m.Mutable(f).Map().Set(protoreflect.ValueOf(key).MapKey(), element)
 		}
@@ -99,7 +103,7 @@ func (r *report) decodeField(path string, n *yaml.Node, m protoreflect.Message, 
 
 // expandElement returns the mapping for an element of a list, which may be written as its first field.
 func expandElement(n *yaml.Node, d protoreflect.MessageDescriptor) *yaml.Node {
-	if n = cmp.Or(n.Alias, n); n.Kind != yaml.ScalarNode || isNull(n) {
+	if n = cmp.Or(n.Alias, n); n.Kind != yaml.ScalarNode || userfile.IsNull(n) {
 		return n
 	}
 	key := encodeText(d.Fields().Get(0).JSONName())
@@ -114,63 +118,67 @@ func (r *report) decodeValue(path string, n *yaml.Node, f protoreflect.FieldDesc
 		r.decodeMessage(path, n, zero.Message())
 		return zero
 	}
-	value, want := parseScalar(n.Value, f)
-	if n.Kind != yaml.ScalarNode || value == nil {
-		r.add(Invalid, path, "must be %s", want)
+	value, err := parseScalar(n.Value, f)
+	if err == nil && n.Kind != yaml.ScalarNode {
+		err = errNotText
+	}
+	if r.check(path, err); err != nil {
 		return zero
 	}
 	return protoreflect.ValueOf(value)
 }
 
-// parseScalar returns the value of text for a field, or nil, and describes the values that are valid.
-func parseScalar(text string, f protoreflect.FieldDescriptor) (value any, want string) {
-	var err error
-	switch f.Kind() {
-	case protoreflect.StringKind:
-		if utf8.ValidString(text) {
-			value = text
-		}
-		return value, "text"
-	case protoreflect.BoolKind:
-		value, err = strconv.ParseBool(text)
-		want = "true or false"
-	case protoreflect.DoubleKind:
-		value, err = strconv.ParseFloat(text, 64)
-		if want = "a number"; err == nil && (math.IsNaN(value.(float64)) || math.IsInf(value.(float64), 0)) {
-			return nil, want
-		}
-	case protoreflect.Int64Kind:
-		value, err = strconv.ParseInt(text, 10, 64)
-		if want = "a whole number"; err != nil && strings.HasSuffix(string(f.Name()), "_bytes") && text != "" {
-			value, err = ParseMemory(text)
-			want = "a size, such as 64Mi"
-		}
-	case protoreflect.Int32Kind, protoreflect.Uint32Kind:
-		var n uint64
-		n, err = strconv.ParseUint(text, 10, 31)
-		if value, want = int32(n), describeType(reflect.TypeFor[int]()); f.Kind() == protoreflect.Uint32Kind {
-			value = uint32(n)
-		}
-	case protoreflect.MessageKind:
-		if f.Message().FullName() == valueMessage {
-			if n, err := strconv.Atoi(text); err == nil {
-				return structpb.NewNumberValue(float64(n)).ProtoReflect(), ""
-			}
-			return structpb.NewStringValue(text).ProtoReflect(), "text or a number"
-		}
-		var d time.Duration
-		if days, inDays := strings.CutSuffix(text, "d"); inDays {
-			d, err = time.ParseDuration(days + "h")
-			d = 24 * max(min(d, math.MaxInt64/24), math.MinInt64/24)
-		} else {
-			d, err = time.ParseDuration(text)
-		}
-		value, want = durationpb.New(d).ProtoReflect(), describeType(durationType)
+var errNotText = errors.New("must be text")
+
+// inSeconds has the fields whose numbers are seconds.
+var inSeconds = []protoreflect.FullName{
+	"fairlead.v1.HealthContract.probe_interval", "fairlead.v1.HealthContract.half_life", "fairlead.v1.HealthContract.recovery_period",
+	"fairlead.v1.HealthContract.stale_after", "fairlead.v1.HealthContract.ramp", "fairlead.v1.HealthLatency.floor",
+	"fairlead.v1.ServicePolicy.drain_seconds", "fairlead.v1.RampPolicy.seconds",
+}
+
+// parseSeconds is parseScalar for a field of [inSeconds].
+func parseSeconds(text string, kind protoreflect.Kind) (any, error) {
+	seconds, err := userfile.Seconds(text)
+	switch {
+	case err != nil, kind == protoreflect.DoubleKind:
+		return seconds, err
+	case seconds != math.Trunc(seconds):
+		return nil, errors.New("must be a whole number of seconds")
 	}
-	if err != nil {
-		return nil, want
+	return int32(seconds), nil
+}
+
+// parseScalar returns the value of text for a field.
+func parseScalar(text string, f protoreflect.FieldDescriptor) (any, error) {
+	switch kind := f.Kind(); {
+	case slices.Contains(inSeconds, f.FullName()):
+		return parseSeconds(text, kind)
+	case kind == protoreflect.StringKind && utf8.ValidString(text):
+		return text, nil
+	case kind == protoreflect.BoolKind:
+		return userfile.Bool(text)
+	case kind == protoreflect.DoubleKind:
+		return userfile.Number(text)
+	case kind == protoreflect.Int64Kind && strings.HasSuffix(string(f.Name()), "_bytes") && text != "":
+		return userfile.Size(text)
+	case kind == protoreflect.Int64Kind:
+		return userfile.Whole(text)
+	case kind == protoreflect.Int32Kind:
+		return userfile.Count(text)
+	case kind == protoreflect.Uint32Kind:
+		n, err := userfile.Count(text)
+		return uint32(n), err
+	case kind != protoreflect.MessageKind:
+		return nil, errNotText
+	case f.Message().FullName() == durationMessage:
+		d, err := userfile.Duration(text)
+		return durationpb.New(d).ProtoReflect(), err
 	}
-	return value, want
+	if n, err := strconv.Atoi(text); err == nil {
+		return structpb.NewNumberValue(float64(n)).ProtoReflect(), nil
+	}
+	return structpb.NewStringValue(text).ProtoReflect(), nil
 }
 
 // encodeMessage is the inverse of decodeMessage.
@@ -224,6 +232,8 @@ func messageSchema(d protoreflect.MessageDescriptor, definitions schema) schema 
 		switch {
 		case f.IsMap():
 			s = typeSchema(reflect.TypeFor[map[string]string](), definitions)
+		case slices.Contains(inSeconds, f.FullName()):
+			s = typeSchema(reflect.TypeFor[seconds](), definitions)
 		case f.Kind() == protoreflect.BoolKind:
 			s = typeSchema(reflect.TypeFor[bool](), definitions)
 		case f.Kind() == protoreflect.DoubleKind:
@@ -234,7 +244,7 @@ func messageSchema(d protoreflect.MessageDescriptor, definitions schema) schema 
 			s = typeSchema(reflect.TypeFor[int](), definitions)
 		case f.Message() == nil, f.Message().FullName() == valueMessage:
 		case f.Message().FullName() == durationMessage:
-			s = schema{"type": orNull("string"), "pattern": `^(0|[0-9.]+d|([0-9.]+([nuµm]?s|m|h))+)$`}
+			s = typeSchema(durationType, definitions)
 		default:
 			s = messageSchema(f.Message(), definitions)
 		}

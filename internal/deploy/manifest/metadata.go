@@ -5,8 +5,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -214,7 +214,7 @@ func (c converter) progressDeadline(at, value string) bool {
 		c.add(NoEffect, at, "has no effect: fairlead.readyTimeout overrides it")
 	}
 	var err error
-	if c.t.ReadyTimeout, err = time.ParseDuration(value); err != nil {
+	if c.t.ReadyTimeout, err = userfile.Duration(value); err != nil {
 		c.add(Invalid, at, "must be %s", describeType(durationType))
 	}
 	return false

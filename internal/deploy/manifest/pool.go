@@ -12,6 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -65,7 +66,7 @@ func (f *File) addPool(r *report, n *yaml.Node) {
 	if r.decode("", n, reflect.ValueOf(&doc).Elem()); r.failed() {
 		return
 	}
-	f.checkName(r, doc.Metadata.Name)
+	r.checkName(doc.Metadata.Name)
 	for i, split := range doc.Spec.Splits {
 		if i > 0 || split.RevisionName != "" || split.Percent != 100 {
 			r.add(Unsupported, elementPath("spec.instanceSplits", i),
@@ -122,7 +123,7 @@ func (a poolAnnotations) backlogSettings() (s service.Autoscaling) {
 		}
 	}
 	if text, path := a.take(poolIdleKey); path != "" {
-		if s.IdleTimeout, err = time.ParseDuration(text); err != nil {
+		if s.IdleTimeout, err = userfile.Duration(text); err != nil {
 			a.add(Invalid, path, "must be %s", describeType(durationType))
 		}
 	}
@@ -160,7 +161,7 @@ func dropPortSettings(r *report, doc *poolDocument) {
 		"spec.template.metadata.labels": inner.Labels, "spec.template.metadata.annotations": inner.Annotations,
 	} {
 		maps.DeleteFunc(keys, func(key, _ string) bool {
-			if isReserved(key) {
+			if isUnknownReserved(key) {
 				r.add(UnknownField, elementPath(path, key), "unknown key; a pool's annotations may have %s, %s and %s",
 					poolQueueKey, poolBacklogKey, poolIdleKey)
 				return true

@@ -1,11 +1,13 @@
 package manifest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -37,6 +39,14 @@ type Problem struct {
 	Message string
 }
 
+// FileProblem converts an error of package userfile.
+func FileProblem(err error) Problem {
+	if e, ok := errors.AsType[*userfile.Error](err); ok {
+		return Problem{Line: e.Line, Reason: Invalid, Message: e.Message}
+	}
+	return Problem{Reason: Invalid, Message: err.Error()}
+}
+
 // IsError reports whether the problem prevents the file from being applied.
 func (p Problem) IsError() bool {
 	return p.Reason == Invalid || p.Reason == UnknownField || p.Reason == Unsupported
@@ -54,10 +64,15 @@ func (p Problem) Describe(file string) string {
 	return file + ": " + severity + ": " + strings.TrimPrefix(p.Path+": ", ": ") + p.Message
 }
 
+func compareProblems(a, b Problem) int {
+	return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Path, b.Path))
+}
+
 // report collects the problems of one document.
 type report struct {
 	lines    map[string]int // by path, for every field that the document sets
 	problems []Problem
+	set      *setState // nil unless the document is a manifest
 	// configMapUses are checked once the whole file has been read.
 	configMapUses []configMapUse
 }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -76,7 +77,7 @@ func (f *File) addResource(r *report, meta resourceMeta, spec proto.Message) {
 	switch k := apikind.For(spec); {
 	case meta.Name == "":
 		r.add(Invalid, "metadata.name", "is required")
-	case slices.ContainsFunc(f.Resources, func(y *pb.Resource) bool { other, _ := apikind.SpecOf(y); return other == k && y.Name == x.Name }):
+	case !r.set.declare(k.GetName(), meta.Name):
 		r.add(Invalid, "metadata.name", "duplicate %s %s", k.GetName(), meta.Name)
 	}
 	f.Resources = append(f.Resources, x)
@@ -208,28 +209,33 @@ func ExportSecret(w io.Writer, s *pb.Secret) error {
 // WriteMessage writes m as YAML, as it would appear in a manifest.
 func WriteMessage(w io.Writer, m proto.Message) error { return writeDocument(w, m) }
 
-// ParseMessage reads a YAML mapping into m. The error is a [*naming.InputError].
-func ParseMessage(text []byte, m proto.Message) error {
-	documents, err := splitDocuments(text)
+// ParseMessage reads a file that holds one YAML mapping into m.
+func ParseMessage(file string, content []byte, m proto.Message) error {
+	root, err := userfile.Mapping(file, content)
 	if err != nil {
-		return naming.Invalidf("", "%s", describeSyntaxError(err, text))
+		return err
 	}
-	if len(documents) != 1 {
-		return naming.Invalidf("", "expected one YAML mapping")
+	if root.Line == 0 {
+		return userfile.Errorf(file, 0, "the file is empty; to use the defaults, write {}")
 	}
 	r := &report{lines: map[string]int{}}
-	r.decodeMessage("", documents[0], m.ProtoReflect())
-	return r.err()
+	r.decodeMessage("", root, m.ProtoReflect())
+	return r.err(file)
 }
 
-// err returns the problems as a [*naming.InputError], or nil.
-func (r *report) err() error {
-	var all []string
-	for _, p := range r.problems {
-		all = append(all, strings.TrimPrefix(p.Path+": "+p.Message, ": "))
-	}
-	if slices.Sort(all); all == nil {
+// err returns the problems as a [*naming.InputError], or nil. file is empty if the text came from an argument.
+func (r *report) err(file string) error {
+	if len(r.problems) == 0 {
 		return nil
 	}
-	return naming.Invalidf("", "%s", strings.Join(all, "; "))
+	slices.SortStableFunc(r.problems, compareProblems)
+	var all []string
+	for _, p := range r.problems {
+		text := strings.TrimPrefix(p.Path+": "+p.Message, ": ")
+		if file != "" {
+			text = userfile.Errorf(file, p.Line, "%s", text).Error()
+		}
+		all = append(all, text)
+	}
+	return naming.Invalidf("", "%s", strings.Join(all, "\n  "))
 }

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
@@ -54,7 +55,7 @@ func (c converter) targetUtilization(at, value string) {
 }
 
 func (c converter) retentionPeriod(at, value string) {
-	d, err := time.ParseDuration(value)
+	d, err := userfile.Duration(value)
 	if err != nil || d < 0 {
 		c.add(Invalid, at, "must be %s", describeType(durationType))
 	}

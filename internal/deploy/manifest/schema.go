@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 type schema = map[string]any
@@ -43,7 +45,7 @@ func typeSchema(t reflect.Type, definitions schema) schema {
 		return schema{"$ref": "#/$defs/" + name}
 	}
 	if t == durationType {
-		return define("duration", schema{"type": orNull("string"), "pattern": `^(0|([0-9.]+([nuµm]?s|m|h))+)$`})
+		return define("duration", schema{"type": orNull("string"), "pattern": userfile.DurationPattern})
 	}
 	switch t.Kind() {
 	case reflect.Pointer:
@@ -64,7 +66,9 @@ func typeSchema(t reflect.Type, definitions schema) schema {
 	case reflect.Int:
 		return define("count", numberSchema("integer"))
 	case reflect.Float64:
-		return define("seconds", numberSchema("number"))
+		s := numberSchema("number")
+		s["pattern"] = `^[0-9.]+$|` + userfile.DurationPattern
+		return define("seconds", s)
 	case reflect.Bool:
 		return define("flag", schema{"type": orNull("boolean")})
 	}
@@ -73,7 +77,7 @@ func typeSchema(t reflect.Type, definitions schema) schema {
 
 func numberSchema(jsonType string) schema {
 	return schema{
-		"type": orNull(jsonType, "string"), "minimum": 0, "maximum": math.MaxInt32, "pattern": quotedNumber.String(),
+		"type": orNull(jsonType, "string"), "minimum": 0, "maximum": math.MaxInt32, "pattern": `^(0|[1-9][0-9]{0,8})$`,
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 
 	"github.com/google/jsonschema-go/jsonschema"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 const schemaFile = "../../../docs/reference/service.schema.json"
@@ -40,7 +42,7 @@ var resolveSchema = sync.OnceValues(func() (*jsonschema.Resolved, error) {
 func checkAgainstSchema(t *testing.T, text string) {
 	t.Helper()
 	resolved, err := resolveSchema()
-	documents, splitErr := splitDocuments([]byte(text))
+	documents, splitErr := userfile.YAML("", []byte(text))
 	if err = errors.Join(err, splitErr); err != nil {
 		t.Fatal(err)
 	}

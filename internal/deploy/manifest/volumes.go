@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
@@ -86,7 +87,7 @@ func (c converter) mountEmptyDir(at string, m volumeMount) {
 
 // limitEmptyDir applies the medium and size of an emptyDir volume.
 func (c converter) limitEmptyDir(at string, m volumeMount, v emptyDir) {
-	size, err := ParseMemory(v.SizeLimit)
+	size, err := userfile.Size(v.SizeLimit)
 	c.check(at, err)
 	switch {
 	case v == emptyDir{}:
@@ -110,7 +111,7 @@ func (c converter) limitEmptyDir(at string, m volumeMount, v emptyDir) {
 }
 
 func (c converter) mountFiles(at string, m volumeMount, v secretVolume, isConfigMap bool) {
-	mount := func(key, target string, allKeys bool, mode int) {
+	mount := func(key, target string, allKeys bool, mode fileMode) {
 		ref := keyRef{Name: v.Name, Key: key, Version: v.Version, Optional: v.Optional}.secretRef(isConfigMap)
 		ref.Path, ref.AllKeys = target, allKeys
 		access := workload.FileAccess{Owner: v.Owner, Mode: fs.FileMode(cmp.Or(mode, v.Mode))}

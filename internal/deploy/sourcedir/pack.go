@@ -17,6 +17,7 @@ import (
 	"github.com/git-pkgs/gitignore"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 // IgnoreFile lists, in gitignore syntax, the files to omit from the directory that contains it.
@@ -107,11 +108,11 @@ func (p *packer) addContents(ctx context.Context, dir string, trusted bool) erro
 // loadIgnoreFile fails on an invalid pattern, which may have been meant to keep a file private.
 func (p *packer) loadIgnoreFile(dir string) error {
 	name := path.Join(dir, IgnoreFile)
-	patterns, err := os.ReadFile(p.abs(name))
+	patterns, err := userfile.ReadText(p.abs(name))
 	if err != nil {
 		return fsutil.IgnoreNotExist(err)
 	}
-	p.ignore.AddPatternsWithSource(patterns, dir, name)
+	p.ignore.AddPatternsWithSource([]byte(patterns), dir, name)
 	if errs := p.ignore.Errors(); len(errs) > 0 {
 		return invalidf("use gitignore syntax", "%w", errs[0])
 	}
