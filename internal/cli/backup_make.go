@@ -51,6 +51,7 @@ func scheduleName(text string) string {
 const kindBackupSchedule = "BackupSchedule"
 
 func (cmd *backupCmd) Run(c *invocation) error {
+	c.allowGrace(undoGrace)
 	hasKey := len(cmd.Recipient) > 0 || cmd.PassphraseFile != ""
 	if name := scheduleName(cmd.To); name != "" && !hasKey {
 		return cmd.runSchedule(c, name)

@@ -159,6 +159,7 @@ func (u *uploader) export(e *image.Exporter, src *imageSource) ([]image.Blob, er
 	if src.archive != "" {
 		return e.Archive(u.ctx, src.archive)
 	}
+	u.allowGrace(undoGrace)
 	builder, err := image.FindBuilder(u.ctx, u.env.Getenv(image.BuilderVariable))
 	if err != nil {
 		return nil, err

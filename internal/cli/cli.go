@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/alecthomas/kong"
 	"golang.org/x/term"
@@ -158,6 +159,8 @@ type invocation struct {
 	explicitData bool
 	// keepContext stops dial from saving the roots of a rotated CA in the current context.
 	keepContext bool
+	// grace is the duration from [invocation.allowGrace]. Copies of the invocation share it.
+	grace *atomic.Int64
 }
 
 // exitError sets the exit code of a command that has already printed its result.
@@ -173,8 +176,14 @@ func exitIf(cond bool, code int) error {
 	return nil
 }
 
-// Run executes the command in env.Args and returns its exit code.
+// Run executes the command in env.Args and returns its exit code. Once ctx is done, it waits only briefly for the command.
 func Run(ctx context.Context, env Env) int {
+	inv := &invocation{ctx: ctx, grace: new(atomic.Int64)}
+	return inv.runInterruptibly(func() int { return inv.parseAndRun(env) })
+}
+
+// parseAndRun completes inv from the command line, and runs the command.
+func (inv *invocation) parseAndRun(env Env) int {
 	if env.Stdin == nil {
 		env.Stdin = os.Stdin
 	}
@@ -215,8 +224,12 @@ func Run(ctx context.Context, env Env) int {
 	if opts.Data, err = filepath.Abs(opts.Data); err != nil { // the path is printed and persisted
 		return reportError(env, fmt.Errorf("cannot resolve the data directory: %w", err))
 	}
-	c := &invocation{ctx: ctx, env: env, opts: &opts, command: kctx.Selected(), out: newPrinter(env, opts.Output), explicitData: explicitData}
-	return reportError(env, c.run())
+	inv.env, inv.opts, inv.command, inv.explicitData = env, &opts, kctx.Selected(), explicitData
+	inv.out = newPrinter(env, opts.Output)
+	if needsRoles(inv.command) {
+		inv.allowGrace(unlimitedGrace)
+	}
+	return reportError(env, inv.run())
 }
 
 // run runs the selected command.

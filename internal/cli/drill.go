@@ -109,6 +109,7 @@ func waitForDrill(inv *invocation, cl *client) (*fairleadv1.Drill, error) {
 			return d, nil
 		}
 	}
+	inv.allowGrace(undoGrace)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(inv.ctx), 5*time.Second)
 	defer cancel()
 	if _, err := cl.StopDrill(ctx, &fairleadv1.StopDrillRequest{}); err != nil {

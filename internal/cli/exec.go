@@ -80,6 +80,7 @@ func (f *commandFlags) exitCode(c *invocation, cmd *pb.ExecCommand) (int, error)
 		return 0, err
 	}
 	defer cl.close()
+	c.allowGrace(undoGrace)
 	return s.run(cl, &pb.ExecRequest{Service: f.Name, Command: cmd})
 }
 

@@ -101,6 +101,7 @@ func (cmd *sourceRegisterCmd) serveChallenge(m *fairleadv1.RegisterResponse) (cl
 
 // keepRegistered renews the lease until the command is interrupted, then deregisters the instance.
 func keepRegistered(inv *invocation, cl *client, id string) error {
+	inv.allowGrace(undoGrace)
 	wait := leaseRenewInterval
 	for retry.Sleep(inv.ctx, wait) {
 		_, err := cl.registry.RenewLease(inv.ctx, &fairleadv1.RenewLeaseRequest{Instance: id})
