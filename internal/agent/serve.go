@@ -14,6 +14,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 )
 
 type workloadContextKey struct{} // the value is the name of the program that called the agent
@@ -167,7 +168,7 @@ func (a *Agent) serveJSON(method string, call func(*http.Request) (proto.Message
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		_, _ = w.Write(append(body, '\n')) // the client may have disconnected
+		_, _ = w.Write(append(safetext.JSON(body), '\n')) // the client may have disconnected
 	}
 }
 

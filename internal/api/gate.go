@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 )
 
@@ -47,8 +48,8 @@ func (g gate) options() connect.HandlerOption {
 			return []connect.HandlerOption{limit, connect.WithCompressMinBytes(math.MaxInt)}
 		}),
 		connect.WithCodec(codec{"proto", proto.MarshalOptions{}.MarshalAppend, unmarshalProto}),
-		connect.WithCodec(codec{"json", protojson.MarshalOptions{}.MarshalAppend, unmarshalJSON}),
-		connect.WithCodec(codec{"json; charset=utf-8", protojson.MarshalOptions{}.MarshalAppend, unmarshalJSON}),
+		connect.WithCodec(codec{"json", marshalJSON, unmarshalJSON}),
+		connect.WithCodec(codec{"json; charset=utf-8", marshalJSON, unmarshalJSON}),
 	)
 }
 
@@ -136,6 +137,12 @@ func unmarshalProto(data []byte, m proto.Message) error {
 		return err
 	}
 	return proto.Unmarshal(data, m)
+}
+
+// marshalJSON appends a response that is safe to print with curl.
+func marshalJSON(buffer []byte, m proto.Message) ([]byte, error) {
+	text, err := protojson.MarshalOptions{}.MarshalAppend(buffer, m)
+	return safetext.JSON(text), err
 }
 
 // unmarshalJSON also rejects unknown fields, so that typos are not silently ignored.

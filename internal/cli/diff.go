@@ -11,6 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 )
@@ -177,9 +178,9 @@ func printDifferences(p *printer, diffs []manifest.Difference) error {
 
 func printSettingChange(p *printer, field, before, after string) {
 	if before != "" {
-		p.line("%s", p.colorize(red, fmt.Sprintf("- %-16s %s", sanitize(field), sanitize(before))))
+		p.line("%s", p.colorize(red, fmt.Sprintf("- %-16s %s", safetext.Line(field), safetext.Line(before))))
 	}
 	if after != "" {
-		p.line("%s", p.colorize(green, fmt.Sprintf("+ %-16s %s", sanitize(field), sanitize(after))))
+		p.line("%s", p.colorize(green, fmt.Sprintf("+ %-16s %s", safetext.Line(field), safetext.Line(after))))
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
@@ -138,7 +139,7 @@ func showResources(c *invocation, cl *client, r ref) error {
 	case c.out.format == "yaml":
 		w := &documentWriter{Writer: c.out}
 		for _, x := range all {
-			err = cmp.Or(err, manifest.ExportResource(w.next(), x))
+			err = cmp.Or(err, showManifest(w.next(), x))
 		}
 		return err
 	case r.name != "" && !c.out.isTable():
@@ -151,6 +152,20 @@ func showResources(c *invocation, cl *client, r ref) error {
 		}
 		printResources(c.out, r.kind, all)
 	})
+}
+
+// showManifest prints r's manifest. That of a resource which apply would refuse, such as a job's queue, is a comment.
+func showManifest(w io.Writer, r *fairleadv1.Resource) error {
+	if !r.GetManaged() {
+		return manifest.ExportResource(w, r)
+	}
+	var text strings.Builder
+	err := manifest.ExportResource(&text, r)
+	fmt.Fprintln(w, "# Fairlead manages this, so it cannot be applied.")
+	for line := range strings.Lines(text.String()) {
+		fmt.Fprint(w, "# ", line)
+	}
+	return err
 }
 
 // documentWriter separates the documents of a YAML stream.
@@ -400,7 +415,7 @@ func printService(p *printer, s *fairleadv1.Service) {
 	}
 	for _, r := range rows {
 		if r[1] != "" {
-			p.line("%-16s %s", r[0], r[1])
+			p.line("%-16s %s", safetext.Line(r[0]), safetext.Line(r[1]))
 		}
 	}
 }

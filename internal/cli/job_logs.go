@@ -106,5 +106,5 @@ func (r *taskLogReader) printEntry(e *fairleadv1.TaskLogEntry) {
 		r.attempt = attempt
 		r.out.line("%s", r.out.colorize(faint, fmt.Sprintf("==> retry %d <==", attempt)))
 	}
-	r.out.line("%s", text)
+	fmt.Fprintln(r.out, text)
 }

@@ -168,7 +168,7 @@ func (r *logReader) print(msg *fairleadv1.StreamLogsResponse) error {
 			r.lastInstance = e.GetInstance()
 			r.out.line("%s", r.out.colorize(faint, "==> "+e.GetRevision()+" "+e.GetInstance()+" <=="))
 		}
-		r.out.line("%s", logText(r.out, e.GetText(), e.GetTime().AsTime(), r.cmd.Timestamps))
+		fmt.Fprintln(r.out, logText(r.out, e.GetText(), e.GetTime().AsTime(), r.cmd.Timestamps))
 	}
 	return nil
 }

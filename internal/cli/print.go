@@ -16,7 +16,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 	"sigs.k8s.io/yaml"
 
+	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 // printer writes command output in the format selected by --output.
@@ -52,9 +54,9 @@ func (p *printer) printValue(v any) error {
 	encoder.SetEscapeHTML(false)
 	encoder.SetIndent("", "  ")
 	err := encoder.Encode(v)
-	text := out.Bytes()
+	text := safetext.JSON(out.Bytes())
 	if err == nil && p.format == "yaml" {
-		if text, err = yaml.JSONToYAML(text); p.started {
+		if text, err = jsonToYAML(text); p.started {
 			text = append([]byte("---\n"), text...)
 		}
 	}
@@ -64,6 +66,15 @@ func (p *printer) printValue(v any) error {
 	p.started = true
 	_, err = p.Write(text)
 	return err
+}
+
+// jsonToYAML converts a document. Unsafe characters, which the YAML packages would leave raw, become escapes.
+func jsonToYAML(text []byte) ([]byte, error) {
+	plain, err := yaml.JSONToYAML(text)
+	if err != nil || sanitize(string(plain)) == string(plain) {
+		return plain, err
+	}
+	return manifest.QuoteUnsafe(plain)
 }
 
 // printValueOrLine writes v if the output is JSON or YAML, and otherwise a line of text.
@@ -85,7 +96,8 @@ func (p *printer) printTable(heading string, rows [][]string) {
 	w := tabwriter.NewWriter(p, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, strings.Join(strings.Fields(heading), "\t"))
 	for _, r := range rows {
-		fmt.Fprintln(w, strings.Join(r, "\t"))
+		cells := wire.MapSlice(r, func(cell string) string { return p.escape(cell, safetext.Line) })
+		fmt.Fprintln(w, strings.Join(cells, "\t"))
 	}
 	_ = w.Flush() // nowhere to report a write error
 }
@@ -110,12 +122,14 @@ func printList[T any](p *printer, heading, ifEmpty string, items []T, row func(T
 }
 
 // line prints formatted text followed by a newline.
-func (p *printer) line(format string, args ...any) { fmt.Fprintf(p, format+"\n", args...) }
+func (p *printer) line(format string, args ...any) {
+	fmt.Fprintln(p, p.escape(fmt.Sprintf(format, args...), sanitize))
+}
 
 // field prints a named value, unless it is empty.
 func (p *printer) field(name, value string) {
 	if value != "" {
-		p.line("%-14s %s", name, value)
+		p.line("%-14s %s", name, p.escape(value, safetext.Line))
 	}
 }
 
@@ -129,7 +143,7 @@ func formatIfSet[T cmp.Ordered](format string, value T) string {
 
 // printIfSet prints a line with a value, unless that is empty or not positive.
 func printIfSet[T cmp.Ordered](p *printer, format string, value T) {
-	fmt.Fprint(p, formatIfSet(format+"\n", value))
+	fmt.Fprint(p, p.escape(formatIfSet(format+"\n", value), sanitize))
 }
 
 // printMessages prints a line with each item's message, after a prefix.

@@ -5,40 +5,16 @@ import (
 	"io"
 	"regexp"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 )
 
 // sanitize escapes control characters other than newline and tab, so that untrusted text cannot
 // manipulate the terminal.
-func sanitize(text string) string {
-	if utf8.ValidString(text) && strings.IndexFunc(text, needsEscape) < 0 { // some terminals obey a lone byte
-		return text
-	}
-	var out strings.Builder
-	for _, r := range text {
-		switch {
-		case !needsEscape(r):
-			out.WriteRune(r)
-		case r < 0x80:
-			fmt.Fprintf(&out, `\x%02x`, r)
-		default:
-			fmt.Fprintf(&out, `\u%04x`, r)
-		}
-	}
-	return out.String()
-}
-
-// needsEscape reports whether r is an unsafe control character or a bidirectional override.
-func needsEscape(r rune) bool {
-	if r == '\n' || r == '\t' {
-		return false
-	}
-	return unicode.IsControl(r) || r >= 0x202a && r <= 0x202e || r >= 0x2066 && r <= 0x2069
-}
+func sanitize(text string) string { return safetext.Lines(text) }
 
 // colorParameter matches the SGR parameters for colors and emphasis, but not those that hide text or
 // make it blink.
@@ -54,14 +30,24 @@ func sanitizeKeepColor(text string) string {
 	return sanitizeAroundColors(text)
 }
 
-func sanitizeAroundColors(text string) string {
+func sanitizeAroundColors(text string) string { return escapeAroundColors(text, sanitize) }
+
+func escapeAroundColors(text string, escape func(string) string) string {
 	var out strings.Builder
 	from := 0
 	for _, span := range colorSequence.FindAllStringIndex(text, -1) {
-		out.WriteString(sanitize(text[from:span[0]]) + text[span[0]:span[1]])
+		out.WriteString(escape(text[from:span[0]]) + text[span[0]:span[1]])
 		from = span[1]
 	}
-	return out.String() + sanitize(text[from:])
+	return out.String() + escape(text[from:])
+}
+
+// escape escapes text, except for the colors that p may have added to it.
+func (p *printer) escape(text string, escape func(string) string) string {
+	if p.color {
+		return escapeAroundColors(text, escape)
+	}
+	return escape(text)
 }
 
 // terminalWriter escapes everything but colors on its way to a terminal, so that no command can forget to.

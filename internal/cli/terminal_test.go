@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"go.yaml.in/yaml/v3"
+
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/api"
@@ -123,11 +125,37 @@ func TestTerminal_EscapesAllOutput(t *testing.T) {
 	p.mustDo(t, "log", "01ABC", hostile)
 	for _, command := range []string{"logs", "get", "status", "explain", "events"} {
 		for _, format := range []string{"table", "json", "yaml"} {
-			_, got := p.runInTerminal(t, command, "hello", "-o", format)
-			if strings.ContainsFunc(colorSequence.ReplaceAllString(got, ""), needsEscape) {
+			_, inTerminal := p.runInTerminal(t, command, "hello", "-o", format)
+			_, piped, _ := p.run(command, "hello", "-o", format)
+			if command == "logs" && format == "table" { // a pipe gets the program's own bytes
+				piped = ""
+			}
+			if got := colorSequence.ReplaceAllString(inTerminal, "") + piped; sanitize(got) != got {
 				t.Errorf("%s -o %s printed %q", command, format, got)
 			}
 		}
+	}
+}
+
+func TestPrinter_KeepsUsersTextInItsPlace(t *testing.T) {
+	const hostile = "a\tb\nforged \x1b[31m\x7f\u0085\u009b\u2028\u202e\u200f é👩"
+	for _, format := range []string{"json", "yaml"} {
+		var out strings.Builder
+		if err := newPrinter(Env{Stdout: &out}, format).printValue(map[string]string{"value": hostile, "mark": "\u202e"}); err != nil {
+			t.Fatal(err)
+		}
+		var got map[string]string
+		if err := yaml.Unmarshal([]byte(out.String()), &got); err != nil || got["value"] != hostile || sanitize(out.String()) != out.String() {
+			t.Errorf("%s: %q reads as %q, %v", format, &out, got, err)
+		}
+	}
+	var out strings.Builder
+	p := newPrinter(Env{Stdout: &out}, "table")
+	p.printTable("NAME VALUE", [][]string{{hostile, "x"}})
+	p.field("name", hostile)
+	printSettingChange(p, hostile, "", hostile)
+	if text := out.String(); strings.Count(text, "\n") != 4 || strings.Contains(text, "\t") || sanitize(text) != text {
+		t.Errorf("printed %q, want four plain lines", text)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -22,6 +23,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/base/identity/enroll"
 	"github.com/fairlead-platform/fairlead/internal/base/reconnect"
+	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/base/validate"
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
@@ -58,18 +60,22 @@ type gatewayRole struct {
 	followSignal func(context.Context) error
 }
 
+func newAccessLog(w io.Writer) *slog.Logger {
+	return slog.New(slog.NewJSONHandler(safetext.JSONWriter{To: w}, nil))
+}
+
 // openGateway creates a gateway that joins with cfg, without starting it. onDrained, which may be nil, is
 // called during shutdown, once no requests are in flight.
 func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained func()) (_ *gatewayRole, err error) {
 	g := &gatewayRole{p: p}
 	var accessLog *slog.Logger
 	if path := o.Proxy.AccessLog; path == "-" {
-		accessLog = slog.New(slog.NewJSONHandler(p.Stdout, nil))
+		accessLog = newAccessLog(p.Stdout)
 	} else if path != "" {
 		if g.accessLog, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o640); err != nil {
 			return nil, errcode.New(errcode.Invalid, "", "cannot open --access-log: %w", err)
 		}
-		accessLog = slog.New(slog.NewJSONHandler(g.accessLog, nil))
+		accessLog = newAccessLog(g.accessLog)
 	}
 	defer func() {
 		if err != nil {

@@ -1,6 +1,7 @@
 package manifest
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
@@ -56,9 +58,39 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 }
 
 func writeDocument(w io.Writer, doc any) error {
-	encoder := yaml.NewEncoder(w)
+	text, err := marshal(encode(reflect.ValueOf(doc)))
+	if err == nil {
+		_, err = w.Write(text)
+	}
+	return err
+}
+
+// marshal returns the YAML for n, whose unsafe characters must be in double quotes. There they have the same escapes as in JSON.
+func marshal(n *yaml.Node) ([]byte, error) {
+	var text bytes.Buffer
+	encoder := yaml.NewEncoder(&text)
 	encoder.SetIndent(2)
-	return cmp.Or(encoder.Encode(encode(reflect.ValueOf(doc))), encoder.Close())
+	err := cmp.Or(encoder.Encode(n), encoder.Close())
+	return safetext.JSON(text.Bytes()), err
+}
+
+// QuoteUnsafe rewrites a YAML document so that it has the same value, and no character that [safetext] escapes.
+func QuoteUnsafe(document []byte) ([]byte, error) {
+	var root yaml.Node
+	if err := yaml.Unmarshal(document, &root); err != nil {
+		return nil, err
+	}
+	var quote func(*yaml.Node)
+	quote = func(n *yaml.Node) {
+		if safetext.Lines(n.Value) != n.Value {
+			n.Style = yaml.DoubleQuotedStyle
+		}
+		for _, child := range n.Content {
+			quote(child)
+		}
+	}
+	quote(&root)
+	return marshal(&root)
 }
 
 func nilIfZero[T comparable](v T) *T {

@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -28,6 +29,9 @@ func checkRoundTrip(t rapid.TB, shown, deployed *fairleadv1.Service) {
 	if err := Export(&text, shown, nil); err != nil {
 		t.Fatal(err)
 	}
+	if safetext.Lines(text.String()) != text.String() {
+		t.Fatalf("the manifest has unsafe characters: %q", &text)
+	}
 	req, err := mustParse(t, text.String()).Services[0].Request(&fairleadv1.GetServiceResponse{Service: deployed}, "", false)
 	if err != nil {
 		t.Fatal(err)
@@ -40,7 +44,7 @@ func checkRoundTrip(t rapid.TB, shown, deployed *fairleadv1.Service) {
 func oneOf[T any](t *rapid.T, values ...T) T { return rapid.SampledFrom(values).Draw(t, "choice") }
 
 func drawText(t *rapid.T) string {
-	awkward := rapid.SampledFrom([]string{"null", "~", "true", "no", "010", "1e3", "<<", "2026-01-01", "$(A)", "$$(PORT)"})
+	awkward := rapid.SampledFrom([]string{"null", "~", "true", "no", "010", "1e3", "<<", "2026-01-01", "$(A)", "$$(PORT)", "a\u202e", "\\\u009b"})
 	text := rapid.OneOf(rapid.String(), rapid.StringMatching(`[$()A \t\n#:'"-]*`), awkward).Draw(t, "text")
 	return strings.ReplaceAll(text, "\x00", "")
 }
