@@ -28,6 +28,9 @@ func (p *permissions) hideCredentials(ctx context.Context, m proto.Message, work
 // checkNothingHidden refuses a request with a template that hideCredentials has edited, because the program would get
 // the placeholder instead of its credential.
 func checkNothingHidden(request proto.Message) (err error) {
+	if _, storesNothing := request.(*pb.CompareWorkloadsRequest); storesNothing {
+		return nil
+	}
 	eachTemplate(request, "", func(t *pb.Template, _ string) {
 		if hasHiddenText(t.ProtoReflect()) {
 			err = errcode.New(errcode.Invalid, "export it as a user who may deploy the workload, or write the real value",

@@ -68,7 +68,7 @@ func (a *serviceAPI) deploy(ctx context.Context, request desired.Request, req *f
 	return resp, err
 }
 
-func (a *serviceAPI) storeDeployment(ctx context.Context, request desired.Request, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
+func deploymentFromProto(req *fairleadv1.DeployRequest) desired.Deployment {
 	d := desired.Deployment{
 		DeployEdit: service.DeployEdit{
 			Template: templatepb.TemplateFromProto(req.GetTemplate()), Instances: int(req.GetInstances()),
@@ -83,7 +83,11 @@ func (a *serviceAPI) storeDeployment(ctx context.Context, request desired.Reques
 	if req.GetForce() {
 		d.Force = ulid.Make().String()
 	}
-	r, err := a.writer.Deploy(ctx, request, d)
+	return d
+}
+
+func (a *serviceAPI) storeDeployment(ctx context.Context, request desired.Request, req *fairleadv1.DeployRequest) (*fairleadv1.DeployResponse, error) {
+	r, err := a.writer.Deploy(ctx, request, deploymentFromProto(req))
 	url, access := a.access.lookup(ctx, req.GetService())
 	return &fairleadv1.DeployResponse{
 		Generation: r.Generation, Unchanged: r.Unchanged, InProgress: r.InProgress, Message: r.Message,

@@ -13,6 +13,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+	"github.com/fairlead-platform/fairlead/internal/testutil/requesttest"
 )
 
 func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
@@ -94,7 +95,7 @@ func TestDeployFlags_ChangeOnlyWhatIsGiven(t *testing.T) {
 			continue
 		}
 		got := changes{}
-		for _, d := range manifest.Diff(base, req, true) {
+		for _, d := range manifest.Diff(base, requesttest.Stated(base, req), true) {
 			got[d.Field] = d.Desired
 		}
 		if d := cmp.Diff(c.want, got); d != "" {

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/safetext"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
-	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 type diffCmd struct {
@@ -82,9 +81,7 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 		for _, n := range r.GetNotes() {
 			fmt.Fprintf(c.env.Stderr, "%s: %s\n", strings.TrimSuffix(name, "/"), sanitize(n.GetMessage()))
 		}
-		for _, f := range r.GetChanges() {
-			diffs = append(diffs, manifest.Difference{Service: name, Field: f.GetField(), Current: f.GetOld(), Desired: f.GetNew()})
-		}
+		diffs = append(diffs, differencesOf(name, r)...)
 		switch action := r.GetAction(); {
 		case r.GetName() == "": // this user cannot prune it
 		case action >= fairleadv1.ResourceResult_ACTION_DELETED:
@@ -99,66 +96,24 @@ func (set manifestSet) dryRun(c *invocation, cl *client, complete, force bool) (
 // printDifferences prints what the set would change in its workloads, and the result of dryRun.
 func (set manifestSet) printDifferences(c *invocation, cl *client, showEnv bool, others []manifest.Difference) (changed bool, err error) {
 	set.noteUnbuiltImages(c.env.Stderr)
-	diffs := []manifest.Difference{} // print [] rather than null
-	for _, j := range set.jobs {
-		rotated, err := compareSecrets(c, cl, j.Name, j.base.GetSpec().GetTemplate(), j.request.GetSpec().GetTemplate())
-		if err != nil {
-			return false, err
-		}
-		diffs = append(diffs, slices.Concat(manifest.DiffJob(j.base, j.request, showEnv), rotated)...)
+	req := set.request(false)
+	resp, err := cl.CompareWorkloads(c.ctx, &fairleadv1.CompareWorkloadsRequest{Jobs: req.GetJobs(), Deploys: req.GetDeploys(), ShowValues: showEnv})
+	if err != nil {
+		return false, apiError(err)
 	}
-	mtls := len(set.services) > 0 && regionRequiresMTLS(c, cl)
-	for _, s := range set.services {
-		if t := s.request.GetTemplate(); mtls && t != nil && t.GetKind() == "" {
-			t.Mtls = true // as the control plane will
-		}
-		rotated, err := compareSecrets(c, cl, s.Name, s.base.GetTemplate(), s.request.GetTemplate())
-		if err != nil {
-			return false, err
-		}
-		s.resolveTraffic()
-		diffs = append(diffs, slices.Concat(manifest.Diff(s.base, s.request, showEnv), rotated)...)
+	diffs := []manifest.Difference{} // print [] rather than null
+	for _, r := range resp.GetResults() {
+		diffs = append(diffs, differencesOf(r.GetName(), r)...)
 	}
 	diffs = append(diffs, others...)
 	slices.SortStableFunc(diffs, func(a, b manifest.Difference) int { return cmp.Compare(a.Service, b.Service) })
 	return len(diffs) > 0, printDifferences(c.out, diffs)
 }
 
-// compareSecrets returns the secrets whose newer versions would change the named workload.
-func compareSecrets(inv *invocation, cl *client, name string, base, requested *fairleadv1.Template) (diffs []manifest.Difference, _ error) {
-	t := templatepb.TemplateFromProto(requested)
-	keepsTemplate := t.Metadata.Name == "" && t.Equal(templatepb.TemplateFromProto(base))
-	for _, ref := range t.AllSecrets() {
-		resp, err := cl.secrets.GetSecret(inv.ctx, &fairleadv1.GetSecretRequest{Name: ref.Name})
-		if err = apiError(err); errors.Is(err, errcode.NotFound) || errors.Is(err, errcode.Forbidden) {
-			continue
-		} else if err != nil {
-			return nil, err
-		}
-		latest := 0
-		for _, v := range resp.GetSecret().GetVersions() {
-			if latest = 0; ref.Key == "" || slices.Contains(v.GetKeys(), ref.Key) {
-				latest = int(v.GetVersion())
-			}
-		}
-		if keepsTemplate && ref.Version == 0 && latest != ref.ResolvedVersion {
-			diffs = append(diffs, manifest.Difference{
-				Service: name, Field: "secret " + cmp.Or(ref.Path, ref.Env, "*"),
-				Current: fmt.Sprintf("%s:%d", ref.Name, ref.ResolvedVersion), Desired: fmt.Sprintf("%s:%d", ref.Name, latest),
-			})
-		}
-	}
-	return diffs, nil
-}
-
-// resolveTraffic rewrites the current and requested traffic targets to use the same name for each
-// revision.
-func (s *manifestService) resolveTraffic() {
-	for _, t := range slices.Concat(s.base.GetTraffic(), s.request.GetTraffic()) {
-		if name, exists := s.revisionNames[t.GetRevision()]; exists {
-			t.Revision = name
-		}
-	}
+func differencesOf(name string, r *fairleadv1.ResourceResult) []manifest.Difference {
+	return wire.MapSlice(r.GetChanges(), func(f *fairleadv1.FieldChange) manifest.Difference {
+		return manifest.Difference{Service: name, Field: f.GetField(), Current: f.GetOld(), Desired: f.GetNew()}
+	})
 }
 
 func printDifferences(p *printer, diffs []manifest.Difference) error {

@@ -88,8 +88,6 @@ type manifestService struct {
 	// Set by buildRequests.
 	base    *fairleadv1.Service // the last successful settings; nil for a new service
 	request *fairleadv1.DeployRequest
-	// revisionNames maps each name that a traffic target may use to the revision's preferred name.
-	revisionNames map[string]string
 }
 
 // loadManifests parses the files, prints their problems, resolves their references and hashes their
@@ -272,9 +270,6 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 			return fmt.Errorf("service %s: %w", s.Name, err)
 		}
 		s.base = cmp.Or(deployed.GetLastSuccessful(), deployed.GetService())
-		if err := s.loadRevisionNames(c, cl); err != nil {
-			return err
-		}
 		s.request.RunRelease = set.runRelease
 		if set.noTraffic {
 			s.request.NoTraffic, s.request.SetTraffic, s.request.Traffic = true, false, nil

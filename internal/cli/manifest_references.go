@@ -48,11 +48,13 @@ func (set manifestSet) checkReferences(c *invocation, cl *client) (complete bool
 				complete = false
 			}
 		}
-		for _, t := range s.Traffic {
-			if _, exists := s.revisionNames[t.Revision]; !exists && (t.Percent > 0 || t.Tag != "") {
-				warn("has no revision %q; deploy it first, or remove it from spec.traffic", t.Revision)
-				complete = false
-			}
+		missing, err := s.missingRevisions(c, cl)
+		if err != nil {
+			return false, err
+		}
+		for _, name := range missing {
+			warn("has no revision %q; deploy it first, or remove it from spec.traffic", name)
+			complete = false
 		}
 	}
 	return complete, nil
@@ -97,18 +99,20 @@ func missingPart(ref workload.SecretRef, stored *fairleadv1.Secret, added worklo
 	return ""
 }
 
-func (s *manifestService) loadRevisionNames(c *invocation, cl *client) error {
-	own := s.request.GetTemplate().GetMetadata().GetName()
-	names := map[string]string{"": "", service.LatestRevision: "", own: own}
-	if s.base != nil {
-		resp, err := cl.ListRevisions(c.ctx, &fairleadv1.ListRevisionsRequest{Service: s.Name})
-		if err != nil {
-			return apiError(err)
-		}
-		for _, r := range resp.GetRevisions() {
-			names[r.GetName()], names[r.GetAlias()] = cmp.Or(r.GetAlias(), r.GetName()), r.GetAlias()
+// missingRevisions returns the revisions that spec.traffic needs, and that neither exist nor are the manifest's own.
+func (s *manifestService) missingRevisions(c *invocation, cl *client) (names []string, _ error) {
+	own := []string{"", service.LatestRevision, s.request.GetTemplate().GetMetadata().GetName()}
+	for _, t := range s.Traffic {
+		if (t.Percent > 0 || t.Tag != "") && !slices.Contains(own, t.Revision) {
+			names = append(names, t.Revision)
 		}
 	}
-	s.revisionNames = names
-	return nil
+	if len(names) == 0 || s.base == nil {
+		return names, nil
+	}
+	resp, err := cl.ListRevisions(c.ctx, &fairleadv1.ListRevisionsRequest{Service: s.Name})
+	for _, r := range resp.GetRevisions() {
+		names = slices.DeleteFunc(names, func(name string) bool { return name == r.GetName() || name == r.GetAlias() })
+	}
+	return names, apiError(err)
 }

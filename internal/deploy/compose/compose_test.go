@@ -14,6 +14,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+	"github.com/fairlead-platform/fairlead/internal/testutil/requesttest"
 )
 
 // writeProject creates a directory named shop. archive has the content of compose.yaml, and then other files.
@@ -59,7 +60,7 @@ func describe(t *testing.T, file *manifest.File) map[string]string {
 		if err != nil {
 			t.Fatal(err)
 		}
-		add(s, s.Template("").Kind.Noun(), manifest.Diff(nil, req, true))
+		add(s, s.Template("").Kind.Noun(), manifest.Diff(nil, requesttest.Stated(nil, req), true))
 	}
 	for _, j := range file.Jobs {
 		req, err := j.Request(nil, "", false)

@@ -72,36 +72,56 @@ type Result struct {
 
 // Deploy creates or updates a service.
 func (w *Writer) Deploy(ctx context.Context, r Request, d Deployment) (result Result, err error) {
-	if err := cmp.Or(naming.CheckServiceName(r.Service), d.Template.Validate()); err != nil {
+	if d, err = w.complete(ctx, r, d); err != nil {
 		return Result{}, err
 	}
-	if err := w.chooseRuntime(ctx, r.Service, &d.Template); err != nil {
-		return Result{}, err
-	}
-	if d.Template, err = w.resolveUploads(ctx, r, d.Template); err != nil {
-		return Result{}, err
-	}
-	if err := w.pinImages(ctx, r, &d.Template); err != nil {
-		return Result{}, err
-	}
-	required, err := w.State.RequiresMTLS(ctx)
-	if err != nil {
-		return Result{}, err
-	}
-	if required && d.Template.HasPort() && !d.Template.MTLS {
-		d.Template.MTLS, d.mtlsFromRegion = true, true
-		defer func() {
-			result.Message = strings.TrimSpace("the region requires mTLS, so the service has it\n" + result.Message)
-		}()
-	}
-	d.Author = r.Author
-	d.OwnSplit = d.SetTraffic && slices.ContainsFunc(d.Traffic, func(t service.Target) bool { return t.Percent > 0 && !d.namesRelease(t) })
 	defer w.Artifacts.PauseGC()()
 	err = retryOnConflict(func() (err error) {
 		result, err = w.tryDeploy(ctx, r, d)
 		return err
 	})
+	if d.mtlsFromRegion {
+		result.Message = strings.TrimSpace("the region requires mTLS, so the service has it\n" + result.Message)
+	}
 	return result, err
+}
+
+// complete validates d, and adds what the control plane decides: the runtime, the uploads, the images and mutual TLS.
+func (w *Writer) complete(ctx context.Context, r Request, d Deployment) (_ Deployment, err error) {
+	if err := cmp.Or(naming.CheckServiceName(r.Service), d.Template.Validate()); err != nil {
+		return d, err
+	}
+	if err := w.completeTemplate(ctx, r, &d.Template); err != nil {
+		return d, err
+	}
+	required, err := w.State.RequiresMTLS(ctx)
+	if required && d.Template.HasPort() && !d.Template.MTLS {
+		d.Template.MTLS, d.mtlsFromRegion = true, true
+	}
+	d.Author = r.Author
+	d.OwnSplit = d.SetTraffic && slices.ContainsFunc(d.Traffic, func(t service.Target) bool { return t.Percent > 0 && !d.namesRelease(t) })
+	return d, err
+}
+
+func (w *Writer) completeTemplate(ctx context.Context, r Request, t *workload.Template) (err error) {
+	err = w.chooseRuntime(ctx, r.Service, t)
+	tolerated := r.comparing && errcode.HasReason(err, ReasonUnknownRuntime)
+	if err != nil && !tolerated {
+		return err
+	}
+	if *t, err = w.resolveUploads(ctx, r, *t); err != nil {
+		return err
+	}
+	return w.pinImages(ctx, r, t)
+}
+
+// settle returns the state from which a deploy starts. current is nil for a new service.
+func (s rolloutState) settle(current *service.Desired) *service.Desired {
+	if current == nil {
+		return nil
+	}
+	settled := service.ChangeLog{Desired: current, Catalog: &s.catalog, Sagas: s.sagas}.Settled()
+	return new(settled.WithoutFailedSplit(s.catalog, s.revisions, s.sagas))
 }
 
 // tryDeploy makes one attempt to commit the changes in d to r.Service. A concurrent write fails it.
@@ -126,10 +146,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 			return Result{}, err
 		}
 	}
-	if current != nil {
-		settled := service.ChangeLog{Desired: current, Catalog: &catalog, Sagas: sagas}.Settled()
-		current = new(settled.WithoutFailedSplit(catalog, revisions, sagas))
-	}
+	current = s.settle(current)
 	c.action = "deploy"
 	if c.newState, err = service.Deploy(current, r.Service, d.DeployEdit, catalog, revisions); err != nil {
 		return Result{}, err

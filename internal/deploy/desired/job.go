@@ -17,24 +17,7 @@ import (
 // DeployJob creates or replaces the job named r.Service. It returns the version of the job's record,
 // and whether that record is new.
 func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (version uint64, changed bool, err error) {
-	spec.Template.Kind = workload.JobWorkload
-	if err := cmp.Or(naming.CheckServiceName(r.Service), service.CheckApplication(r.Service, spec.Template.Application), spec.Validate()); err != nil {
-		return 0, false, err
-	}
-	if spec.DependsOn, err = service.NormalizeDependencies(r.Service, spec.Template.Application, spec.DependsOn); err != nil {
-		return 0, false, err
-	}
-	if job.IsRunName(r.Service) {
-		return 0, false, errcode.New(errcode.Invalid, "choose a name that does not end in a hyphen and five or more digits, or a time",
-			"the name %s is reserved for a run of the job %s", r.Service, job.JobOf(r.Service))
-	}
-	if err := w.chooseRuntime(ctx, r.Service, &spec.Template); err != nil {
-		return 0, false, err
-	}
-	if spec.Template, err = w.resolveUploads(ctx, r, spec.Template); err != nil {
-		return 0, false, err
-	}
-	if err := w.pinImages(ctx, r, &spec.Template); err != nil {
+	if spec, err = w.completeJob(ctx, r, spec); err != nil {
 		return 0, false, err
 	}
 	defer w.Artifacts.PauseGC()()
@@ -43,6 +26,23 @@ func (w *Writer) DeployJob(ctx context.Context, r Request, spec job.Spec) (versi
 		return err
 	})
 	return version, changed, err
+}
+
+// completeJob is like [Writer.complete] for a job.
+func (w *Writer) completeJob(ctx context.Context, r Request, spec job.Spec) (_ job.Spec, err error) {
+	spec.Template.Kind = workload.JobWorkload
+	if err := cmp.Or(naming.CheckServiceName(r.Service), service.CheckApplication(r.Service, spec.Template.Application), spec.Validate()); err != nil {
+		return spec, err
+	}
+	if spec.DependsOn, err = service.NormalizeDependencies(r.Service, spec.Template.Application, spec.DependsOn); err != nil {
+		return spec, err
+	}
+	if job.IsRunName(r.Service) {
+		return spec, errcode.New(errcode.Invalid, "choose a name that does not end in a hyphen and five or more digits, or a time",
+			"the name %s is reserved for a run of the job %s", r.Service, job.JobOf(r.Service))
+	}
+	err = w.completeTemplate(ctx, r, &spec.Template)
+	return spec, err
 }
 
 func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (version uint64, changed bool, err error) {

@@ -61,6 +61,8 @@ type Request struct {
 	Batch bool
 	// DryRun means that the change will not be committed, so its image need not be resolved.
 	DryRun bool
+
+	comparing bool // for a diff, whose manifests may also declare the runtime that they use
 }
 
 const maxAttempts = 5 // for a write that conflicts with concurrent writes

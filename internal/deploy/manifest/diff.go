@@ -14,7 +14,6 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
-	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -34,17 +33,15 @@ type Difference struct {
 	Desired string `json:"desired"`
 }
 
-// Diff returns the changes that req would make to base, sorted by field. base is nil for a new
+// Diff returns the fields that differ between two states of a service. before is nil for a new
 // service. Environment values are [Redacted], and other credentials are hidden, unless showEnv is true.
-func Diff(base *fairleadv1.Service, req *fairleadv1.DeployRequest, showEnv bool) []Difference {
-	if base.GetDeleted() {
-		base = nil
+func Diff(before, after *fairleadv1.Service, showEnv bool) []Difference {
+	var current side
+	if before != nil {
+		current = sideOf(before, Fields)
 	}
-	var before side
-	if base != nil {
-		before = sideOf(base, Fields)
-	}
-	return compare(req.GetService(), before, sideOf(applyRequest(base, req), Fields), showEnv)
+	differences := compare(after.GetService(), current, sideOf(after, Fields), showEnv)
+	return append(differences, renewedSecrets(after.GetService(), before.GetTemplate(), after.GetTemplate())...)
 }
 
 // side is a workload's settings before or after a change. It is empty if the workload does not exist.
@@ -87,7 +84,7 @@ func compare(name string, before, after side, showEnv bool) []Difference {
 	var out []Difference
 	for _, field := range slices.Sorted(maps.Keys(all)) {
 		from, to := current[field], desired[field]
-		if from == to || to != "" && strings.Contains(from, apikind.Hidden) { // a viewer cannot compare credentials
+		if from == to {
 			continue
 		}
 		switch {
@@ -102,46 +99,21 @@ func compare(name string, before, after side, showEnv bool) []Difference {
 	return out
 }
 
-// applyRequest returns the settings that the service would have after applying req to base.
-func applyRequest(base *fairleadv1.Service, req *fairleadv1.DeployRequest) *fairleadv1.Service {
-	traffic := base.GetTraffic()
-	if !req.GetNoTraffic() {
-		traffic = trafficAfterRelease(traffic)
+// renewedSecrets returns the secrets of which after has other versions, although its references are the same.
+func renewedSecrets(name string, before, after *fairleadv1.Template) (out []Difference) {
+	deployed := templatepb.TemplateFromProto(before).AllSecrets()
+	for i, ref := range templatepb.TemplateFromProto(after).AllSecrets() {
+		if i >= len(deployed) || ref.ResolvedVersion == 0 {
+			continue
+		}
+		old := deployed[i]
+		was := old.ResolvedVersion
+		if old.ResolvedVersion = ref.ResolvedVersion; old == ref && was != ref.ResolvedVersion {
+			field := "secret " + cmp.Or(ref.Path, ref.Env, "*")
+			out = append(out, Difference{name, field, fmt.Sprint(ref.Name, ":", was), fmt.Sprint(ref.Name, ":", ref.ResolvedVersion)})
+		}
 	}
-	instances := cmp.Or(req.GetInstances(), base.GetInstances())
-	if base == nil {
-		instances = cmp.Or(instances, 1)
-	}
-	if req.GetZeroInstances() {
-		instances = 0
-	}
-	if req.GetSetTraffic() {
-		traffic = slices.DeleteFunc(slices.Clone(req.GetTraffic()), func(t *fairleadv1.TrafficTarget) bool {
-			return t.GetRevision() != "" && t.GetPercent() == 0 && t.GetTag() == ""
-		})
-	}
-	if len(traffic) == 1 && proto.Equal(traffic[0], &fairleadv1.TrafficTarget{Percent: 100}) {
-		traffic = nil // the default: all traffic to the latest revision
-	}
-	scaling := req.GetAutoscaling()
-	if scaling == nil && req.GetInstances() == 0 && !req.GetZeroInstances() {
-		scaling = base.GetAutoscaling()
-	}
-	return &fairleadv1.Service{
-		Template: req.GetTemplate(), HostNames: req.GetHostNames(), DependsOn: req.GetDependsOn(),
-		Labels: req.GetLabels(), Annotations: req.GetAnnotations(), ClusterLocal: req.GetClusterLocal(),
-		Instances: instances, Traffic: traffic, Autoscaling: scaling, Strategy: req.GetStrategy(),
-	}
-}
-
-// trafficAfterRelease is [service.AfterRelease] for the API's targets.
-func trafficAfterRelease(traffic []*fairleadv1.TrafficTarget) []*fairleadv1.TrafficTarget {
-	targets := wire.MapSlice(traffic, func(t *fairleadv1.TrafficTarget) service.Target {
-		return service.Target{Revision: t.GetRevision(), Percent: int(t.GetPercent()), Tag: t.GetTag(), UntilNextRelease: t.GetUntilNextRelease()}
-	})
-	return wire.MapSlice(service.AfterRelease(targets), func(t service.Target) *fairleadv1.TrafficTarget {
-		return &fairleadv1.TrafficTarget{Revision: t.Revision, Percent: wire.ClampInt32(t.Percent), Tag: t.Tag}
-	})
+	return out
 }
 
 // fieldMap returns the settings as text by name, with one entry per environment variable.
@@ -344,6 +316,9 @@ func envText(env map[string]string) string {
 }
 
 func trafficText(targets []*fairleadv1.TrafficTarget) string {
+	if len(targets) == 1 && targets[0].GetRevision() == "" && targets[0].GetTag() == "" {
+		return "" // the default: all traffic to the latest revision
+	}
 	var out []string
 	for _, t := range targets {
 		tag := emptyIf(" (tag "+t.GetTag()+")", t.GetTag() == "")

@@ -18,6 +18,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+	"github.com/fairlead-platform/fairlead/internal/testutil/requesttest"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -36,7 +37,7 @@ func checkRoundTrip(t rapid.TB, shown, deployed *fairleadv1.Service) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diffs := Diff(deployed, req, true); len(diffs) > 0 || !proto.Equal(req.GetTemplate(), deployed.GetTemplate()) {
+	if diffs := Diff(deployed, requesttest.Stated(deployed, req), true); len(diffs) > 0 || !proto.Equal(req.GetTemplate(), deployed.GetTemplate()) {
 		t.Fatalf("applying this changes %q:\n%s", diffs, &text)
 	}
 }
@@ -145,7 +146,7 @@ func TestDiff_ShowsThatTheTagIsResolvedAgain(t *testing.T) {
 	base := &fairleadv1.Service{Template: templatepb.TemplateProto(deployed), Instances: 1}
 	for text, want := range map[string]bool{minimal: false, inContainer("args: [a]"): true} {
 		req, err := mustParse(t, text).Services[0].Request(&fairleadv1.GetServiceResponse{Service: base}, "", false)
-		diffs := Diff(base, req, false)
+		diffs := Diff(base, requesttest.Stated(base, req), false)
 		if err != nil || slices.ContainsFunc(diffs, func(d Difference) bool { return d.Field == "image digest" }) != want {
 			t.Errorf("differences = %v, %v for:\n%s", diffs, err, text)
 		}
@@ -162,7 +163,7 @@ func TestDiff_CoversEveryTemplateField(t *testing.T) {
 				m.Clear(f)
 				same := f.Name() != "digest" && // Equivalent ignores it
 					templatepb.TemplateFromProto(req.GetTemplate()).Equivalent(templatepb.TemplateFromProto(base.GetTemplate()))
-				if diffs := Diff(base, req, false); same != (len(diffs) == 0) {
+				if diffs := Diff(base, requesttest.Stated(base, req), false); same != (len(diffs) == 0) {
 					t.Fatalf("after clearing %s, the differences are %v", f.FullName(), diffs)
 				}
 				m.Set(f, v)

@@ -248,7 +248,8 @@ func ExportJob(w io.Writer, job *fairleadv1.Job) error {
 
 // DiffJob is like [Diff] for a job.
 func DiffJob(base *fairleadv1.Job, req *fairleadv1.DeployJobRequest, showEnv bool) []Difference {
-	return compare(req.GetJob(), sideOf(base.GetSpec(), JobFields), sideOf(req.GetSpec(), JobFields), showEnv)
+	differences := compare(req.GetJob(), sideOf(base.GetSpec(), JobFields), sideOf(req.GetSpec(), JobFields), showEnv)
+	return append(differences, renewedSecrets(req.GetJob(), base.GetSpec().GetTemplate(), req.GetSpec().GetTemplate())...)
 }
 
 // JobFields is like [Fields] for a job.

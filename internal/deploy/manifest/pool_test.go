@@ -10,6 +10,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+	"github.com/fairlead-platform/fairlead/internal/testutil/requesttest"
 )
 
 func TestParse_WorkerPool(t *testing.T) {
@@ -58,7 +59,7 @@ func TestParse_WorkerPool(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			deployed := applyRequest(nil, req)
+			deployed := requesttest.Stated(nil, req)
 			deployed.Service = s.Name
 			if !tc.scaling.Enabled() && int(deployed.GetInstances()) != tc.instances {
 				t.Errorf("the request yields %d instances, want %d", deployed.GetInstances(), tc.instances)
@@ -71,7 +72,7 @@ func TestParse_WorkerPool(t *testing.T) {
 			if req, err = again.Request(&fairleadv1.GetServiceResponse{Service: deployed}, "", false); err != nil {
 				t.Fatal(err)
 			}
-			if diff := Diff(deployed, req, true); len(diff) > 0 || again.Autoscaling != tc.scaling {
+			if diff := Diff(deployed, requesttest.Stated(deployed, req), true); len(diff) > 0 || again.Autoscaling != tc.scaling {
 				t.Errorf("differences = %v in:\n%s", diff, &exported)
 			}
 		})

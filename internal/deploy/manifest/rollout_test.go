@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/testutil/requesttest"
 )
 
 // withRollout returns a manifest whose rollout settings start on line 7.
@@ -63,7 +64,7 @@ func TestDiff_StrategyChangeKeepsTheTemplate(t *testing.T) {
 		}
 		return req
 	}
-	deployed := applyRequest(nil, request(nil, "canary: [5, 25]; maxSurge: 2"))
+	deployed := requesttest.Stated(nil, request(nil, "canary: [5, 25]; maxSurge: 2"))
 	req := request(deployed, "maxSurge: 25%; autoRollback: true; rollbackOnLatency: true; warmUp: 2m")
 	want := []Difference{
 		{"web", "auto rollback", "", "true"},
@@ -72,7 +73,7 @@ func TestDiff_StrategyChangeKeepsTheTemplate(t *testing.T) {
 		{"web", "max surge", "2", "25%"},
 		{"web", "warm-up", "", "2m0s"},
 	}
-	if got := Diff(deployed, req, false); !slices.Equal(got, want) || !proto.Equal(req.GetTemplate(), deployed.GetTemplate()) {
+	if got := Diff(deployed, requesttest.Stated(deployed, req), false); !slices.Equal(got, want) || !proto.Equal(req.GetTemplate(), deployed.GetTemplate()) {
 		t.Errorf("Diff() = %q, want %q and the same template", got, want)
 	}
 }

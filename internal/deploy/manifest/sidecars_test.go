@@ -10,6 +10,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+	"github.com/fairlead-platform/fairlead/internal/testutil/requesttest"
 )
 
 // podOf returns a Service with the given pod fields and container dependencies.
@@ -137,7 +138,7 @@ func TestDiff_HidesTheVariablesOfSidecars(t *testing.T) {
 	base := &fairleadv1.Service{Instances: 1, ClusterLocal: true, Template: resolved(mustParse(t, text).Services[0].Template(""))}
 	changed := mustParse(t, strings.Replace(text, "localhost:", "hunter2:", 1)).Services[0]
 	req, err := changed.Request(&fairleadv1.GetServiceResponse{Service: base}, "", false)
-	diffs := slices.DeleteFunc(Diff(base, req, false), func(d Difference) bool { return strings.HasSuffix(d.Field, "image digest") })
+	diffs := slices.DeleteFunc(Diff(base, requesttest.Stated(base, req), false), func(d Difference) bool { return strings.HasSuffix(d.Field, "image digest") })
 	if want := []Difference{{"web", "main: env URL", Redacted, Redacted}}; err != nil || !slices.Equal(diffs, want) {
 		t.Errorf("differences = %v, %v; want %v", diffs, err, want)
 	}
