@@ -233,7 +233,7 @@ func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse
 				continue
 			}
 			result, err := b.applyResource(r, resource.Options{
-				Force: req.GetForce(), Merge: req.GetMerge(), Fields: req.GetFields(), Set: req.GetSet(),
+				Force: req.GetForce(), Merge: req.GetMerge(), Exact: req.GetExact(), Fields: req.GetFields(), Set: req.GetSet(),
 				Opens: slices.Contains(req.GetOpenedServices(), r.GetName()),
 			})
 			if out.Results = append(out.Results, result); err != nil {

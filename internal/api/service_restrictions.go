@@ -25,7 +25,11 @@ func (h *serviceSettings) keepRestrictions(ctx context.Context, c *settingsChang
 	if c.Opens {
 		return nil
 	}
-	if e := c.New.GetExposure(); c.Merge && e != nil {
+	if err := checkStaysPrivate(c); err != nil {
+		return err
+	}
+	keeps := c.Merge && !c.Exact
+	if e := c.New.GetExposure(); keeps && e != nil {
 		e.ClusterLocal = e.ClusterLocal || c.Old.GetExposure().GetClusterLocal()
 	}
 	callers := c.Old.GetPolicy().GetAllowedCallers()
@@ -37,12 +41,22 @@ func (h *serviceSettings) keepRestrictions(ctx context.Context, c *settingsChang
 		return err
 	}
 	switch {
-	case c.Merge:
+	case keeps:
 		c.New.Policy = cmp.Or(c.New.Policy, &pb.ServicePolicy{})
 		c.New.Policy.AllowedCallers = callers
 	case !c.Force:
 		return errcode.New(errcode.Invalid, "to allow every caller, set policy.allowedCallers='*', or add --force",
 			"without a list of allowed callers, %s would no longer restrict them", c.Name).WithReason(reasonRestrictionRemoved)
+	}
+	return nil
+}
+
+// checkStaysPrivate refuses an exact apply that would publish a service although its manifest does not ask for that.
+func checkStaysPrivate(c *settingsChange) error {
+	wasHidden := c.Old.GetExposure().GetClusterLocal()
+	if c.Exact && wasHidden && !c.New.GetExposure().GetClusterLocal() && !c.Force {
+		return errcode.New(errcode.Invalid, "add exposure.clusterLocal to the manifest, or add --force",
+			"%s would no longer be cluster-local", c.Name).WithReason(reasonRestrictionRemoved)
 	}
 	return nil
 }

@@ -25,6 +25,7 @@ import (
 type fileFlags struct {
 	Files []string `short:"f" name:"file" required:"" sep:"none" placeholder:"FILE|DIR|-" help:"YAML file, a directory to search for .yaml, .yml and .json files, or - for standard input. For a Compose file, it may be repeated to merge others into it."`
 	Prune bool     `help:"Delete what an earlier apply of this set created, and its manifests no longer declare."`
+	Exact bool     `help:"Let the manifests own their objects as a whole, and remove the settings that they omit, whoever made them."`
 	Set   string   `placeholder:"NAME" help:"Name of the set. Default: the Git origin or machine name, and the path; for Compose, application/APP."`
 
 	Runtime string `placeholder:"NAME" help:"Run all workloads in the files on this runtime: hosts, or the name of a Kubernetes runtime."`
@@ -165,6 +166,9 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	case err != nil:
 		return err
 	}
+	if err := set.checkLifted(); err != nil && !cmd.acceptsUnsafe() {
+		return err
+	}
 	if cmd.Verify && len(set.services) > 0 && !slices.ContainsFunc(set.services, (*manifestService).isWatched) {
 		return errNotVerifiable
 	}
@@ -179,6 +183,8 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	}
 	return cmd.apply(c, cl, set)
 }
+
+func (cmd *applyCmd) acceptsUnsafe() bool { return cmd.Yes || cmd.Force && !cmd.Prune }
 
 var errIncomplete = errcode.New(errcode.Invalid, "", "the manifests need secrets or revisions that do not exist; nothing was changed")
 
@@ -199,7 +205,7 @@ func (cmd *applyCmd) checkNoTraffic(set manifestSet) error {
 
 // printDryRun shows the changes, and returns the error with which apply would refuse them.
 func (cmd *applyCmd) printDryRun(c *invocation, cl *client, set manifestSet, complete bool) error {
-	force := cmd.Yes || cmd.Force && !cmd.Prune
+	force := cmd.acceptsUnsafe()
 	others, denied, err := set.dryRun(c, cl, complete, force)
 	if err == nil && set.compose == nil { // otherwise the output is the manifests
 		_, err = set.printDifferences(c, cl, false, others)
@@ -252,7 +258,7 @@ func (cmd *applyCmd) preview(c *invocation, cl *client, set manifestSet, req *fa
 
 // apply uploads the programs, stores everything and then waits for the rollouts.
 func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
-	req := set.request(cmd.Yes || cmd.Force && !cmd.Prune)
+	req := set.request(cmd.acceptsUnsafe())
 	// What is pruned may be serving in place of a new service, so it stays until the rollouts have succeeded.
 	pruneLater := req.Prune && len(set.services) > 0
 	uploadsAny := slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" || s.image != nil })

@@ -44,6 +44,8 @@ func (cmd *diffCmd) Run(c *invocation) error {
 		if others, _, err = set.dryRun(c, cl, complete, true); err != nil {
 			return err
 		}
+	}
+	if refusal = cmp.Or(refusal, set.checkLifted()); refusal != nil {
 		fmt.Fprintln(c.env.Stderr, "warning: apply will refuse this without --yes:", sanitize(refusal.Error()))
 	}
 	changed, err := set.printDifferences(c, cl, cmd.ShowEnv, others)

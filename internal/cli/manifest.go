@@ -23,7 +23,9 @@ import (
 type manifestSet struct {
 	name        string
 	prune       bool
-	runtime     string // overrides that of the workloads
+	exact       bool
+	lifted      []string // the restrictions of workloads that exact ends
+	runtime     string   // overrides that of the workloads
 	noTraffic   bool
 	runRelease  bool
 	services    []*manifestService
@@ -63,7 +65,7 @@ func (set manifestSet) deploys(r *fairleadv1.ResourceResult) bool {
 func (set manifestSet) request(force bool) *fairleadv1.ApplyResourcesRequest {
 	req := &fairleadv1.ApplyResourcesRequest{
 		Resources: slices.Clone(set.resources), KeptSecrets: set.keptSecrets, Merge: true, Set: set.name, Prune: set.prune, Force: force,
-		Keep: set.keep, OpenedServices: set.opened,
+		Keep: set.keep, OpenedServices: set.opened, Exact: set.exact,
 	}
 	for _, name := range slices.Sorted(maps.Keys(set.secrets)) {
 		s := set.secrets[name]
@@ -97,10 +99,14 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 	if err != nil {
 		return set, err
 	}
-	set = manifestSet{name: f.setName(c), prune: f.Prune, runtime: f.Runtime, secrets: map[string]manifest.Secret{}}
+	set = manifestSet{name: f.setName(c), prune: f.Prune, exact: f.Exact, runtime: f.Runtime, secrets: map[string]manifest.Secret{}}
 	if set.compose, err = f.translateCompose(c, names, texts); err != nil {
 		return set, err
-	} else if set.compose != nil {
+	}
+	if set.compose != nil && f.Exact {
+		return set, errExactCompose
+	}
+	if set.compose != nil {
 		// One file can be applied as several applications, which must not prune each other.
 		set.name = cmp.Or(f.Set, "application/"+set.compose.Name)
 		names, texts = names[:1], [][]byte{set.compose.Manifests}
@@ -258,8 +264,12 @@ func (s *manifestService) loadProgram(c *invocation, dir string) (err error) {
 // buildRequests reads each deployed service, and builds the request that would replace it. With force,
 // each request creates a revision and resolves its image again.
 func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) error {
+	requiresMTLS := set.exact && regionRequiresMTLS(c, cl)
 	for _, s := range set.services {
 		deployed, err := c.findService(cl, s.Name)
+		if set.exact {
+			set.takeOver(s, cmp.Or(deployed.GetLastSuccessful(), deployed.GetService()), requiresMTLS)
+		}
 		if err == nil {
 			err = set.complete(c, cl, &s.Service, cmp.Or(deployed.GetLastSuccessful(), deployed.GetService()))
 		}

@@ -185,6 +185,8 @@ func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Messag
 		if err := keepOtherFields(c.New.ProtoReflect(), c.Old.ProtoReflect(), opts); err != nil {
 			return nil, err
 		}
+	} else if opts.Merge && opts.Exact {
+		next.Merged, next.Edited = merge(c.New.ProtoReflect(), newSpec[S]().ProtoReflect(), nil, opts.Set), false
 	} else if opts.Merge {
 		next.Merged = merge(c.New.ProtoReflect(), c.Old.ProtoReflect(), o.Merged, opts.Set)
 		next.Edited = o.Edited && !proto.Equal(c.New, spec) // it has kept other fields

@@ -150,6 +150,7 @@ type Options struct {
 	Force   bool     // accepts an unsafe change
 	Orphan  bool     // a deletion leaves what the resource has created in other systems
 	Merge   bool     // see ApplyResourcesRequest
+	Exact   bool     // see ApplyResourcesRequest
 	Opens   bool     // see ApplyResourcesRequest.opened_services
 	Fields  []string // see ApplyResourcesRequest
 	Set     string   // see [NextSet]

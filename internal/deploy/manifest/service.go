@@ -143,3 +143,28 @@ func restoreRedacted(t *workload.Template, current *fairleadv1.Template) error {
 		return nil
 	})
 }
+
+// StateDefaults makes s state the defaults of the scaling and traffic that it omits, instead of keeping the deployed ones.
+func (s *Service) StateDefaults() {
+	if s.Instances == 0 && !s.zeroInstances && !s.Autoscaling.Enabled() {
+		s.Instances = 1
+	}
+	if len(s.Traffic) == 0 && s.template.Kind != workload.PoolWorkload {
+		s.Traffic = []service.Target{{Percent: 100}}
+	}
+}
+
+// LiftRestrictions makes s end those restrictions of the deployed service, which may be nil, that its manifest omits.
+// It returns their names. A region that requires mutual TLS keeps that.
+func (s *Service) LiftRestrictions(deployed *fairleadv1.Service, regionRequiresMTLS bool) (lifted []string) {
+	if deployed.GetDeleted() {
+		return nil
+	}
+	if deployed.GetClusterLocal() && s.Visibility == service.Unstated {
+		s.Visibility, lifted = service.Public, append(lifted, "cluster-local visibility")
+	}
+	if deployed.GetTemplate().GetMtls() && !s.template.MTLS && !s.disablesMTLS && !regionRequiresMTLS {
+		s.disablesMTLS, lifted = true, append(lifted, "mutual TLS")
+	}
+	return lifted
+}
