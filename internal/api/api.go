@@ -277,6 +277,8 @@ type API struct {
 	Users         *users.Service
 	DefaultAccess *defaultaccess.Manager
 	Overrides     *overrides.Manager
+	// ReleaseUploads is for the collector of Artifacts.
+	ReleaseUploads artifact.DeleteRevision
 	// Timeline records history on the leader.
 	Timeline leader.Component
 	// Kinds has the kinds that this package assembles. Register the others before serving.
@@ -366,15 +368,16 @@ func newDeps(c Config) *deps {
 func New(c Config) *API {
 	d := newDeps(c)
 	a := &API{
-		Queues:        &taskqueue.Handler{Queues: c.Queues, DB: c.Store, IfUnused: d.writer.IfQueueUnused},
-		Artifacts:     d.artifacts,
-		Enrollment:    d.enrollment,
-		Attestation:   enrollment.NewAttestor(d.enrollment, c.SourceSpec),
-		Users:         users.New(c.Store, c.CA, d.Log),
-		DefaultAccess: d.defaults,
-		Overrides:     overrides.New(c.Store, d.state, c.Discovery),
-		Kinds:         &resource.Registry{DB: c.Store, Keyring: c.Keyring},
-		deps:          d,
+		Queues:         &taskqueue.Handler{Queues: c.Queues, DB: c.Store, IfUnused: d.writer.IfQueueUnused},
+		Artifacts:      d.artifacts,
+		ReleaseUploads: d.writer.ReleaseUploads,
+		Enrollment:     d.enrollment,
+		Attestation:    enrollment.NewAttestor(d.enrollment, c.SourceSpec),
+		Users:          users.New(c.Store, c.CA, d.Log),
+		DefaultAccess:  d.defaults,
+		Overrides:      overrides.New(c.Store, d.state, c.Discovery),
+		Kinds:          &resource.Registry{DB: c.Store, Keyring: c.Keyring},
+		deps:           d,
 	}
 	d.writer.EnsureQueue, d.writer.IsShared = a.Queues.Ensure, d.isShared
 	a.resources = &resourceAPI{deps: d, registry: a.Kinds, services: &serviceAPI{deps: d}}

@@ -285,7 +285,7 @@ func (c *controlRole) wireComponents() {
 		restoring, c.deploy, c.queues, c.api.Queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
 		c.discovery, leader.Func(c.runDiscovery), moves, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.DefaultAccess.MTLS, c.api.Overrides,
-		artifact.NewGarbageCollector(c.api.Artifacts, c.p.ops.Registry(), c.p.log), enrollment.NewACMEStore(c.store, c.keyring),
+		artifact.NewGarbageCollector(c.api.Artifacts, c.api.ReleaseUploads, c.p.ops.Registry(), c.p.log), enrollment.NewACMEStore(c.store, c.keyring),
 		restoredVolumes, backupSchedules, c.requests, c.api.Timeline,
 		standby.ClaimServer{Elector: c.elector}, c.elector,
 	)

@@ -66,7 +66,7 @@ type ControlPlane struct {
 	PrometheusURL       string `name:"prometheus-url" env:"FAIRLEAD_PROMETHEUS_URL" placeholder:"URL" help:"Prometheus server that evaluates the gates of rollouts. Anyone who may deploy can read the value of any query on it."`
 	PrometheusTokenFile string `placeholder:"FILE" help:"File with the bearer token for --prometheus-url."`
 
-	MaxArtifacts MiB `placeholder:"MIB" default:"10240" help:"Artifact limit in MiB, or 0 for none. Above it, the oldest unreferenced ones are deleted."`
+	MaxArtifacts MiB `placeholder:"MIB" default:"10240" help:"Artifact limit in MiB, or 0 for none. Above it, unused ones and the oldest revisions are deleted."`
 
 	Registries
 

@@ -11,6 +11,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -59,6 +60,7 @@ type Store struct {
 
 	gcMu          sync.RWMutex // held for writing by Collect
 	lastRequested sync.Map     // digest to the time.Time of the last Has or Put
+	uploadedBytes atomic.Int64 // since the garbage collector last asked
 	verified      sync.Map     // digest to the bucket.Info of a copy that was intact
 }
 
@@ -133,6 +135,7 @@ func (s *Store) Put(ctx context.Context, digest string, size int64, content io.R
 	if errors.Is(err, bucket.ErrExists) {
 		_, err = io.Copy(io.Discard, in) // the sender must still prove that it has the content
 	} else if err == nil {
+		s.uploadedBytes.Add(size)
 		s.markVerified(ctx, digest)
 	}
 	if err != nil {

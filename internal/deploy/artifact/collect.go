@@ -3,12 +3,9 @@ package artifact
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/fairlead-platform/fairlead/internal/bucket"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -29,6 +26,8 @@ type CollectResult struct {
 	FreedBytes     int64
 	DeletedEarly   int // artifacts deleted within their grace period because storage was full
 	RemainingBytes int64
+	// UsedBytes is the part of RemainingBytes that workloads and their revisions refer to.
+	UsedBytes int64
 }
 
 // Collect deletes up to maxDeletionsPerRun unreferenced artifacts that were not uploaded or requested
@@ -49,6 +48,9 @@ func (s *Store) Collect(ctx context.Context, gracePeriod time.Duration) (Collect
 	slices.SortStableFunc(blobs, func(x, y bucket.Info) int { return x.Modified.Compare(y.Modified) })
 	for _, b := range blobs {
 		c.RemainingBytes += b.Size
+		if referenced[strings.TrimPrefix(b.Name, artifactPrefix)] {
+			c.UsedBytes += b.Size
+		}
 	}
 	for _, b := range blobs {
 		digest := strings.TrimPrefix(b.Name, artifactPrefix)
@@ -98,49 +100,4 @@ func (s *Store) checkIdle(b bucket.Info, digest string, maxIdle time.Duration) b
 		return false
 	}
 	return !requested || s.lastRequested.CompareAndDelete(digest, at)
-}
-
-// GarbageCollector deletes unreferenced artifacts and reports the results in logs and metrics.
-type GarbageCollector struct {
-	store       *Store
-	log         *slog.Logger
-	storedBytes prometheus.Gauge
-	deleted     *prometheus.CounterVec
-}
-
-// NewGarbageCollector returns a garbage collector for s, and registers its metrics with r.
-func NewGarbageCollector(s *Store, r *prometheus.Registry, log *slog.Logger) GarbageCollector {
-	m := GarbageCollector{
-		store: s, log: log,
-		storedBytes: prometheus.NewGauge(prometheus.GaugeOpts{
-			Namespace: "fairlead", Subsystem: "control", Name: "artifacts_bytes",
-			Help: "Total size of stored artifacts after the last garbage collection.",
-		}),
-		deleted: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Namespace: "fairlead", Subsystem: "control", Name: "artifacts_collected_total",
-			Help: "Unreferenced artifacts deleted, by reason: grace period expired (age) or storage limit exceeded (size).",
-		}, []string{"reason"}),
-	}
-	r.MustRegister(m.storedBytes, m.deleted)
-	return m
-}
-
-// Maintain deletes unreferenced artifacts, and warns if the rest exceed the size limit.
-func (c GarbageCollector) Maintain(ctx context.Context) error {
-	result, err := c.store.Collect(ctx, GracePeriod)
-	c.deleted.WithLabelValues("age").Add(float64(result.Deleted - result.DeletedEarly))
-	c.deleted.WithLabelValues("size").Add(float64(result.DeletedEarly))
-	if err != nil {
-		return fmt.Errorf("cannot delete unreferenced artifacts: %w", err)
-	}
-	c.storedBytes.Set(float64(result.RemainingBytes))
-	if result.Deleted > 0 {
-		c.log.Info("deleted unreferenced artifacts", "count", result.Deleted,
-			"early", result.DeletedEarly, "bytes", result.FreedBytes, "remaining_bytes", result.RemainingBytes)
-	}
-	if limit := c.store.MaxTotalSize; limit > 0 && result.RemainingBytes > limit {
-		c.log.Warn("artifact storage exceeds its limit; the remaining artifacts are in use or recently uploaded",
-			"bytes", result.RemainingBytes, "limit", limit)
-	}
-	return nil
 }

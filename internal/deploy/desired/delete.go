@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
@@ -12,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
@@ -79,6 +82,27 @@ func (w *Writer) orphanDeletion(ctx context.Context, name string, readErr error)
 
 // DeleteRevision deletes the record of a revision that is neither running nor referenced.
 func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string) error {
+	return w.deleteRevision(ctx, r, revision, retentionReason)
+}
+
+// ReleaseUploads deletes a revision to make room for other uploads, unless a rollback could choose it.
+func (w *Writer) ReleaseUploads(ctx context.Context, name, revision string) error {
+	r := Request{Service: name, Author: service.Author{By: "--max-artifacts", At: time.Now()}}
+	return w.deleteRevision(ctx, r, revision, func(s *service.Snapshot, cs *service.ClusterState, rev service.Revision) (reason, hint string) {
+		c := s.Catalog.Value
+		revisions := wire.MapSlice(s.Revisions, func(doc service.Doc[service.Revision]) service.Revision { return doc.Value })
+		choice, _ := service.ChooseRollback(s.Desired.Value, c, revisions, "") // there may be none
+		if slices.Contains([]string{choice.Revision, c.Verified, c.Rollout.Baseline}, rev.Name) {
+			return "a rollback would return to it", ""
+		}
+		return retentionReason(s, cs, rev)
+	})
+}
+
+// retention returns why a revision must be kept, with a hint, or "".
+type retention func(*service.Snapshot, *service.ClusterState, service.Revision) (reason, hint string)
+
+func (w *Writer) deleteRevision(ctx context.Context, r Request, revision string, mustKeep retention) error {
 	if err := naming.CheckServiceName(r.Service); err != nil {
 		return err
 	}
@@ -100,7 +124,7 @@ func (w *Writer) DeleteRevision(ctx context.Context, r Request, revision string)
 			return errcode.New(errcode.NotFound, "to list revisions: fairlead rollout history "+r.Service,
 				"service %[2]s has no revision %[1]q", revision, r.Service)
 		}
-		if reason, hint := retentionReason(s, cs, rev.Value); reason != "" {
+		if reason, hint := mustKeep(s, cs, rev.Value); reason != "" {
 			return errcode.New(errcode.Conflict, hint, "cannot delete revision %s: %s", rev.Value.Name, reason)
 		}
 		var tx records.Tx

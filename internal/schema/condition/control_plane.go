@@ -188,6 +188,12 @@ var (
 		Details: "`duration`, `error`, `pending`, `dropped`, `transitions`, `remedy`",
 		Advice:  "Check the bucket's permissions and free space, or see [S3](s3.md#troubleshoot).",
 	})
+	ArtifactLimitExceeded = controlPlane.declare(declaration{
+		Reason: "ArtifactLimitExceeded", Severity: Warning, Delay: 3 * time.Minute, Runbook: "other-alerts",
+		Text:    "The uploads that workloads need to run or to roll back exceed `--max-artifacts`, although older revisions have been deleted.",
+		Details: "`used`, `limit`",
+		Advice:  "Raise the limit, or push images to a registry.",
+	})
 	AuditSealingFailed = controlPlane.declare(declaration{
 		Reason: "AuditSealingFailed", Severity: Warning, Delay: time.Minute, Runbook: "audit-log-problem",
 		Text:    "Audit records have not been moved to the bucket for a minute. They wait in the store.",
