@@ -5,8 +5,14 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"log/slog"
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/fairlead-platform/fairlead/internal/store/memory"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -121,7 +127,7 @@ func TestCollectArtifacts_DeletesUnusedAfterGrace(t *testing.T) {
 		if !w.hasArtifact(digests[2]) { // HasArtifact restarts the grace period
 			t.Fatal("the artifact is missing")
 		}
-		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c != (artifact.CollectResult{Deleted: 1, FreedBytes: 10, RemainingBytes: 30}) || err != nil {
+		if c, err := w.api.Artifacts.Collect(w.ctx, time.Hour); c != (artifact.CollectResult{Deleted: 1, FreedBytes: 10, RemainingBytes: 30, UsedBytes: 20}) || err != nil {
 			t.Errorf("%+v, %v", c, err)
 		}
 		for i, want := range []bool{true, true, true, false} {
@@ -169,15 +175,60 @@ func TestCollectArtifacts_OldestUnusedFirstOverLimit(t *testing.T) {
 				t.Errorf("%+v, %v; want %+v", c, err, want)
 			}
 		}
-		collect(10*time.Second, artifact.CollectResult{RemainingBytes: 50}) // a deploy may be about to use them
-		collect(2*time.Minute, artifact.CollectResult{Deleted: 3, FreedBytes: 30, DeletedEarly: 3, RemainingBytes: 20})
+		collect(10*time.Second, artifact.CollectResult{RemainingBytes: 50, UsedBytes: 10}) // a deploy may be about to use them
+		collect(2*time.Minute, artifact.CollectResult{Deleted: 3, FreedBytes: 30, DeletedEarly: 3, RemainingBytes: 20, UsedBytes: 10})
 		for i, want := range []bool{true, false, false, false, true} {
 			if got := w.hasArtifact(digests[i]); got != want {
 				t.Errorf("artifact %d: present = %v", i, got)
 			}
 		}
 		w.api.Artifacts.MaxTotalSize = 5
-		collect(5*time.Minute, artifact.CollectResult{Deleted: 1, FreedBytes: 10, DeletedEarly: 1, RemainingBytes: 10})
-		collect(8*time.Minute, artifact.CollectResult{RemainingBytes: 10})
+		collect(5*time.Minute, artifact.CollectResult{Deleted: 1, FreedBytes: 10, DeletedEarly: 1, RemainingBytes: 10, UsedBytes: 10})
+		collect(8*time.Minute, artifact.CollectResult{RemainingBytes: 10, UsedBytes: 10})
 	})
+}
+
+func TestCollectArtifacts_OldRevisionsReleaseTheirUploads(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t, memory.Open(memory.Options{}))
+	var digests []string
+	var earlier []service.PastPrimary
+	for i := range int32(8) {
+		body := bytes.Repeat([]byte{byte(i)}, 6)
+		digests = append(digests, digestOf(body))
+		if err := w.upload(&fairleadv1.ArtifactHeader{Digest: digests[i], Size: 6}, body); err != nil {
+			t.Fatal(err)
+		}
+		r := service.Revision{
+			Name: workload.RevisionName("hello", i+1), Service: "hello", Number: i + 1, State: service.RevisionRetired,
+			CreatedAt: time.Unix(int64(i), 0), Template: workload.Template{Command: []string{"./x"}, Artifact: digests[i]},
+		}
+		w.put(service.KindRevision.Name, r.Name, r)
+		earlier = slices.Insert(earlier, 0, service.PastPrimary{Revision: r.Name})
+	}
+	w.mustDeploy(&fairleadv1.DeployRequest{Service: "hello", Template: &fairleadv1.Template{Command: []string{"./x"}, Artifact: digests[7]}})
+	w.put(service.KindCatalog.Name, "hello", service.Catalog{
+		Service: "hello", ObservedGeneration: 1, LastRevision: 8, Latest: "hello-00008", PastPrimaries: earlier[1:],
+		Traffic: []service.TrafficShare{{Revision: "hello-00008", Percent: 100}},
+	})
+	later := time.Now().Add(2 * time.Minute)
+	w.api.Artifacts.Now = func() time.Time { return later }
+	collector := artifact.NewGarbageCollector(w.api.Artifacts, w.api.ReleaseUploads, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
+
+	// The serving revision and the one that a rollback would choose stay, whatever the limit.
+	for _, step := range []struct{ limit, kept, alerts int }{{0, 8, 0}, {48, 8, 0}, {20, 3, 0}, {5, 2, 1}, {12, 2, 0}} {
+		w.api.Artifacts.MaxTotalSize = int64(step.limit)
+		if err := collector.Maintain(w.ctx); err != nil {
+			t.Fatal(err)
+		}
+		history, err := w.services.ListRevisions(w.ctx, &fairleadv1.ListRevisionsRequest{Service: "hello"})
+		if err != nil || len(history.GetRevisions()) != step.kept || len(collector.Alerts()) != step.alerts {
+			t.Errorf("%+v: %d revisions, the alerts %v, %v", step, len(history.GetRevisions()), collector.Alerts(), err)
+		}
+		for i, digest := range digests {
+			if _, err := w.bucket.Stat(w.ctx, artifact.BlobName(digest)); (err == nil) != (i >= 8-step.kept) {
+				t.Errorf("%+v: the upload of revision %d: %v", step, i+1, err)
+			}
+		}
+	}
 }

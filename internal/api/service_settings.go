@@ -308,12 +308,16 @@ func (h *serviceSettings) store(ctx context.Context, c *settingsChange, spec *pb
 }
 
 func (h *serviceSettings) storeContract(ctx context.Context, r settingsWrite, m *pb.HealthContract) error {
-	if _, declared, err := h.settings.Contract(ctx, r.Service); m == nil && !declared && err == nil {
+	stored, declared, storedErr := h.settings.Contract(ctx, r.Service)
+	if m == nil && !declared && storedErr == nil {
 		return nil
 	}
 	contract, err := contractFromProto(m)
 	if err != nil {
 		return errcode.New(errcode.Invalid, contractHint, "invalid health contract: %w", err)
+	}
+	if storedErr == nil && proto.Equal(contractProto(contract), contractProto(stored)) {
+		contract = stored // an export spells out defaults that the stored contract omits
 	}
 	return h.settings.SetContract(ctx, r, contract, m.GetProfile() != nil)
 }

@@ -129,11 +129,12 @@ func dropServiceSettings(r *report, doc *jobDocument) {
 	} {
 		maps.DeleteFunc(keys, func(key, _ string) bool {
 			at := elementPath(path, key)
-			if isReserved(key) {
+			unknown := isUnknownReserved(key)
+			if unknown {
 				r.add(UnknownField, at, "unknown key; a job's metadata.annotations may have %s", strings.Join(jobKeys, ", "))
 			}
 			drop(at, serviceKey.MatchString(key))
-			return isReserved(key) || serviceKey.MatchString(key)
+			return unknown || serviceKey.MatchString(key)
 		})
 	}
 	drop("spec.template.metadata.name", inner.Name != "")

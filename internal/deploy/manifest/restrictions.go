@@ -31,6 +31,15 @@ func isReserved(key string) bool {
 	return key != namespaceLabel && strings.Contains("."+strings.ToLower(key), ".fairlead.dev/")
 }
 
+// isUnknownReserved is like isReserved, except for the keys that Fairlead itself stores, and therefore exports.
+func isUnknownReserved(key string) bool {
+	if !isReserved(key) {
+		return false
+	}
+	rule, _ := findRule(key)
+	return rule == nil
+}
+
 // isRestriction reports whether a label or annotation almost certainly restricts access.
 func isRestriction(key, value string) bool {
 	_, name, _ := strings.Cut(key, "/") // controllers use keys with a domain
