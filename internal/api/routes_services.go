@@ -1,6 +1,7 @@
 package api
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -51,6 +52,9 @@ func specsProtecting[S workloadpb.RouteSpec](
 ) (routes []declaredRoute, _ error) {
 	docs, _, err := st.List(ctx, store.Query{Kind: k.Name})
 	for _, doc := range docs {
+		if !bytes.Contains(bytes.ToLower(doc.Body), []byte(name)) { // decoding every route for every service would take quadratic time
+			continue
+		}
 		if r, err := k.Decode(doc.Body); err == nil {
 			if route := workloadpb.CompileRoute(doc.Name, r.Spec); protects(&route.Set, name) {
 				routes = append(routes, declaredRoute{route, doc.Name, r.Spec.GetHostnames()})

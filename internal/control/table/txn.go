@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/tidwall/btree"
+
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -26,19 +28,20 @@ type Txn struct {
 	mu        sync.Mutex
 	tx        records.Tx
 	staged    map[store.Key]stagedWrite
+	names     map[string]*btree.Set[string] // of staged, by kind
 	checked   map[store.Check]bool
 	commits   uint64 // staged so far
 	committed []func()
 }
 
 type stagedWrite struct {
-	store.Document     // its Version is zero if it is deleted
-	index          int // in tx.Writes
+	*entry     // its Version is zero if it is deleted
+	index  int // in tx.Writes
 }
 
 // Begin returns a context in which the writes to db are staged in a new Txn.
 func (db *DB) Begin(ctx context.Context) (context.Context, *Txn) {
-	t := &Txn{db: db, staged: map[store.Key]stagedWrite{}, checked: map[store.Check]bool{}}
+	t := &Txn{db: db, staged: map[store.Key]stagedWrite{}, names: map[string]*btree.Set[string]{}, checked: map[store.Check]bool{}}
 	t.tx.Essential = true // until a transaction that is not essential joins
 	return context.WithValue(ctx, db, scope{txn: t}), t
 }
@@ -118,19 +121,22 @@ func Latest[T any](ctx context.Context, db *DB, k kind.Of[T]) ([]*Row[T], error)
 func withStaged[T any](t *Txn, k kind.Of[T], rows []*Row[T]) []*Row[T] {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for key, w := range t.staged {
-		if key.Kind != k.Name {
-			continue
+	names := t.names[k.Name]
+	if names == nil {
+		return rows
+	}
+	merged := make([]*Row[T], 0, len(rows)+names.Len())
+	for name := range names.Scan {
+		for ; len(rows) > 0 && rows[0].Name <= name; rows = rows[1:] {
+			if rows[0].Name != name {
+				merged = append(merged, rows[0])
+			}
 		}
-		i, stored := slices.BinarySearchFunc(rows, key.Name, func(r *Row[T], name string) int { return cmp.Compare(r.Name, name) })
-		if stored {
-			rows = slices.Delete(rows, i, i+1)
-		}
-		if w.Version != 0 {
-			rows = slices.Insert(rows, i, decode(k, &entry{Document: w.Document}))
+		if w := t.staged[store.Key{Kind: k.Name, Name: name}]; w.Version != 0 {
+			merged = append(merged, decode(k, w.entry))
 		}
 	}
-	return rows
+	return append(merged, rows...)
 }
 
 // Get implements [store.Reader].
@@ -155,22 +161,41 @@ func (t *Txn) getLocked(ctx context.Context, key store.Key) (store.Document, err
 func (t *Txn) List(ctx context.Context, q store.Query) ([]store.Document, uint64, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	written, deletions := t.stagedIn(q)
 	wider := q
 	if q.Limit > 0 {
-		wider.Limit += len(t.staged) // each may hide a stored document
+		wider.Limit += deletions // each may hide a stored document
 	}
 	docs, sequence, err := t.db.Store.List(ctx, wider)
 	if err != nil {
 		return nil, 0, err
 	}
 	docs = slices.DeleteFunc(docs, func(d store.Document) bool { _, staged := t.staged[d.Key]; return staged })
-	for key, w := range t.staged {
-		if w.Version != 0 && key.Kind == q.Kind && strings.HasPrefix(key.Name, q.Prefix) && key.Name > q.After {
-			docs = append(docs, w.Document)
-		}
-	}
+	docs = append(docs, written...)
 	slices.SortFunc(docs, func(a, b store.Document) int { return cmp.Compare(a.Name, b.Name) })
 	return docs[:min(len(docs), cmp.Or(q.Limit, len(docs)))], sequence, nil
+}
+
+// stagedIn returns the staged documents that q selects, and the number of deletions among them. Its cost does not depend on
+// the other writes, so that a transaction for many services takes linear time.
+func (t *Txn) stagedIn(q store.Query) (written []store.Document, deletions int) {
+	names := t.names[q.Kind]
+	if names == nil {
+		return nil, 0
+	}
+	names.Ascend(max(q.Prefix, q.After), func(name string) bool {
+		switch w := t.staged[store.Key{Kind: q.Kind, Name: name}]; {
+		case !strings.HasPrefix(name, q.Prefix):
+			return false
+		case name == q.After:
+		case w.Version == 0:
+			deletions++
+		default:
+			written = append(written, w.Document)
+		}
+		return q.Limit == 0 || len(written) < q.Limit
+	})
+	return written, deletions
 }
 
 // stage adds a transaction. For each key, the store checks the conditions from before its first write.
@@ -202,9 +227,13 @@ func (t *Txn) stage(ctx context.Context, txn store.Transaction) (store.Result, e
 		s, found := t.staged[w.Key]
 		if !found {
 			s.index, t.tx.Writes = len(t.tx.Writes), append(t.tx.Writes, store.Write{})
+			if t.names[w.Kind] == nil {
+				t.names[w.Kind] = &btree.Set[string]{}
+			}
+			t.names[w.Kind].Insert(w.Name)
 		}
 		t.tx.Writes[s.index] = store.Write{Key: w.Key, Unconditional: true, Delete: w.Delete, Body: w.Body}
-		if s.Document = (store.Document{Key: w.Key, Version: version, Body: w.Body}); w.Delete {
+		if s.entry = (&entry{Document: store.Document{Key: w.Key, Version: version, Body: w.Body}}); w.Delete {
 			s.Version = 0
 		}
 		t.staged[w.Key] = s
