@@ -28,6 +28,7 @@ type attempt struct {
 	// response came first.
 	latency time.Duration
 	wait    outlier.Wait
+	hang    *time.Timer // see limitRescue; may be nil
 	// Counts of reads from the instance and responses in its request group, taken just before sending.
 	readsBefore, responsesBefore uint64
 
@@ -47,6 +48,7 @@ func (x *exchange) runAttempt() (retry bool) {
 	x.g.router.active.begin(a.backend)
 	defer x.g.router.active.end(a.backend)
 	defer a.limit()()
+	defer a.limitRescue()()
 	defer a.close()
 	if x.entry.Avoid = a.backend.inst; x.tunnel != nil {
 		return !a.connect() && x.allowRetry()
@@ -172,6 +174,9 @@ func (a *attempt) roundTrip() error {
 	b.waits.Begin(&a.wait, &a.call)
 	resp, err := a.call.Do(a.ctx, b.pool, &req)
 	b.waits.End(&a.wait)
+	if a.hang != nil {
+		a.hang.Stop()
+	}
 	if err != nil {
 		return err
 	}
@@ -199,7 +204,7 @@ func (a *attempt) handleResponse(resp *http.Response) error {
 		return a.switchProtocols(resp)
 	case resp.StatusCode < http.StatusOK || resp.StatusCode > 999:
 		return fmt.Errorf("%w: status %d", upstream.ErrMalformed, resp.StatusCode)
-	case a.rescues(resp), a.retriesStatus(resp.StatusCode):
+	case a.seeksAsset(resp), a.rescues(resp), a.retriesStatus(resp.StatusCode):
 		return errRetryStatus
 	case x.purpose == forHedge:
 		a.offerToClient(resp)
@@ -234,6 +239,12 @@ func (a *attempt) handleError(err error) (retry bool) {
 			x.fail(http.StatusGatewayTimeout, "deadline", a.describeTarget()+" did not respond within "+x.rule().AttemptTimeout.String())
 		}
 		x.failures.dropped = nil // the instance is slow, and has not exited
+	case errors.Is(cause, errBaselineHangs):
+		if retry = a.prepareRetry(); !retry {
+			x.fail(http.StatusGatewayTimeout, "deadline", a.describeTarget()+" did not respond")
+		}
+		x.failures.dropped = nil
+		x.assetSearch.skip(a.backend.queue)
 	case errors.Is(cause, instanceTimeout), errors.Is(cause, callTimeout) && x.rule().Timeout > 0 && time.Until(x.deadline) <= 0:
 		text := " did not respond within "
 		if a.call.Responding() {

@@ -116,6 +116,27 @@ func BenchmarkGateway(b *testing.B) {
 	}
 }
 
+// BenchmarkHealthyRelease shows what a revision that fails nothing costs while it is on trial.
+func BenchmarkHealthyRelease(b *testing.B) {
+	for _, state := range []string{"verified", "on-trial"} {
+		b.Run("revision="+state, func(b *testing.B) {
+			r := newFixture(b)
+			h := r.host("h1")
+			for n := 1; n <= 2; n++ {
+				h.offer(instance{ID: fmt.Sprint("hello-", n), Service: "hello", Revision: revision("hello", n), Address: r.rawBackend(staticBackend)}, 300)
+			}
+			if state == "verified" {
+				r.tables.publish(1, route("hello", 2))
+			} else {
+				r.tables.publish(1, trialRoute())
+			}
+			h.synced()
+			b.ReportAllocs()
+			load(b, r.g.PublicAddr().String(), "hello.localhost", 32)
+		})
+	}
+}
+
 func BenchmarkReverseProxy(b *testing.B) {
 	for _, n := range benchConns {
 		b.Run(fmt.Sprintf("conns=%d", n), func(b *testing.B) {

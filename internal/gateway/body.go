@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -212,7 +213,10 @@ var chunked = []string{"chunked"}
 func (b *requestBody) attach(out *http.Request) {
 	u := b.upload
 	if u == nil {
-		if out.ContentLength = b.length; b.length > 0 {
+		switch out.ContentLength = b.length; {
+		case b.length > upstream.MaxInlineBody: // a mirror's copy
+			out.Body = io.NopCloser(bytes.NewReader(b.inline))
+		case b.length > 0:
 			out.Body = upstream.NewInlineBody(b.inline)
 		}
 		return

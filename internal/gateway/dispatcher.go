@@ -23,11 +23,12 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	ports "github.com/fairlead-platform/fairlead/internal/schema/tunnel"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// DispatcherConfig configures a [Dispatcher]. Every field is required, except for Zone, MTLS and Latency.
+// DispatcherConfig configures a [Dispatcher]. Every field is required, except for Zone, MTLS, Latency and Copies.
 type DispatcherConfig struct {
 	// Zone and MTLS are as in [Config].
 	Zone string
@@ -35,12 +36,13 @@ type DispatcherConfig struct {
 	// OnRefused is called when an instance refuses a connection. It must not block.
 	OnRefused func(service, instance string)
 	Retries   prometheus.Counter
-	Latency   prometheus.Observer // of requests, in seconds
+	Copies    *prometheus.CounterVec // for mirrors, by service and result
+	Latency   prometheus.Observer    // of requests, in seconds
 	Log       *slog.Logger
 }
 
 // Dispatcher does for one caller of one service what a gateway does for its clients. It needs only the
-// service's view: it has no route table, credits, listeners or goroutines. It is safe for concurrent use.
+// service's view: it has no route table, credits or listeners. It is safe for concurrent use.
 type Dispatcher struct {
 	g       *Gateway
 	service atomic.Pointer[service]
@@ -64,13 +66,18 @@ var unexportedMetrics = sync.OnceValue(func() *metrics { return newMetrics(nil) 
 // NewDispatcher returns a Dispatcher that routes by v.
 func NewDispatcher(cfg DispatcherConfig, v *view.Service) *Dispatcher {
 	g := &Gateway{
-		cfg: Config{BodyTimeout: noTimeout, MaxUpgrades: math.MaxInt, AbandonedAfter: DefaultAbandonedAfter},
+		cfg: Config{BodyTimeout: noTimeout, MaxUpgrades: math.MaxInt, AbandonedAfter: DefaultAbandonedAfter, OnRehearsed: func() {}},
 		log: cfg.Log, start: time.Now(), router: newRequestRouter(nil, cfg.Zone), forCaller: true, buffers: callerBuffers,
-		metrics: &metrics{retries: cfg.Retries, unanswered: unexportedMetrics().unanswered, handshakeFailures: unexportedMetrics().handshakeFailures},
+		metrics: &metrics{
+			retries: cfg.Retries, copies: cmp.Or(cfg.Copies, unexportedMetrics().copies),
+			unanswered: unexportedMetrics().unanswered, handshakeFailures: unexportedMetrics().handshakeFailures,
+		},
 	}
 	g.metrics.callLatency = cfg.Latency
 	g.router.handshaker, g.router.start, g.router.onRefused = cfg.MTLS, g.start, cfg.OnRefused
+	g.router.rehearse = g.rehearse
 	g.aborted, g.abort = context.WithCancel(context.Background())
+	g.serving = g.aborted
 	d := &Dispatcher{g: g, busy: map[string]bool{}, refusing: map[string]time.Duration{}}
 	d.SetView(v)
 	return d
@@ -225,8 +232,12 @@ func revisionView(v *view.Service, revision string) *view.Service {
 
 // ServeHTTP proxies a request to the revision with a tag or, if that is empty, by the traffic split. decision
 // is the result of [ApplyRules], or nil.
-func (d *Dispatcher) ServeHTTP(w http.ResponseWriter, r *http.Request, tag string, decision *rules.Decision) {
-	d.g.proxy(w, r, nil, selection{target: target{d.service.Load(), tag}, decision: decision})
+func (d *Dispatcher) ServeHTTP(w http.ResponseWriter, r *http.Request, tag string, decision *rules.Decision, mirrors ...Mirror) {
+	to := selection{target: target{d.service.Load(), tag}, decision: decision}
+	for _, m := range mirrors {
+		to.mirrors = append(to.mirrors, m.selected())
+	}
+	d.g.proxy(w, r, nil, to)
 }
 
 // ServeTCP joins a connection to an instance's, or resets it. It calls done when the connection has ended,
@@ -245,6 +256,8 @@ type Report struct {
 	Rows     []*pb.InstanceOutcomes
 	Loads    []*pb.RevisionLoad
 	Requests []*pb.RequestReport
+	// Convictions has the finding against an unverified revision, while the breaker is open.
+	Convictions []*pb.Conviction
 	// Unroutable counts the Calls that found no instance, and Failed the other server errors.
 	Calls, Failed, Unroutable uint64
 }
@@ -278,6 +291,9 @@ func (d *Dispatcher) Tick(isolated bool) (r Report) {
 		r.Loads = append(r.Loads, &pb.RevisionLoad{Service: d.service.Load().name, Revision: revision, MilliConcurrency: uint32(math.Ceil(1000 * mean))})
 	}
 	r.Requests = d.g.flushRequests()
+	for service, c := range d.g.Convictions() {
+		r.Convictions = append(r.Convictions, wire.ConvictionProto(service, c))
+	}
 	calls, failed, unroutable := d.g.RequestTotals()
 	r.Calls, r.Failed, r.Unroutable = calls-d.totals[0], failed-d.totals[1], unroutable-d.totals[2]
 	d.flushed, d.totals = now, [3]uint64{calls, failed, unroutable}

@@ -7,8 +7,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
 )
 
-// purpose is why an exchange exists. All but the first are errands: requests that a proxy makes itself while a revision
-// is on trial. Their attempts count as outcomes, but they are neither logged nor counted as requests.
+// purpose is why an exchange exists. All but the first are errands: requests that a proxy makes itself.
+// Their attempts count as outcomes, but they are neither logged nor counted as requests.
 type purpose uint8
 
 const (
@@ -16,6 +16,7 @@ const (
 	forHedge             // it asks the baseline for what a client's request is still waiting for
 	forRehearsal         // it tries a remembered page on the revision
 	forGreeting          // it waits for the revision to answer at all; the status does not matter
+	forMirror            // it is a copy that a rule has asked for
 )
 
 // newErrand starts an exchange whose response is discarded, and whose header needs no more changes. The caller must
@@ -35,13 +36,15 @@ func (x *exchange) runErrand() {
 	x.stopCounting(time.Since(x.g.start))
 }
 
-// attemptKind returns the value of attemptHeader for the next attempt, or "" if it is the one that a client asked for.
+// attemptKind returns the value of rescue.AttemptHeader for the next attempt, or "" if it is the one that a client asked for.
 func (x *exchange) attemptKind() string {
 	switch {
 	case x.purpose == forRehearsal, x.purpose == forGreeting:
-		return "rehearsal"
-	case x.purpose == forHedge, x.rescue.Repeating():
-		return "rescue"
+		return rescue.RehearsalAttempt
+	case x.purpose == forMirror:
+		return rescue.MirrorAttempt
+	case x.purpose == forHedge, x.isRepeated():
+		return rescue.RescueAttempt
 	}
 	return ""
 }

@@ -18,31 +18,33 @@ import (
 
 // exchange is the state of one client request across all its attempts.
 type exchange struct {
-	g        *Gateway
-	purpose  purpose
-	w        http.ResponseWriter
-	r        *http.Request   // nil for a TCP connection, as is w
-	ctx      context.Context // canceled by watchdog, or when the client disconnects
-	info     requestInfo
-	svc      *service
-	decision *rules.Decision // nil unless routing rules apply
-	group    string          // name of the chosen request group
-	counted  *groupQueue     // the queue toward whose concurrency the request counts
-	entry    queueEntry
-	start    time.Time
-	deadline time.Time // for the first response byte
-	watchdog watchdog
-	body     requestBody
-	interim  interimWriter
-	failures failureCounts
-	rescue   rescueState
-	hedge    *hedge // nil unless one may answer the request, or this is its copy
-	spelling http1.Spelling
-	result   result
-	crossing *crossing     // nil unless the request may go to another region, or came from one
-	tunnel   *tcpTunnel    // nil for a request
-	trace    *requestTrace // nil if tracing is off
-	session  *session      // nil without session affinity
+	g           *Gateway
+	purpose     purpose
+	w           http.ResponseWriter
+	r           *http.Request   // nil for a TCP connection, as is w
+	ctx         context.Context // canceled by watchdog, or when the client disconnects
+	info        requestInfo
+	svc         *service
+	decision    *rules.Decision // nil unless routing rules apply
+	group       string          // name of the chosen request group
+	counted     *groupQueue     // the queue toward whose concurrency the request counts
+	entry       queueEntry
+	start       time.Time
+	deadline    time.Time // for the first response byte
+	watchdog    watchdog
+	body        requestBody
+	interim     interimWriter
+	failures    failureCounts
+	rescue      rescueState
+	hedge       *hedge // nil unless one may answer the request, or this is its copy
+	spelling    http1.Spelling
+	result      result
+	crossing    *crossing     // nil unless the request may go to another region, or came from one
+	tunnel      *tcpTunnel    // nil for a request
+	trace       *requestTrace // nil if tracing is off
+	session     *session      // nil without session affinity
+	mirroring   mirroring
+	assetSearch assetSearch
 	// compressor is nil unless the gateway compresses the response.
 	compressor *compressor
 
@@ -95,7 +97,7 @@ func (g *Gateway) proxy(w http.ResponseWriter, r *http.Request, fromPeer *crossi
 // newExchange starts an exchange, on which the caller must call finish.
 func (g *Gateway) newExchange(w http.ResponseWriter, r *http.Request, fromPeer *crossing, to selection) *exchange {
 	x := &exchange{g: g, w: w, r: r, svc: to.svc, decision: to.decision, start: time.Now()}
-	x.entry.Tag = to.tag
+	x.entry.Tag, x.mirroring.mirrors = to.tag, to.mirrors
 	x.spelling = httpserver.RequestSpelling(w)
 	if fromPeer != nil {
 		x.crossing, fromPeer.x = fromPeer, x
@@ -109,6 +111,7 @@ func (g *Gateway) newExchange(w http.ResponseWriter, r *http.Request, fromPeer *
 
 // finish stops all background work for the request, and records it.
 func (x *exchange) finish() {
+	x.sendCopies()
 	x.body.stop()
 	x.watchdog.stop()
 	elapsed := time.Since(x.start)
@@ -177,6 +180,7 @@ func (x *exchange) route(ix *routeIndex) bool {
 	}
 	to := ix.followSession(x.r, ix.selectTarget(x.r))
 	x.svc, x.entry.Tag, x.decision = to.svc, to.tag, to.decision
+	x.mirroring.mirrors = to.mirrors
 	switch {
 	case !x.admit(x.r, to):
 	case x.svc != nil:
@@ -192,6 +196,9 @@ func (x *exchange) route(ix *routeIndex) bool {
 // acquireInstance waits until a queue assigns the request to an instance. On failure, it sends an
 // error response and returns false. A retry is exempt from the queue limit.
 func (x *exchange) acquireInstance(retry bool) bool {
+	if x.purpose == forMirror {
+		return x.acquireAtOnce()
+	}
 	for {
 		switch gq, deleted := x.selectQueue(); {
 		case deleted:
@@ -276,7 +283,7 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 		impatient = time.After(min(maxSessionWait, time.Until(x.deadline)/2))
 	}
 	var rescueExpired <-chan time.Time
-	if t.Diverted && x.rescue.Repeating() {
+	if t.Diverted && x.isRepeated() {
 		rescueExpired = time.After(maxRescueWait)
 	}
 	for rejectStalled := x.g.rejectStalled; ; {
@@ -284,6 +291,7 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 		case <-rescueExpired:
 			if gq.cancel(t) {
 				x.rescue.SkipBaseline()
+				x.assetSearch.skip(gq)
 				t.decision = dispatch.Reroute
 				return true
 			}

@@ -68,6 +68,8 @@ type Gateway struct {
 	rejectStalled chan struct{}   // closed by RejectStalled
 	aborted       context.Context // done once the drain timeout has expired
 	abort         context.CancelFunc
+	serving       context.Context // done once the drain begins, which does not wait for copies
+	stopServing   context.CancelFunc
 }
 
 // New locks the data directory and opens the listeners, but does not start serving.
@@ -98,6 +100,7 @@ func New(cfg Config) (*Gateway, error) {
 		return nil, errors.Join(fmt.Errorf("cannot listen for hosts: %w", err), g.public.Close(), g.dirLock.Close())
 	}
 	g.aborted, g.abort = context.WithCancel(context.Background())
+	g.serving, g.stopServing = context.WithCancel(g.aborted)
 	g.httpServer = httpserver.New(serverConfig(g.log, g.public.Intercept(g)))
 	g.peerServer, g.grpc = g.newPeerServer(), g.newCreditGRPCServer()
 	g.workloads.g, g.workloads.http = g, httpserver.New(serverConfig(g.log, &g.workloads))
@@ -261,6 +264,7 @@ func (g *Gateway) drain() {
 	defer cancel()
 	g.regions.Drain()
 	g.draining.Store(true)
+	g.stopServing()
 	g.syncTCPPorts()
 	g.tcpPorts.accepting.Wait()
 	defer context.AfterFunc(g.aborted, g.tunnels.resetAll)()

@@ -53,8 +53,18 @@ type service struct {
 	trial      *trial   // nil unless a revision is unverified
 	memory     *rescue.Memory
 	requests   *requests.Recorder
+	copies     *copyBudget
 	// restartWait, which only a Dispatcher sets, is how long a request waits for an instance if there is none.
 	restartWait time.Duration
+}
+
+// inherit takes over the state that outlasts a route from the service that s replaces, which may be nil.
+func (s *service) inherit(previous *service) {
+	if previous == nil {
+		s.memory, s.requests, s.copies = new(rescue.Memory), new(requests.Recorder), new(copyBudget)
+		return
+	}
+	s.memory, s.requests, s.copies = previous.memory, previous.requests, previous.copies
 }
 
 func (s *service) firstByteTimeout() time.Duration {

@@ -27,6 +27,7 @@ type metrics struct {
 
 	rejectedOffers    *prometheus.CounterVec // invalid or unauthorized instance announcements, by host
 	handshakeFailures *prometheus.CounterVec // by service and reason
+	copies            *prometheus.CounterVec // by service and result
 	tcpConnections    *prometheus.CounterVec // by service
 	tcpListening      *prometheus.GaugeVec   // by service and port
 	workloadConns     *prometheus.CounterVec // by result
@@ -67,6 +68,8 @@ func newMetrics(r prometheus.Registerer) *metrics {
 			"Instances announced by a host and rejected, usually because they are not assigned to that host.", "host"),
 		handshakeFailures: counter("fairlead_gateway_mtls_failures_total",
 			"Request attempts for which mutual TLS with the instance could not be established.", "service", "reason"),
+		copies: counter("fairlead_gateway_mirrored_total",
+			"Copies of requests for a route's mirrors. The result is sent or dropped.", "service", "result"),
 		tcpConnections: counter("fairlead_gateway_tcp_connections_total", "Connections accepted on a service's TCP port.", "service"),
 		tcpListening: promauto.With(r).NewGaugeVec(prometheus.GaugeOpts{
 			Name: "fairlead_gateway_tcp_listening", Help: "1 if the gateway listens on a service's TCP port, and 0 if it cannot.",

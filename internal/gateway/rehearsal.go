@@ -17,14 +17,14 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// Before a revision on trial gets a client's request, the gateway sends it pages that the service has often served.
+// Before a revision on trial gets a client's request, the proxy sends it pages that the service has often served.
 
 const (
 	// rehearsalLimit ends a rehearsal that the revision does not finish. It must be well below the time for which the
 	// control plane waits for a route.
 	rehearsalLimit = 10 * time.Second
-	// maxRehearsedInstances is how many instances get every page.
-	maxRehearsedInstances = 16
+	// These many instances get every page from a gateway, and from the proxy of each caller.
+	maxRehearsedInstances, callerRehearsedInstances = 16, 1
 	// maxRehearsalRepeats limits the requests for a page that only the baseline serves. A conviction takes about 24.
 	maxRehearsalRepeats = 60
 	// maxRememberedBytes is the size of the largest response whose request is remembered.
@@ -40,7 +40,7 @@ func (a *attempt) remember() {
 	memory := x.svc.memory
 	memory.NoteLatency(x.r.Method, x.r.URL.Path, a.latency, x.start)
 	isPage := x.result.status == http.StatusOK && x.result.bytes <= maxRememberedBytes && !a.openEnded
-	if isPage && !x.g.forCaller && x.isAnonymousGet() && memory.Sample(x.start) {
+	if isPage && x.isAnonymousGet() && memory.Sample(x.start) {
 		memory.NotePage(rescue.Page{Scheme: firstValue(x.r.Header, "X-Forwarded-Proto"), Host: a.url.Host, Path: a.url.EscapedPath()})
 	}
 }
@@ -52,14 +52,14 @@ func (x *exchange) isAnonymousGet() bool {
 	return r.Method == http.MethodGet && r.ContentLength == 0 && r.URL.RawQuery == "" && !identified
 }
 
-// needsRehearsal reports whether s's route gives the revision on trial its first traffic at this gateway.
+// needsRehearsal reports whether s's route gives the revision on trial its first traffic at this proxy.
 func (s *service) needsRehearsal(previous *service) bool {
 	if s.trial == nil || previous == nil || s.attributes().NoRehearsal {
 		return false
 	}
 	served := func(split int) bool {
 		revision := revisionOf(s.splits[split])
-		return slices.ContainsFunc(previous.splits, func(p routing.Split) bool { return p.Revision == revision && p.Percent > 0 })
+		return slices.ContainsFunc(previous.splits, func(p routing.Split) bool { return revisionOf(p) == revision && p.Percent > 0 })
 	}
 	protocol := s.attributes().ProtocolOf(revisionOf(s.splits[s.trial.revision]))
 	return served(s.trial.baseline) && !served(s.trial.revision) && protocol != view.GRPC
@@ -89,22 +89,34 @@ func (g *Gateway) rehearse(s *service) {
 	g.router.awaitTableUpdate()
 	pages := s.memory.Familiar()
 	var instances sync.WaitGroup
-	for _, instance := range s.queues[s.trial.revision].sampleSessions() {
+	for _, instance := range s.queues[s.trial.revision].sampleSessions(g.rehearsedInstances(s, pages)) {
 		instances.Go(func() { rehearsal{g, s, instance}.run(ctx, pages) })
 	}
 	instances.Wait()
 }
 
-// sampleSessions returns sessions that select some of the queue's instances. Without any, it returns one that takes
+// rehearsedInstances returns how many instances get the pages. A service can have thousands of callers' proxies, so each
+// repeats only what it has often asked for, and only once.
+func (g *Gateway) rehearsedInstances(s *service, pages []rescue.Page) int {
+	switch {
+	case !g.forCaller:
+		return maxRehearsedInstances
+	case len(pages) == 0, !s.queues[s.trial.revision].hasRunningInstance():
+		return 0
+	}
+	return callerRehearsedInstances
+}
+
+// sampleSessions returns sessions that select up to n of the queue's instances. Without any, it returns one that takes
 // the first to be offered.
-func (gq *groupQueue) sampleSessions() (sessions []dispatch.Session) {
+func (gq *groupQueue) sampleSessions(n int) (sessions []dispatch.Session) {
 	gq.mu.Lock()
 	instances := gq.q.Instances()
 	gq.mu.Unlock()
-	if len(instances) == 0 {
+	if len(instances) == 0 && n > 0 {
 		return []dispatch.Session{{}}
 	}
-	for _, i := range rand.Perm(len(instances))[:min(len(instances), maxRehearsedInstances)] {
+	for _, i := range rand.Perm(len(instances))[:min(len(instances), n)] {
 		sessions = append(sessions, dispatch.Session{Token: rules.InstanceToken(instances[i].ID)})
 	}
 	return sessions
@@ -144,10 +156,10 @@ func (r rehearsal) send(ctx context.Context, why purpose, page rescue.Page) (res
 	}
 	request := &http.Request{
 		Method: http.MethodGet, URL: target, Host: page.Host, Body: http.NoBody, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
-		Header: http.Header{
-			"User-Agent": {"fairlead-rehearsal"}, "Accept": {"*/*"}, "X-Request-Id": {newRequestID()},
-			"X-Forwarded-Proto": {page.Scheme}, "X-Forwarded-Host": {page.Host},
-		},
+		Header: http.Header{"User-Agent": {"fairlead-rehearsal"}, "Accept": {"*/*"}, "X-Request-Id": {newRequestID()}},
+	}
+	if page.Scheme != "" { // calls by name have no such fields
+		request.Header["X-Forwarded-Proto"], request.Header["X-Forwarded-Host"] = []string{page.Scheme}, []string{page.Host}
 	}
 	deadline, _ := ctx.Deadline()
 	x := r.g.newErrand(why, r.svc, request.WithContext(ctx), deadline.Add(time.Second)) // so that reaching the limit is no failure

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
@@ -79,6 +80,7 @@ func (x *exchange) prepareRequest() bool {
 	replaceFields(r.Header, x.vouched) // after the cleaning, which the client can influence
 	x.startSession(relayed)
 	if r.Header["X-Request-Id"] = x.info.id; x.decision != nil {
+		x.keepForMirrors()
 		x.decision.EditRequest(r.Header)
 	}
 	x.trace.propagate(r.Header)
@@ -124,7 +126,7 @@ func (a *attempt) buildRequest(out *http.Request) {
 	}
 	if kind := x.attemptKind(); kind != "" {
 		out.Header = maps.Clone(out.Header)
-		out.Header.Set(attemptHeader, kind)
+		out.Header.Set(rescue.AttemptHeader, kind)
 	}
 	out.Header = x.trace.startAttempt(a, out.Header)
 }

@@ -13,14 +13,6 @@ import (
 
 // This file feeds the summaries of requests that `fairlead top` and `fairlead tap` show.
 
-// recorderAfter returns the recorder of the service that replaces previous, which may be nil.
-func recorderAfter(previous *service) *requests.Recorder {
-	if previous == nil {
-		return new(requests.Recorder)
-	}
-	return previous.requests
-}
-
 // summarize adds a finished request to its service's summary.
 func (x *exchange) summarize(elapsed time.Duration) {
 	if x.svc == nil {

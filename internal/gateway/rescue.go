@@ -1,6 +1,8 @@
 package gateway
 
 import (
+	"context"
+	"errors"
 	"math/rand/v2"
 	"net/http"
 	"slices"
@@ -13,16 +15,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // This file connects exchanges to package rescue, which decides where their attempts go while a revision is on trial.
 
-const (
-	// attemptHeader tells an instance that no client has asked for this attempt.
-	attemptHeader = "Fairlead-Attempt"
-	// maxRescueWait is how long a failed request waits in the baseline's queue before it returns to the revision.
-	maxRescueWait = 2 * time.Second
-)
+// maxRescueWait is how long a failed request waits in another revision's queue before it returns to its own.
+const maxRescueWait = 2 * time.Second
 
 // trial is a service's [rescue.Trial], with the indexes of the splits of its two sides. It is immutable.
 type trial struct {
@@ -49,17 +48,14 @@ func newTrial(s, previous *service) *trial {
 		t.Trial = previous.trial.Trial
 		return t
 	}
-	isGateway := !strings.HasPrefix(split.Group, revisionGroupPrefix) // only those report convictions
-	t.Trial = rescue.NewTrial(rescue.Config{Revision: revisionOf(split), Baseline: split.Baseline, Judges: isGateway, Now: time.Now, Random: rand.Float64})
-	return t
-}
-
-// memoryAfter returns the memory of the service that replaces previous, which may be nil.
-func memoryAfter(previous *service) *rescue.Memory {
-	if previous == nil {
-		return new(rescue.Memory)
+	cfg := rescue.Config{
+		Revision: revisionOf(split), Baseline: split.Baseline, FalseConvictions: routing.FalseConvictions, Now: time.Now, Random: rand.Float64,
 	}
-	return previous.memory
+	if isOfCaller := strings.HasPrefix(split.Group, revisionGroupPrefix); isOfCaller {
+		cfg.FalseConvictions = routing.FalseCallerConvictions
+	}
+	t.Trial = rescue.NewTrial(cfg)
+	return t
 }
 
 func revisionOf(s routing.Split) string {
@@ -93,8 +89,11 @@ type rescueState struct {
 
 // steer returns the index of the split for the next attempt, given the one that the traffic split has selected.
 func (x *exchange) steer(usual int) int {
+	if len(x.assetSearch) > 0 {
+		return x.steerSearch(usual)
+	}
 	t := x.svc.trial
-	if t == nil || x.entry.Tag != "" || x.tunnel != nil {
+	if t == nil || x.entry.Tag != "" || x.tunnel != nil || x.purpose == forMirror {
 		x.rescue.Course, x.entry.Diverted = rescue.Course{}, false
 		return usual
 	}
@@ -134,6 +133,27 @@ func (x *exchange) steer(usual int) int {
 	return usual
 }
 
+// isRepeated reports whether the attempt follows a response that the client has been spared.
+func (x *exchange) isRepeated() bool { return x.rescue.Repeating() || len(x.assetSearch) > 0 }
+
+var errBaselineHangs = errors.New("the baseline has not answered a rescue")
+
+// limitRescue ends an attempt on the baseline that hangs, so that it cannot turn a quick failure into the longest wait.
+// It returns a function that releases the limit.
+func (a *attempt) limitRescue() (release func()) {
+	x := a.exchange
+	if !x.entry.Diverted || !x.isRepeated() {
+		return func() {}
+	}
+	ctx, cancel := context.WithCancelCause(a.ctx)
+	a.ctx = ctx
+	a.hang = time.AfterFunc(hangFactor*x.svc.memory.Patience(x.r.Method, x.r.URL.Path), func() { cancel(errBaselineHangs) })
+	return func() {
+		a.hang.Stop()
+		cancel(nil)
+	}
+}
+
 // rescues gives a response to the trial. It reports whether the request is to be sent again instead.
 func (a *attempt) rescues(resp *http.Response) bool {
 	x := a.exchange
@@ -160,20 +180,18 @@ func (a *attempt) rescues(resp *http.Response) bool {
 	return true
 }
 
-// classify judges a response. A failure is a server error that the service's health contract counts as one.
+// classify is like [rescue.ResultOf], and judges a gRPC status too.
 func (a *attempt) classify(r result, header http.Header) rescue.Result {
 	failures := &a.backend.queue.attributes().FailureCodes
 	switch {
-	case r.status == http.StatusNotFound, r.status == http.StatusMethodNotAllowed, r.grpcCode == codes.Unimplemented:
+	case r.status != http.StatusOK, r.grpcCode == codes.OK:
+		return rescue.ResultOf(r.status, header, failures)
+	case r.grpcCode == codes.Unimplemented:
 		return rescue.Missing
-	case r.status == http.StatusServiceUnavailable && header["Retry-After"] != nil: // it is meant
-		return rescue.Declined
-	case r.failed() && (failures.HTTPFailure(r.status) || failures.GRPCFailure(uint32(r.grpcCode))):
+	case r.failed() && failures.GRPCFailure(uint32(r.grpcCode)):
 		return rescue.Failed
-	case r.status >= http.StatusBadRequest, r.grpcCode != codes.OK:
-		return rescue.Declined
 	}
-	return rescue.Succeeded
+	return rescue.Declined
 }
 
 // tellTrialOfDrop reports an attempt whose instance got the request and did not answer. If the request is retried, the
@@ -197,17 +215,12 @@ type triedRequest exchange
 
 func (x *triedRequest) Target() (method, path string) { return x.r.Method, x.r.URL.Path }
 
-// isSafe reports whether both revisions may get the request. That is stricter than the retry after a lost connection:
-// a PUT or DELETE that the revision has answered may have had an effect that the baseline does not expect.
+// isSafe reports whether both revisions may get the request.
 func (x *exchange) isSafe() bool {
 	if x.purpose == forClient && x.svc.attributes().NoRescue {
 		return false
 	}
-	if x.svc.limits.Idempotent || x.rule().Retry != nil {
-		return true
-	}
-	method := x.r.Method
-	return x.r.ContentLength == 0 && (method == http.MethodGet || method == http.MethodHead || method == http.MethodOptions)
+	return x.svc.limits.Idempotent || x.rule().Retry != nil || rescue.IsSafe(x.r.Method, x.r.ContentLength != 0)
 }
 
 func (x *triedRequest) Repeat() bool {
@@ -223,11 +236,20 @@ func (x *triedRequest) Stalled() bool {
 func (x *triedRequest) BaselineReady() bool { return x.svc.baselineReady() }
 
 // baselineReady reports whether the baseline of the service's trial has a healthy instance.
-func (s *service) baselineReady() bool {
-	gq := s.queues[s.trial.baseline]
+func (s *service) baselineReady() bool { return s.queues[s.trial.baseline].hasRunningInstance() }
+
+// hasRunningInstance reports whether the queue has a healthy instance, and not a gateway that would wake one.
+func (gq *groupQueue) hasRunningInstance() bool {
 	gq.mu.Lock()
 	defer gq.mu.Unlock()
-	return gq.q.Prospect(isReachable) == dispatch.Healthy
+	return gq.hasRunningInstanceLocked()
+}
+
+func (gq *groupQueue) hasRunningInstanceLocked() bool {
+	isRunning := func(inst *dispatch.Instance) bool {
+		return isReachable(inst) && !strings.HasPrefix(inst.ID, view.ActivatorPrefix)
+	}
+	return gq.q.Prospect(isRunning) == dispatch.Healthy
 }
 
 func (x *triedRequest) Domain() rescue.Domain {
@@ -237,10 +259,18 @@ func (x *triedRequest) Domain() rescue.Domain {
 	b := x.entry.inst.UserData.(*backend)
 	b.queue.mu.Lock()
 	defer b.queue.mu.Unlock()
-	onOtherHost := func(inst *dispatch.Instance) bool { return inst.UserData.(*backend).host != b.host }
-	if b.host != nil && b.queue.q.AnySelectable(onOtherHost) {
-		return rescue.Domain{Name: b.host.name}
+	onOtherHost := func(inst *dispatch.Instance) bool { return inst.UserData.(*backend).machine() != b.machine() }
+	if b.queue.q.AnySelectable(onOtherHost) {
+		return rescue.Domain{Name: b.machine()}
 	}
 	isOther := func(inst *dispatch.Instance) bool { return inst != b.inst }
 	return rescue.Domain{Name: b.inst.ID, Only: !b.queue.q.AnySelectable(isOther)}
+}
+
+// machine names the instance's host.
+func (b *backend) machine() string {
+	if b.host != nil {
+		return b.host.name
+	}
+	return rescue.MachineOf(b.address)
 }

@@ -3,18 +3,12 @@ package gateway_test
 import (
 	"fmt"
 	"io"
-	"log/slog"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
 
-	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/fairlead-platform/fairlead/internal/gateway"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // side is a revision that answers with its name, and with the status that the query gives under that name.
@@ -157,36 +151,33 @@ func TestRescue_DoesNotWaitForABusyBaseline(t *testing.T) {
 	}
 }
 
-func TestRescue_AppliesToCallsByName(t *testing.T) {
+func TestRescue_GivesUpOnABaselineThatHangs(t *testing.T) {
 	t.Parallel()
-	r, revisionSide := newFixture(t), &side{name: "new"}
-	d := gateway.NewDispatcher(gateway.DispatcherConfig{
-		Log: slog.New(slog.DiscardHandler), Retries: prometheus.NewCounter(prometheus.CounterOpts{Name: "retries"}), OnRefused: func(string, string) {},
-	}, &view.Service{
-		Name: "hello",
-		Attributes: view.Attributes{Deployed: true, Shares: []view.Share{
-			{Percent: 100, Revisions: []string{"hello-00002"}, Baseline: "hello-00001"}, {Revisions: []string{"hello-00001"}, SessionsOnly: true},
-		}},
-		Endpoints: []view.Endpoint{
-			{ID: "a", Revision: "hello-00001", Address: r.backend(&side{name: "old"}), Weight: 1000, Verdict: view.Eligible},
-			{ID: "b", Revision: "hello-00002", Address: r.backend(revisionSide), Weight: 1000, Verdict: view.Eligible},
-		},
-	})
-	defer d.Close()
-	const calls = 50
-	for range calls {
-		w := httptest.NewRecorder()
-		d.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/?new=500", nil), "", nil)
-		if w.Code != http.StatusOK {
-			t.Fatalf("got %d: %s", w.Code, w.Body)
+	r, revisionSide, _ := startStalling(t, 4, nil)
+	revisionSide.open()
+	if got := <-r.inBackground("GET", "/?new=500", ""); !strings.HasPrefix(got, "500 new") {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestRescue_DoesNotConvictARevisionForOneHost(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t)
+	good, bad := r.host("h1"), r.host("h2")
+	good.offer(instance{ID: "old", Service: "hello", Revision: revision("hello", 1), Address: r.backend(&side{name: "old"})}, 4)
+	good.offer(instance{ID: "new", Service: "hello", Revision: revision("hello", 2), Address: r.backend(&side{name: "new"})}, 0) // always busy
+	for _, id := range []string{"a", "b", "c"} {
+		bad.offer(instance{ID: id, Service: "hello", Revision: revision("hello", 2), Address: r.backend(&side{name: "bad"})}, 4)
+	}
+	r.tables.publish(1, trialRoute())
+	good.synced()
+	bad.synced()
+	for range 100 {
+		if _, body := r.get("hello.localhost", "/?bad=500"); body != "old rescue" {
+			t.Fatalf("got %q", body)
 		}
 	}
-	// Its failures must go on, and be reported, or nothing would roll it back.
-	failed := uint32(0)
-	for _, row := range d.Tick(false).Rows {
-		failed += row.GetFailed()
-	}
-	if n := revisionSide.requests.Load(); n != calls || failed != calls {
-		t.Errorf("the revision got %d of %d calls, and %d failures were reported", n, calls, failed)
+	if found := r.g.Convictions(); len(found) > 0 {
+		t.Errorf("convicted for %+v", found)
 	}
 }

@@ -44,7 +44,7 @@ type requestRouter struct {
 	setFailover    func(service string, f view.Failover)
 	instanceReport instanceReport
 	onRefused      func(service, instance string)
-	rehearse       func(*service) // nil in a Dispatcher
+	rehearse       func(*service)
 
 	table    atomic.Pointer[appliedTable] // nil until there is one
 	index    *routeIndex
@@ -227,8 +227,8 @@ func (rt *requestRouter) applyRouteLocked(t *appliedTable, r routing.Route) *ser
 	effective := effectiveRoute(r.WithoutShares(bypassed), v)
 	s, rules := newService(r, effective.Splits, v), dispatch.RulesByGroup(t.Version, effective)
 	previous := rt.index.liveService(r.Service)
-	s.bypassed, s.trial, s.memory = bypassed, newTrial(s, previous), memoryAfter(previous)
-	s.requests = recorderAfter(previous)
+	s.bypassed, s.trial = bypassed, newTrial(s, previous)
+	s.inherit(previous)
 	for _, split := range s.splits {
 		s.queues = append(s.queues, rt.ensureQueueLocked(dispatch.Key{Service: r.Service, Group: split.Group}))
 	}

@@ -133,6 +133,7 @@ type selection struct {
 	decision    *rules.Decision // nil unless a rule applies, or the path is ambiguous
 	protections []applied
 	vouched     []string // see rules.Guard
+	mirrors     []mirror
 }
 
 // selectTarget returns what serves r. It has neither a service nor a decision if nothing does.
@@ -183,6 +184,9 @@ func (ix *routeIndex) selectByRules(
 		}
 	}
 	protections, ok := guard.Protections(request, tag, out.decision, out.decision == nil && named.kind < declaredName)
+	if ok && out.decision != nil {
+		out.mirrors = ix.selectMirrors(tables, r, request, out.decision, protections)
+	}
 	return tables.protect(out, protections, ok), current
 }
 
@@ -288,6 +292,9 @@ func (x *exchange) firstByteTimeout() time.Duration {
 
 // maxRetries limits the further attempts after those that may have been processed.
 func (x *exchange) maxRetries() int {
+	if x.purpose == forMirror {
+		return 0
+	}
 	if r := x.rule().Retry; r != nil {
 		return r.Attempts
 	}

@@ -144,7 +144,7 @@ func (ix *routeIndex) followSession(r *http.Request, drawn selection) selection 
 		return drawn
 	}
 	out := with(b)
-	out.protections, out.vouched = drawn.protections, drawn.vouched
+	out.protections, out.vouched, out.mirrors = drawn.protections, drawn.vouched, drawn.mirrors
 	return out
 }
 

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	mathrand "math/rand/v2"
 	"net"
 	"net/http"
 	"net/netip"
@@ -119,7 +120,7 @@ func (c *Caller) Run(ctx context.Context) {
 		case <-tick:
 		case <-ctx.Done():
 		}
-		if m := c.tick(); len(m.GetRows())+len(m.GetLoads())+len(m.GetUnsent())+len(m.GetRequests()) > 0 {
+		if m := c.tick(); len(m.GetRows())+len(m.GetLoads())+len(m.GetUnsent())+len(m.GetRequests())+len(m.GetConvictions()) > 0 {
 			m.Sequence, sequence = sequence, sequence+1
 			c.cfg.Report(m)
 		}
@@ -151,6 +152,7 @@ func (c *Caller) tick() *pb.ReportOutcomesRequest {
 			r := d.Tick(age > isolationThreshold)
 			m.Rows, m.Loads = append(m.Rows, r.Rows...), append(m.Loads, r.Loads...)
 			m.Requests = append(m.Requests, r.Requests...)
+			m.Convictions = append(m.Convictions, r.Convictions...)
 			ok, failed, unroutable = ok+r.Calls-min(r.Calls, r.Failed+r.Unroutable), failed+r.Failed, unroutable+r.Unroutable
 		}
 		if c.revoked() {
@@ -230,7 +232,7 @@ func (c *Caller) applyRulesLocked(e *callee) {
 	}
 	table := rules.NewTable(sets)
 	for _, entry := range table.Entries() {
-		for _, b := range entry.Rule.Backends {
+		for b := range entry.Rule.Destinations() {
 			_, _ = c.calleeLocked(b.Service) // a request reports the error
 		}
 	}
@@ -344,17 +346,14 @@ type destination struct {
 // both that service and the back end.
 func (c *Caller) serveHTTP(w http.ResponseWriter, r *http.Request, to destination) {
 	var decision *rules.Decision
+	var mirrors []gateway.Mirror
 	d := c.dispatcher(to.callee, to.Port)
 	if table := to.rules.Load(); table != nil && d != nil && to.Tag == "" && to.Port == "" {
 		if decision = gateway.ApplyRules(w, r, table); decision == nil {
 			return
 		}
-		gateway.FollowSession(r, decision, func(b *rules.Backend) *gateway.Dispatcher {
-			if e, err := c.callee(b.Service); err == nil {
-				return c.dispatcher(e, b.Port)
-			}
-			return nil
-		})
+		gateway.FollowSession(r, decision, c.dispatcherOf)
+		mirrors = c.drawMirrors(decision)
 		e, err := c.callee(decision.Backend.Service)
 		if err != nil {
 			gateway.WriteError(w, r, http.StatusServiceUnavailable, "no-view", err.Error())
@@ -369,7 +368,26 @@ func (c *Caller) serveHTTP(w http.ResponseWriter, r *http.Request, to destinatio
 		gateway.WriteError(w, r, status, code, text)
 		return
 	}
-	d.ServeHTTP(w, r, to.Tag, decision)
+	d.ServeHTTP(w, r, to.Tag, decision, mirrors...)
+}
+
+// drawMirrors returns the mirrors that get a copy of a request. The workload must be allowed to call them.
+func (c *Caller) drawMirrors(d *rules.Decision) (mirrors []gateway.Mirror) {
+	for _, b := range d.DrawMirrors(mathrand.Float64) {
+		if to := c.dispatcherOf(b); to != nil {
+			mirrors = append(mirrors, gateway.Mirror{To: to, Tag: b.Tag})
+		}
+	}
+	return mirrors
+}
+
+// dispatcherOf returns the dispatcher for a rule's back end, or nil if the workload cannot call it now.
+func (c *Caller) dispatcherOf(b *rules.Backend) *gateway.Dispatcher {
+	e, err := c.callee(b.Service)
+	if err != nil {
+		return nil
+	}
+	return c.dispatcher(e, b.Port)
 }
 
 // awaitView waits for the first view of a service. The hub gives up sooner than a slow control plane may need.
@@ -395,6 +413,7 @@ func (c *Caller) dispatcher(e *callee, port string) *gateway.Dispatcher {
 			})
 			e.dispatchers[port] = gateway.NewDispatcher(gateway.DispatcherConfig{
 				Zone: c.p.cfg.Zone, MTLS: c.cfg.MTLS, OnRefused: c.views.OnRefused, Retries: c.p.metrics.retries.WithLabelValues(),
+				Copies:  c.p.metrics.copies,
 				Latency: prometheus.ObserverFunc(func(seconds float64) { latency().Observe(seconds) }),
 				Log:     c.p.cfg.Log.With("caller", c.cfg.Identity.String()),
 			}, v)

@@ -172,7 +172,7 @@ func (p *Proxy) StopAssigning() { p.addresses.freeze() }
 
 type metrics struct {
 	calls, lookups, inbound, retries, limited *prometheus.CounterVec
-	unidentified                              *prometheus.CounterVec
+	copies, unidentified                      *prometheus.CounterVec
 	connections, unserved                     *prometheus.GaugeVec
 	latency                                   *prometheus.HistogramVec
 }
@@ -192,6 +192,7 @@ func newMetrics(r prometheus.Registerer) metrics {
 		inbound: counter("fairlead_proxy_inbound_total",
 			"Mutual TLS connections to instances. The result is ok, denied, unreachable or handshake.", "service", "result"),
 		retries: counter("fairlead_proxy_retries_total", "Attempts that failed and were retried."),
+		copies:  counter("fairlead_proxy_mirrored_total", "Copies of requests for a route's mirrors. The result is sent or dropped.", "service", "result"),
 		limited: counter("fairlead_proxy_limited_total", "Connections that were reset because the workload had too many.", "caller"),
 		connections: promauto.With(r).NewGaugeVec(prometheus.GaugeOpts{
 			Name: "fairlead_proxy_connections", Help: "Open connections from each workload.",

@@ -49,17 +49,15 @@ type Request interface {
 // stage is what a request's next attempt is for.
 //
 //	first ─┬─► firstOfPair ─► secondOfPair ─┐
-//	       ├─► baselineOnly ────────────────┴─► last, if the baseline has no answer
-//	       └─► otherSide
+//	       └─► baselineOnly ────────────────┴─► last, if the baseline has no answer
 type stage uint8
 
 const (
 	first        stage = iota // the attempt that the request would have had without a trial
 	firstOfPair               // after a failure, on a side drawn at random
 	secondOfPair              // after that has failed too, on the other side
-	baselineOnly              // after a failure that proves nothing, or that the revision must be spared
+	baselineOnly              // after a failure that the revision must be spared
 	last                      // on the revision again, whose response the client gets
-	otherSide                 // after a 404 for a file that the other side may have
 	over                      // the trial has no more say
 )
 
@@ -71,6 +69,8 @@ type Course struct {
 	side    Side
 	// chance is the probability with which side was drawn for the first attempt, or zero if it was not.
 	chance float64
+	// deposit is what the rescue has taken from the budget in advance.
+	deposit float64
 	// rehearsed is set if the proxy has made the request, which always begins with the revision.
 	rehearsed bool
 }
@@ -133,13 +133,6 @@ func (c *Course) Finish(result Result, status string) (again bool) {
 	if c.trial == nil || c.stage == over || c.side == Elsewhere {
 		return false
 	}
-	if c.stage == otherSide {
-		c.stage = over
-		return false
-	}
-	if c.stage == first && result == Missing && IsHashedAsset(c.request.Target()) {
-		return c.seekOtherSide()
-	}
 	a := attempt{side: c.side, result: result, status: status, path: PathOf(c.request.Target())}
 	if a.side == Revision && result.isFailure() {
 		a.domain = c.request.Domain()
@@ -165,16 +158,6 @@ type attempt struct {
 	domain Domain
 }
 
-// seekOtherSide asks for a file whose name a page of the other side may have given to the client.
-func (c *Course) seekOtherSide() (again bool) {
-	reachable := c.side == Baseline || c.request.BaselineReady()
-	if !reachable || !c.request.Repeat() {
-		return false
-	}
-	c.stage, c.side = otherSide, c.side.opposite()
-	return true
-}
-
 func (c *Course) finishFirst(a attempt) (again bool) {
 	t := c.trial
 	if c.chance > 0 {
@@ -192,12 +175,13 @@ func (c *Course) finishFirst(a attempt) (again bool) {
 	case !c.request.Repeat():
 		t.extendStreak(a)
 		return false
-	case !t.mayRescue(a):
+	}
+	if again, c.deposit = t.mayRescue(a); !again {
 		return false
 	}
 	// The first failure is no evidence: it was selected for being one.
 	switch {
-	case !t.cfg.Judges, a.result == Dropped: // the request may have crashed the instance
+	case a.result == Dropped: // the request may have crashed the instance
 		c.stage, c.side = baselineOnly, Baseline
 	case t.cfg.Random() < 0.5:
 		c.stage, c.side = firstOfPair, Revision
@@ -227,7 +211,7 @@ func (c *Course) finishRescue(a attempt) (again bool) {
 	}
 	if next == over || !c.request.Repeat() {
 		c.stage = over
-		c.trial.settle(a)
+		c.trial.settle(a, c.deposit)
 		return false
 	}
 	c.stage, c.side = next, a.side.opposite()

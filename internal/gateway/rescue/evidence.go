@@ -13,14 +13,22 @@ func (r *pathRecord) note(a attempt) {
 	}
 }
 
-// mayRescue takes a failure that could be repeated, and reports whether the budget allows that.
-func (t *Trial) mayRescue(a attempt) bool {
+// mayRescue takes a failure that could be repeated, and reports whether the budget allows that. While rescues do
+// not help, each is paid for in advance. Otherwise all concurrent failures could spend the same part of the budget.
+func (t *Trial) mayRescue(a attempt) (allowed bool, deposit float64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r := t.recordLocked(a.path)
 	r.note(a)
 	r.earn(1.0 / failuresPerRescue)
-	return r.budget >= 1
+	if r.budget < 1 {
+		return false, 0
+	}
+	if r.unhelpful {
+		deposit = 1
+	}
+	r.budget -= deposit
+	return true, deposit
 }
 
 // observeRescue takes an attempt of a rescue. completesPair is set if the other side has just failed the same request.
@@ -36,15 +44,16 @@ func (t *Trial) observeRescue(a attempt, completesPair bool) {
 
 // settle takes the last attempt of a rescue. One that has helped its client is free, because the baseline would
 // have had that request without the release.
-func (t *Trial) settle(a attempt) {
+func (t *Trial) settle(a attempt, deposit float64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r := t.recordLocked(a.path)
-	if a.result != Succeeded {
-		r.budget = max(r.budget-1, 0)
+	r.unhelpful = a.result != Succeeded
+	if r.unhelpful {
+		r.budget = max(r.budget+deposit-1, 0)
 		return
 	}
-	r.earn(1)
+	r.earn(1 + deposit)
 }
 
 // count takes the last attempt of a client's request that began on the revision.
@@ -61,9 +70,6 @@ func (t *Trial) count(a attempt) {
 
 // extendStreak takes a failure of the revision that no pair can follow, because the request is unsafe or has been answered.
 func (t *Trial) extendStreak(a attempt) {
-	if !t.cfg.Judges {
-		return
-	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r := t.recordLocked(a.path)

@@ -34,7 +34,7 @@ var (
 // IsHashedAsset reports whether a request reads a file that a bundler has named after its content. Such a name means
 // the same file in every revision. Any other file that a release has removed must stay removed.
 func IsHashedAsset(method, urlPath string) bool {
-	if method != http.MethodGet && method != http.MethodHead {
+	if method != http.MethodGet && method != http.MethodHead || strings.Contains(urlPath, "/..") {
 		return false
 	}
 	if strings.Contains(urlPath, "/_next/static/") { // some of these have the hash in a directory's name

@@ -10,8 +10,6 @@ type observation struct {
 }
 
 const (
-	// falseConvictions bounds the probability that a trial convicts an innocent revision, however long it lasts.
-	falseConvictions = 0.001
 	// adverseIfGuilty is how often an observation is expected to be adverse for a bad release.
 	adverseIfGuilty = 0.95
 	// A test whose odds have fallen to hopelessOdds is replaced, so that a calm past does not hide a later failure.
@@ -26,12 +24,12 @@ type signTest struct {
 	adverse, observations uint32
 }
 
-// tests counts those that a trial has begun. The nth gets 1/(n(n+1)) of falseConvictions, which sums to all of it.
-type tests int
+// tests counts those that a trial has begun. The nth gets 1/(n(n+1)) of its errorRate, which sums to all of it.
+type tests struct{ begun, errorRate float64 }
 
 func (n *tests) begin() signTest {
-	*n++
-	return signTest{odds: 1, threshold: float64(*n) * float64(*n+1) / falseConvictions}
+	n.begun++
+	return signTest{odds: 1, threshold: n.begun * (n.begun + 1) / n.errorRate}
 }
 
 func (s *signTest) add(o observation, n *tests) {

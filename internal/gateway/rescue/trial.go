@@ -13,6 +13,8 @@
 package rescue
 
 import (
+	"math"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,10 +40,9 @@ const (
 // Config describes a [Trial].
 type Config struct {
 	Revision, Baseline string
-	// Judges is set if convictions reach the control plane. Otherwise a breaker would hide the failures from it, so
-	// requests are only rescued.
-	Judges bool
-	Now    func() time.Time
+	// FalseConvictions bounds the probability that the trial convicts an innocent revision, however long it lasts.
+	FalseConvictions float64
+	Now              func() time.Time
 	// Random returns a number in [0, 1).
 	Random func() float64
 }
@@ -68,6 +69,8 @@ type Trial struct {
 type pathRecord struct {
 	path   Path
 	budget float64 // in rescues
+	// unhelpful is set if the latest rescue has helped nobody.
+	unhelpful bool
 	// streak counts the revision's latest failures in a row that could not be repeated.
 	streak int
 	// onlyInRevision is set once the baseline has shown that it lacks the path, whose requests are then never divided.
@@ -83,8 +86,11 @@ func (r *pathRecord) earn(rescues float64) { r.budget = min(r.budget+rescues, bu
 
 // NewTrial returns a trial without evidence.
 func NewTrial(cfg Config) *Trial {
-	return &Trial{cfg: cfg, paths: map[Path]*pathRecord{}}
+	return &Trial{cfg: cfg, paths: map[Path]*pathRecord{}, tests: tests{errorRate: cfg.FalseConvictions}}
 }
+
+// Sides returns the names of the revision and its baseline.
+func (t *Trial) Sides() (revision, baseline string) { return t.cfg.Revision, t.cfg.Baseline }
 
 // Conviction returns the finding against the revision while the breaker is open.
 func (t *Trial) Conviction() (_ routing.Conviction, ok bool) {
@@ -162,6 +168,7 @@ func (t *Trial) weighLocked(r *pathRecord, o observation) {
 	t.conviction = &routing.Conviction{
 		Revision: t.cfg.Revision, Baseline: t.cfg.Baseline, Request: string(r.path), Status: r.status, BaselineStatus: r.baselineStatus,
 		Adverse: decisive.adverse, Comparisons: decisive.observations, Rehearsed: t.rehearsing,
+		ID: math.Float64bits(t.cfg.Random()),
 	}
 	t.reopens = t.cfg.Now().Add(BreakerPeriod)
 	t.updateAlertLocked()
@@ -171,6 +178,11 @@ func (t *Trial) weighLocked(r *pathRecord, o observation) {
 type Domain struct {
 	Name string
 	Only bool // the revision has no other
+}
+
+// MachineOf returns the name of the host at an endpoint's address, for a client that knows no other.
+func MachineOf(address string) string {
+	return address[:max(0, strings.LastIndexByte(address, ':'))]
 }
 
 // domains summarizes where a revision has failed.

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // world simulates a proxy and the two revisions behind it.
@@ -25,7 +27,7 @@ type world struct {
 func newWorld(seed int, answer func(w *world, side Side, method, path string, host int) Result) *world {
 	w := &world{random: rand.New(rand.NewPCG(uint64(seed), 0)), hosts: 2}
 	w.answer = func(side Side, method, path string, host int) Result { return answer(w, side, method, path, host) }
-	w.trial = NewTrial(Config{Revision: "new", Baseline: "old", Judges: true, Now: func() time.Time { return w.now }, Random: w.random.Float64})
+	w.trial = NewTrial(Config{Revision: "new", Baseline: "old", FalseConvictions: routing.FalseConvictions, Now: func() time.Time { return w.now }, Random: w.random.Float64})
 	return w
 }
 
@@ -173,6 +175,32 @@ func TestTrial_DoesNoHarm(t *testing.T) {
 	}
 }
 
+func TestTrial_KeepsItsBudgetAmongConcurrentRequests(t *testing.T) {
+	const concurrent, rounds = 200, 50
+	w := newWorld(1, func(*world, Side, string, string, int) Result { return Failed })
+	rescues := 0
+	for round := range rounds {
+		var open []*Course
+		for range concurrent {
+			c := w.trial.Begin(&simulatedRequest{world: w, method: "GET", path: "/"})
+			if c.Next(Revision); c.Finish(Failed, "500") {
+				open = append(open, &c)
+			}
+		}
+		for _, c := range open {
+			for c.Next(Revision); c.Finish(Failed, "500"); {
+				c.Next(Revision)
+			}
+		}
+		if round > 0 { // until one has ended, nothing shows that they do not help
+			rescues += len(open)
+		}
+	}
+	if rescues == 0 || rescues > concurrent*rounds/failuresPerRescue {
+		t.Errorf("%d of %d failures were rescued", rescues, concurrent*rounds)
+	}
+}
+
 func TestCourse(t *testing.T) {
 	sides := map[rune]Side{'R': Revision, 'B': Baseline}
 	for _, c := range []struct {
@@ -189,9 +217,6 @@ func TestCourse(t *testing.T) {
 		{"the baseline's refusal is not passed on", "GET /", Failed, Declined, nil, Failed, "RRBR RBR"},
 		{"a possible crash is not repeated", "GET /", Dropped, Succeeded, nil, Succeeded, "RB"},
 		{"the baseline is down", "GET /", Failed, Succeeded, func(w *world) { w.baselineDown = true }, Failed, "R"},
-		{"a proxy that cannot report", "GET /", Failed, Succeeded, func(w *world) { w.trial.cfg.Judges = false }, Succeeded, "RB"},
-		{"an old asset", "GET /main.3f2a1b4c.js", Missing, Succeeded, nil, Succeeded, "RB"},
-		{"an asset that neither has", "GET /main.3f2a1b4c.js", Missing, Missing, nil, Missing, "RB"},
 	} {
 		seen := map[string]bool{}
 		for seed := range 20 {
