@@ -22,8 +22,14 @@ import (
 
 // This file has what a change to a service does to the routes that name it.
 
+// leadsTo reports whether a rule sends requests, or copies of them, to a service.
 func leadsTo(r *rules.Rule, name string) bool {
-	return slices.ContainsFunc(r.Backends, func(b rules.Backend) bool { return b.Service == name })
+	for b := range r.Destinations() {
+		if b.Service == name {
+			return true
+		}
+	}
+	return false
 }
 
 // protects reports whether a rule with protection leads to a service, or applies to its default host name.
@@ -103,7 +109,10 @@ func rebind(s, declared *rules.Set, name string) {
 	}
 	for i := range s.Rules {
 		r, want := &s.Rules[i], &declared.Rules[i]
-		r.Backends = slices.DeleteFunc(slices.Clone(want.Backends), func(b rules.Backend) bool { return b.Service != name && !leadsTo(r, b.Service) })
+		before := *r
+		staysOut := func(b rules.Backend) bool { return b.Service != name && !leadsTo(&before, b.Service) }
+		r.Backends = slices.DeleteFunc(slices.Clone(want.Backends), staysOut)
+		r.Mirrors = slices.DeleteFunc(slices.Clone(want.Mirrors), func(m rules.Mirror) bool { return staysOut(m.Backend) })
 		if asks(want, name) && asks(r, "") {
 			r.Protection.ForwardAuth.Service = name
 		}
@@ -133,9 +142,9 @@ func (d *deps) brokenRoutes(ctx context.Context, name string) (notes alert.List)
 		s := &row.Value
 		var refs []workloadpb.RouteReference
 		for i := range s.Rules {
-			for j, b := range s.Rules[i].Backends {
+			for b := range s.Rules[i].Destinations() {
 				if b.Service == name && b.Port == "" {
-					refs = append(refs, workloadpb.RouteReference{Service: name, Backend: &s.Rules[i].Backends[j]})
+					refs = append(refs, workloadpb.RouteReference{Service: name, Backend: b})
 				}
 			}
 			if asks(&s.Rules[i], name) {

@@ -80,7 +80,7 @@ func (h routeHandler[S]) ReportStatus(ctx context.Context, spec S, r *pb.Resourc
 
 func backendPorts(s *rules.Set) (ports []string) {
 	for i := range s.Rules {
-		for _, b := range s.Rules[i].Backends {
+		for b := range s.Rules[i].Destinations() {
 			ports = append(ports, b.Port)
 		}
 	}

@@ -37,6 +37,11 @@ func onService(name string) string {
 
 func toBackend(name string) string { return `"rules": [{"backendRefs": [{"name": "` + name + `"}]}]` }
 
+func mirroredTo(backend, mirror string) string {
+	return `"rules": [{"backendRefs": [{"name": "` + backend + `"}],
+		"filters": [{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "` + mirror + `"}}}]}]`
+}
+
 func toPort(port int) string {
 	return fmt.Sprintf(`"rules": [{"backendRefs": [{"name": "vm", "port": %d}]}]`, port)
 }
@@ -84,6 +89,10 @@ func TestRoutes_CheckTheirServices(t *testing.T) {
 		{reasonTagNotFound, shop, toBackend("green---web")},
 		{reasonNotServed, shop, toBackend("local")},
 		{reasonNotServed, onInternal, toBackend("vm")},
+		{reasonServiceNotFound, shop, mirroredTo("web", "missing")},
+		{reasonTagNotFound, shop, mirroredTo("web", "green---web")},
+		{reasonNotServed, shop, mirroredTo("web", "local")},
+		{"", onInternal, mirroredTo("web", "local")},
 		{reasonNotServed, shop, toBackend("web"), authenticatedBy("vm")},
 		{reasonFurtherPort, shop, toPort(81)},
 		{reasonNotHTTP, onService("web"), toPort(82)},
@@ -170,12 +179,14 @@ func TestRoutes_Authorization(t *testing.T) {
 		true: {
 			on("pay.example"), on("*.pay.example"), on("pay-api.localhost"), route("pay-r", onService("pay-api"), toBackend("pay-api")),
 			route("pay-given", onHost("a.wild.example")), route("pay-shared", onHost("web.example"), toBackend("pay-api")),
+			route("pay-r", onHost("pay.example"), mirroredTo("pay-api", "pay-api")),
 			claim("pay.example/v2"), claim("given.example/x"), claim("*.deep.example"),
 		},
 		false: {
 			route("web-new", onHost("pay.example"), toBackend("pay-api")), route("pay-r", onHost("pay.example"), toBackend("web")),
 			route("pay-r", onService("web"), toBackend("pay-api")), route("pay-r", onHost("pay.example"), authenticatedBy("web")),
 			route("pay-r", onInternal, toBackend("pay-api")), route("pay-to-web", onService("pay-api"), toBackend("pay-api")),
+			route("pay-r", onHost("pay.example"), mirroredTo("pay-api", "web")),
 			route("pay-shared", onHost("web.example")), route("pay-any", onHost("pay.example")),
 			on("web.example"), on("path.example"), on("route.example"), on("a.b.routes.example"), on("b.wild.example"),
 			on("*.deep.example"), on("*.reserved.example"), on("web.localhost"), on("*.web.localhost"),

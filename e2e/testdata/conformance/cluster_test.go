@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,8 +18,13 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	clientset "k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/rest"
+	"sigs.k8s.io/controller-runtime/pkg/client"
 	v1 "sigs.k8s.io/gateway-api/apis/v1"
+	"sigs.k8s.io/gateway-api/conformance/utils/suite"
 	"sigs.k8s.io/yaml"
 )
 
@@ -166,6 +173,7 @@ func service(name, namespace string, settings object) object {
 type backends struct {
 	t        *testing.T
 	services []*unstructured.Unstructured
+	logs     map[string]string // the path of each back end's output, by service
 }
 
 // manifests starts the back ends of some routes, and returns a static service for each. It has only the port that
@@ -176,6 +184,11 @@ func (b *backends) manifests(attached []attachment) []object {
 		for _, rule := range a.Spec.Rules {
 			for _, ref := range rule.BackendRefs {
 				ports[string(ref.Name)] = *ref.Port
+			}
+			for _, f := range rule.Filters {
+				if m := f.RequestMirror; m != nil {
+					ports[string(m.BackendRef.Name)] = *m.BackendRef.Port
+				}
 			}
 		}
 	}
@@ -206,12 +219,34 @@ func (b *backends) start(s *corev1.Service, p corev1.ServicePort) (address, prot
 	} else if p.AppProtocol != nil && *p.AppProtocol == "kubernetes.io/h2c" {
 		port, protocol = h2c, "http2"
 	}
-	start(b.t, cmd, "listening")
+	b.logs[s.Name] = start(b.t, cmd, "listening")
 	return "127.0.0.1:" + port, protocol
 }
 
-// start runs a program until the test ends, and waits until it has printed ready.
-func start(t *testing.T, cmd *exec.Cmd, ready string) {
+// pods returns one for each back end, in whose log the suite looks for mirrored requests.
+func (b *backends) pods() (pods []client.Object) {
+	for name := range b.logs {
+		pods = append(pods, &corev1.Pod{
+			ObjectMeta: metav1.ObjectMeta{Namespace: suite.InfrastructureNamespace, Name: name, Labels: map[string]string{"app": name}},
+			Status:     corev1.PodStatus{Conditions: []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}}},
+		})
+	}
+	return pods
+}
+
+// serveLogs returns a client that can read only the logs of the pods.
+func (b *backends) serveLogs() clientset.Interface {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /api/v1/namespaces/{namespace}/pods/{name}/log", func(w http.ResponseWriter, r *http.Request) {
+		http.ServeFile(w, r, b.logs[r.PathValue("name")])
+	})
+	server := httptest.NewServer(mux)
+	b.t.Cleanup(server.Close)
+	return clientset.NewForConfigOrDie(&rest.Config{Host: server.URL})
+}
+
+// start runs a program until the test ends, and waits until it has printed ready. It returns the path of its output.
+func start(t *testing.T, cmd *exec.Cmd, ready string) string {
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	check(t, err)
 	defer log.Close()
@@ -230,4 +265,5 @@ func start(t *testing.T, cmd *exec.Cmd, ready string) {
 			t.Fatalf("%s has not printed %q", cmd, ready)
 		}
 	}
+	return log.Name()
 }

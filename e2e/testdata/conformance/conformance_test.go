@@ -41,9 +41,7 @@ type exception struct {
 }
 
 var exceptions = []exception{
-	{"Unsupported: `apply` refuses the filter", "filters", []string{
-		"CORS", "RequestMirror", "RequestMultipleMirrors", "RequestPercentageMirror",
-	}},
+	{"Unsupported: `apply` refuses the filter", "filters", []string{"CORS"}},
 	{"Differs: `apply` refuses the route, instead of serving 500", "backendRefs", []string{
 		"InvalidBackendRefUnknownKind", "InvalidNonExistentBackendRef",
 	}},
@@ -116,7 +114,8 @@ func TestConformance(t *testing.T) {
 }
 
 func runCase(t *testing.T, p proxy, test suite.ConformanceTest, certificate *corev1.Secret, refusedField string) {
-	client, err := reconcile(t, p, test.Manifests, certificate)
+	backends := &backends{t: t, logs: map[string]string{}}
+	client, err := reconcile(t, p, test.Manifests, certificate, backends)
 	if refusedField != "" {
 		if err == nil || !strings.Contains(err.Error(), refusedField) {
 			t.Errorf("got %v, want an error about %s", err, refusedField)
@@ -128,7 +127,7 @@ func runCase(t *testing.T, p proxy, test suite.ConformanceTest, certificate *cor
 	}
 	timeouts := config.DefaultTimeoutConfig()
 	s := &suite.ConformanceTestSuite{
-		Client: client, ControllerName: controllerName, TimeoutConfig: timeouts,
+		Client: client, Clientset: backends.serveLogs(), ControllerName: controllerName, TimeoutConfig: timeouts,
 		RoundTripper: &roundtripper.DefaultRoundTripper{TimeoutConfig: timeouts}, WebSocketDialer: &websocket.DefaultDialer{},
 	}
 	// In the first run, a request could get the 404 that it expects only because the routes have not arrived.

@@ -35,7 +35,8 @@ type route struct {
 		v1.CommonRouteSpec `json:",inline"`
 		Hostnames          []string `json:"hostnames"`
 		Rules              []struct {
-			BackendRefs []v1.BackendRef `json:"backendRefs"`
+			BackendRefs []v1.BackendRef      `json:"backendRefs"`
+			Filters     []v1.HTTPRouteFilter `json:"filters"`
 		} `json:"rules"`
 	} `json:"spec"`
 	Status v1.RouteStatus `json:"status"`
@@ -49,14 +50,14 @@ type attachment struct {
 
 // reconcile starts a cluster for each Gateway that has routes in the manifests. It returns a Kubernetes client with
 // the resulting statuses, or the error with which Fairlead refused the routes.
-func reconcile(t *testing.T, p proxy, manifests []string, certificate *corev1.Secret) (client.Client, error) {
+func reconcile(t *testing.T, p proxy, manifests []string, certificate *corev1.Secret, backends *backends) (client.Client, error) {
 	objects := load(t, append([]string{"base/manifests.yaml"}, manifests...))
 	var routes []*route
 	for _, source := range slices.Concat(objects["HTTPRoute"], objects["GRPCRoute"]) {
 		r := convert[route](t, source)
 		r.source, routes = source, append(routes, r)
 	}
-	backends := &backends{t: t, services: objects["Service"]}
+	backends.services = objects["Service"]
 	state := []client.Object{certificate.DeepCopy(), &corev1.Pod{ // the suite waits for the namespace to have pods
 		ObjectMeta: metav1.ObjectMeta{Namespace: suite.InfrastructureNamespace, Name: "backends"},
 		Status:     corev1.PodStatus{Conditions: []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}}},
@@ -74,6 +75,7 @@ func reconcile(t *testing.T, p proxy, manifests []string, certificate *corev1.Se
 		g.Status.Addresses = []v1.GatewayStatusAddress{{Type: new(v1.IPAddressType), Value: c.ip}}
 		state = append(state, g)
 	}
+	state = append(state, backends.pods()...)
 	for _, r := range routes {
 		status, err := runtime.DefaultUnstructuredConverter.ToUnstructured(&r.Status)
 		check(t, err)

@@ -144,7 +144,7 @@ func (rs *ruleSets) put(d store.Document, stale *staleRoutes) bool {
 // indexPublic adds a set to rs.backends and rs.closed if delta is 1, and removes it if that is -1.
 func (rs *ruleSets) indexPublic(s *rules.Set, delta int, stale *staleRoutes) {
 	for i := range s.Rules {
-		for _, b := range s.Rules[i].Backends {
+		for b := range s.Rules[i].Destinations() {
 			sets := rs.backends[b.Service]
 			if sets == nil {
 				sets = map[string]bool{}

@@ -71,5 +71,5 @@ var foreignRouteFields = map[protoreflect.Name]foreignFields{
 	"GRPCRouteSpec":           {unsupported: "useDefaultGateways"},
 	"RouteSessionPersistence": {unsupported: "idleTimeout"},
 	// The filter's type is refused, with advice.
-	"RouteFilter": {descriptive: "cors extensionRef externalAuth requestMirror"},
+	"RouteFilter": {descriptive: "cors extensionRef externalAuth"},
 }

@@ -25,7 +25,7 @@ spec:
     basicAuth: [{user: ann, password: a}, {user: bob, password: b}]
   rules:
   - matches: [{path: {type: PathPrefix, value: /api}, headers: [{name: version, value: 2}]}]
-    filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: ""}}}]
+    filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: ""}}}, {type: RequestMirror, requestMirror: {backendRef: {name: next, port: 80}, percent: 0}}]
     backendRefs: [{group: "", kind: Service, name: api, port: 8080, weight: 0}, web]
     timeouts: {request: 0s}
     retry: {}
@@ -57,7 +57,7 @@ func TestRoute_ProblemsHaveLines(t *testing.T) {
 		old, new, path string
 		line           int
 	}{
-		{"type: URLRewrite, urlRewrite", "type: RequestMirror, requestMirror", "spec.rules[0].filters[0].type", 17},
+		{"type: URLRewrite, urlRewrite", "type: CORS, cors", "spec.rules[0].filters[0].type", 17},
 		{"maintenance: false", "allowFrom: []", "spec.rules[0].protection.allowFrom", 21},
 		{"retry: {}", "sessionPersistence: {idleTimeout: 1m}", "spec.rules[0].sessionPersistence.idleTimeout", 20},
 	} {

@@ -84,7 +84,7 @@ func CompileRoute(name string, spec RouteSpec) *Route {
 			}
 			c.timeouts(path, m.GetTimeouts(), &r)
 			r.Retry = c.retry(path+".retry", m.GetRetry())
-			c.addRule(path, m, r, defaults, true)
+			c.addRule(path, m, r, defaults, httpFilters)
 		}
 	case *pb.GRPCRouteSpec:
 		for path, m := range elements("spec.rules", orOne(spec.GetRules())) {
@@ -92,7 +92,7 @@ func CompileRoute(name string, spec RouteSpec) *Route {
 			for path, match := range elements(path+".matches", orOne(m.GetMatches())) {
 				r.Matches = append(r.Matches, c.grpcMatch(path, match))
 			}
-			c.addRule(path, m, r, defaults, false)
+			c.addRule(path, m, r, defaults, grpcFilters)
 		}
 		c.preferServices(spec)
 	}
@@ -210,15 +210,18 @@ type commonRule interface {
 }
 
 // addRule completes r, which has its matches, and adds it to the set.
-func (c *Route) addRule(path string, m commonRule, r rules.Rule, defaults protection, editsURLs bool) {
+func (c *Route) addRule(path string, m commonRule, r rules.Rule, defaults protection, filters []string) {
 	if r.Name = m.GetName(); r.Name != "" && !naming.IsDNSLabel(r.Name) {
 		c.Refuse(path+".name", "use up to 63 lower-case letters, digits and hyphens")
 	} else if r.Name != "" && slices.ContainsFunc(c.Set.Rules, func(other rules.Rule) bool { return other.Name == r.Name }) {
 		c.Refuse(path+".name", "another rule has the name %s", r.Name)
 	}
-	c.filters(path+".filters", m.GetFilters(), &r, editsURLs)
+	c.filters(path+".filters", m.GetFilters(), &r, filters)
 	if r.Redirect != nil && (r.Rewrite != nil || len(m.GetBackendRefs()) > 0) {
 		c.Refuse(path+".filters", "a RequestRedirect excludes a URLRewrite and backendRefs")
+	}
+	if len(r.Mirrors) > 0 && len(m.GetBackendRefs()) == 0 {
+		c.Refuse(path+".filters", "a RequestMirror needs backendRefs, which answer the requests")
 	}
 	r.Backends = make([]rules.Backend, 0, len(m.GetBackendRefs())) // the references point into it
 	for path, b := range elements(path+".backendRefs", m.GetBackendRefs()) {
@@ -231,16 +234,28 @@ func (c *Route) addRule(path string, m commonRule, r rules.Rule, defaults protec
 	c.Set.Rules = append(c.Set.Rules, r)
 }
 
-func (c *Route) backend(path string, m *pb.RouteBackend) rules.Backend {
+// destinationRef has the fields that name a back end or a mirror.
+type destinationRef interface {
+	GetName() string
+	GetGroup() string
+	GetKind() string
+}
+
+func (c *Route) destination(path string, m destinationRef) rules.Backend {
 	c.choice(path+".kind", m.GetKind(), "Service")
 	c.choice(path+".group", m.GetGroup(), "core")
 	tag, name, tagged := naming.CutTag(m.GetName())
 	if c.check(path+".name", naming.CheckServiceName(name)); tagged {
 		c.check(path+".name", naming.CheckTag(name, tag))
 	}
+	return rules.Backend{Service: name, Tag: tag}
+}
+
+func (c *Route) backend(path string, m *pb.RouteBackend) rules.Backend {
+	b := c.destination(path, m)
 	var filtered rules.Rule
-	c.filters(path+".filters", m.GetFilters(), &filtered, false)
-	b := rules.Backend{Service: name, Tag: tag, Weight: 1, Edits: filtered.Edits}
+	c.filters(path+".filters", m.GetFilters(), &filtered, backendFilters)
+	b.Weight, b.Edits = 1, filtered.Edits
 	if m.Weight != nil {
 		b.Weight = c.number(path+".weight", m.GetWeight(), 0, rules.MaxWeight)
 	}

@@ -28,18 +28,24 @@ const (
 	maxRouteDuration = 24 * time.Hour
 	maxCookieAge     = 400 * 24 * time.Hour // browsers keep none for longer
 	maxRouteUsers    = 100
+	maxMirrors       = 8
 	maxPageBytes     = 64 << 10
 )
 
+// The filters of an HTTPRoute's rule, in the order of their fields below. A GRPCRoute's rule and a back end have fewer.
+var (
+	httpFilters    = []string{"RequestHeaderModifier", "ResponseHeaderModifier", "RequestMirror", "RequestRedirect", "URLRewrite"}
+	grpcFilters    = httpFilters[:3]
+	backendFilters = httpFilters[:2]
+)
+
 // filters applies a list of filters to r, which has its matches.
-func (c *Route) filters(path string, list []*pb.RouteFilter, r *rules.Rule, editsURLs bool) {
-	types := []string{"RequestHeaderModifier", "ResponseHeaderModifier", "RequestRedirect", "URLRewrite"}
-	if !editsURLs {
-		types = types[:2]
-	}
+func (c *Route) filters(path string, list []*pb.RouteFilter, r *rules.Rule, types []string) {
 	seen := map[string]bool{}
 	for path, f := range elements(path, list) {
-		given := []bool{f.RequestHeaderModifier != nil, f.ResponseHeaderModifier != nil, f.RequestRedirect != nil, f.UrlRewrite != nil}
+		given := []bool{
+			f.RequestHeaderModifier != nil, f.ResponseHeaderModifier != nil, f.RequestMirror != nil, f.RequestRedirect != nil, f.UrlRewrite != nil,
+		}
 		switch i := slices.Index(types, f.GetType()); {
 		case f.GetType() == "ExternalAuth":
 			c.Refuse(path+".type", "ExternalAuth is not supported; use protection.forwardAuth")
@@ -47,6 +53,8 @@ func (c *Route) filters(path string, list []*pb.RouteFilter, r *rules.Rule, edit
 			c.Refuse(path+".type", "%.80q is not supported here; use %s", f.GetType(), strings.Join(types, " or "))
 		case slices.Index(given, true) != i || slices.Contains(given[i+1:], true):
 			c.Refuse(path, "must have the field for its type, %s, and no other", f.GetType())
+		case f.RequestMirror != nil:
+			c.addMirror(path+".requestMirror", f.GetRequestMirror(), r)
 		case seen[f.GetType()]:
 			c.Refuse(path+".type", "%s must not be repeated", f.GetType())
 		case f.RequestHeaderModifier != nil:
@@ -60,6 +68,42 @@ func (c *Route) filters(path string, list []*pb.RouteFilter, r *rules.Rule, edit
 		}
 		seen[f.GetType()] = true
 	}
+}
+
+func (c *Route) addMirror(path string, m *pb.RouteMirror, r *rules.Rule) {
+	ref := m.GetBackendRef()
+	switch {
+	case ref == nil:
+		c.Refuse(path+".backendRef", "is required")
+		return
+	case len(r.Mirrors) == maxMirrors:
+		c.Refuse(path, "a rule may have %d mirrors", maxMirrors)
+		return
+	case r.Mirrors == nil:
+		r.Mirrors = make([]rules.Mirror, 0, maxMirrors) // the references point into it
+	}
+	r.Mirrors = append(r.Mirrors, rules.Mirror{Backend: c.destination(path+".backendRef", ref), Share: c.mirroredShare(path, m)})
+	added := &r.Mirrors[len(r.Mirrors)-1].Backend
+	c.References = append(c.References, RouteReference{Path: path + ".backendRef", Service: added.Service, Port: int(ref.GetPort()), Backend: added})
+}
+
+func (c *Route) mirroredShare(path string, m *pb.RouteMirror) float64 {
+	switch f := m.GetFraction(); {
+	case m.Percent != nil && f != nil:
+		c.Refuse(path, "must not have both percent and fraction")
+	case m.Percent != nil:
+		return float64(c.number(path+".percent", m.GetPercent(), 0, 100)) / 100
+	case f != nil && f.Numerator == nil:
+		c.Refuse(path+".fraction.numerator", "is required")
+	case f != nil:
+		whole := int32(100)
+		if f.Denominator != nil {
+			whole = f.GetDenominator()
+		}
+		denominator := max(1, c.number(path+".fraction.denominator", whole, 1, math.MaxInt32))
+		return float64(c.number(path+".fraction.numerator", f.GetNumerator(), 0, int32(denominator))) / float64(denominator)
+	}
+	return 1
 }
 
 // reservedHeaders frame a message or belong to one connection.

@@ -29,6 +29,9 @@ func TestCompileRoute_RefusesByField(t *testing.T) {
 	}
 	path := func(value string) string { return oneRule(`"matches": [{"path": {"value": "` + value + `"}}]`) }
 	const rule = "spec.rules[0]"
+	mirror := func(fields string) string {
+		return oneRule(`"backendRefs": [{"name": "a"}], "filters": [{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "b"}, ` + fields + `}}]`)
+	}
 	for want, specs := range map[string][]string{
 		"spec.parentRefs":                {`{}`},
 		"spec.parentRefs[0].sectionName": {`{"parentRefs": [{"name": "g", "sectionName": "web"}]}`},
@@ -45,8 +48,14 @@ func TestCompileRoute_RefusesByField(t *testing.T) {
 		rule + ".matches[0].headers[0].value": {
 			oneRule(`"matches": [{"headers": [{"name": "a", "value": "(", "type": "RegularExpression"}]}]`),
 		},
-		rule + ".filters[0]":      {filter(`"type": "URLRewrite"`)},
-		rule + ".filters[0].type": {filter(`"type": "RequestMirror"`), filter(`"type": "ExternalAuth"`)},
+		rule + ".filters[0]":                                    {filter(`"type": "URLRewrite"`)},
+		rule + ".filters[0].type":                               {filter(`"type": "CORS"`), filter(`"type": "ExternalAuth"`)},
+		rule + ".backendRefs[0].filters[0].type":                {oneRule(`"backendRefs": [{"name": "a", "filters": [{"type": "RequestMirror"}]}]`)},
+		rule + ".filters[0].requestMirror":                      {mirror(`"percent": 5, "fraction": {"numerator": 1}`)},
+		rule + ".filters[0].requestMirror.percent":              {mirror(`"percent": 101`), mirror(`"percent": -1`)},
+		rule + ".filters[0].requestMirror.fraction.numerator":   {mirror(`"fraction": {}`), mirror(`"fraction": {"numerator": 3, "denominator": 2}`)},
+		rule + ".filters[0].requestMirror.fraction.denominator": {mirror(`"fraction": {"numerator": 0, "denominator": 0}`)},
+		rule + ".filters[0].requestMirror.backendRef":           {filter(`"type": "RequestMirror", "requestMirror": {}`)},
 		rule + ".filters[0].requestHeaderModifier.remove[0]": {
 			remove("Host"), remove("content-length"), remove("Upgrade"), remove("Fairlead-Tag"), remove("a b"),
 		},
@@ -65,6 +74,28 @@ func TestCompileRoute_RefusesByField(t *testing.T) {
 		for _, spec := range specs {
 			if got := compileJSON(t, &pb.HTTPRouteSpec{}, spec).Problems; len(got) != 1 || got[0].Path != want {
 				t.Errorf("%s: %v, want a problem with %s", spec, got, want)
+			}
+		}
+	}
+}
+
+func TestCompileRoute_Mirrors(t *testing.T) {
+	const spec = `{"hostnames": ["a.example"], "rules": [{"backendRefs": [{"name": "a"}], "filters": [
+		{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "next---b"}}},
+		{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "c"}, "percent": 0}},
+		{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "d"}, "fraction": {"numerator": 25}}},
+		{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "e"}, "fraction": {"numerator": 1, "denominator": 8}}}]}]}`
+	for _, route := range []*Route{compileJSON(t, &pb.HTTPRouteSpec{}, spec), compileJSON(t, &pb.GRPCRouteSpec{}, spec)} {
+		mirrors := route.Set.Rules[0].Mirrors
+		if len(route.Problems) > 0 || len(mirrors) != 4 || mirrors[0].Service != "b" || mirrors[0].Tag != "next" {
+			t.Fatalf("got %+v, %v", mirrors, route.Problems)
+		}
+		for i, share := range []float64{1, 0, 0.25, 0.125} {
+			if mirrors[i].Share != share {
+				t.Errorf("mirror %d has the share %v, want %v", i, mirrors[i].Share, share)
+			}
+			if route.References[i].Backend != &mirrors[i].Backend {
+				t.Errorf("mirror %d is not checked like a back end", i)
 			}
 		}
 	}
