@@ -433,7 +433,7 @@ func (s *serviceEndpoints) with(v *view.Service, t target, f func(c *computed, p
 		}
 	}
 	if !t.declaredIn(v) {
-		f(newComputed(), avoidFailing(portView(v, t.port), t))
+		f(newComputed(), t.narrow(portView(v, t.port)))
 		return
 	}
 	s.mu.Lock()
@@ -450,7 +450,7 @@ func (s *serviceEndpoints) with(v *view.Service, t target, f func(c *computed, p
 		c.ports[port] = portView(v, t.port)
 	}
 	if c.ports[t] == nil {
-		routed := avoidFailing(c.ports[port], t)
+		routed := t.narrow(c.ports[port])
 		if t.rule != "" && len(c.ports) > maxRuleTargets {
 			c = newComputed()
 		}

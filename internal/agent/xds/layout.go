@@ -196,10 +196,13 @@ type layout struct {
 	empty     bool   // no endpoint is usable, and the target has cookies
 	// mixedHosts is set if some endpoints get their URL's Host, and others the request's.
 	mixedHosts bool
+	hasURLs    bool
+	rescues    bool // a baseline answers the requests that fail; see rescueRoutes
 }
 
 func (l layout) equal(o layout) bool {
-	return l.instances == o.instances && l.empty == o.empty && l.mixedHosts == o.mixedHosts && slices.Equal(l.parts, o.parts)
+	return l.instances == o.instances && l.empty == o.empty && l.mixedHosts == o.mixedHosts && l.hasURLs == o.hasURLs &&
+		l.rescues == o.rescues && slices.Equal(l.parts, o.parts)
 }
 
 // find returns the part that has a cluster name, or else one with all of the target's endpoints.
@@ -217,11 +220,13 @@ func layoutOf(v *view.Service, t target) layout {
 	l.empty = v != nil && t.hasCookies(&v.Attributes) && balance.CountUsable(v, t.tag, 1) == 0
 	if v != nil && v.Protocol != view.TCP && (len(v.Protocols) > 0 || slices.ContainsFunc(v.Endpoints, isURL)) {
 		l.parts = divide(v, t)
-		l.mixedHosts = slices.ContainsFunc(v.Endpoints, isURL) && slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return !isURL(e) })
+		l.hasURLs = slices.ContainsFunc(v.Endpoints, isURL)
+		l.mixedHosts = l.hasURLs && slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return !isURL(e) })
 	}
 	if len(l.parts) == 0 {
 		l.parts = []part{{target: t, variant: variant{http2: v != nil && usesHTTP2(v.Protocol)}, weight: totalWeight}}
 	}
+	l.rescues = t.tag == "" && baselineOf(v) != "" && len(l.parts) == 1 && !l.hasURLs
 	for i := range l.parts {
 		// A cluster that is replaced no longer reports its requests, so it is ready for the gateways in advance.
 		l.parts[i].mtls = usesMTLS(v) || v != nil && view.RequireMTLS(v.Failover.Gateways)

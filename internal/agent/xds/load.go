@@ -96,7 +96,7 @@ func (s *Server) report(n *node, clusters []*endpointv3.ClusterStats) {
 		if t, ok := parseCluster(c.GetClusterName()); ok && c.GetLoadReportInterval().AsDuration() <= maxReportAge {
 			v := portView(s.cfg.Hub.View(n.identity, t.service), t.port)
 			if n.isEnvoy {
-				v = layoutOf(avoidFailing(v, t), t).find(c.GetClusterName()).subset(v)
+				v = layoutOf(t.narrow(v), t).find(c.GetClusterName()).subset(v)
 			}
 			for _, load := range loadsOf(v, c, n.reportsFromLog(t)) {
 				load.Route = t.rule

@@ -68,13 +68,15 @@ type target struct {
 type traits uint8
 
 const (
-	logged traits = 1 << iota // Envoy logs the attempts, although no listener has the service
-	direct                    // gRPC sends another authority than the target's, so it must not call gateways
-	sticky                    // a rule's cookie or header can name an endpoint
-	hashed                    // a rule's header selects an endpoint
+	logged   traits = 1 << iota // Envoy logs the attempts, although no listener has the service
+	direct                      // gRPC sends another authority than the target's, so it must not call gateways
+	sticky                      // a rule's cookie or header can name an endpoint
+	hashed                      // a rule's header selects an endpoint
+	mirrored                    // it gets a mirror's copies, which must not pass through gateways
+	rescuing                    // it has only the baseline of an unverified revision
 )
 
-var traitNames = []string{"logged", "direct", "sticky", "hashed"}
+var traitNames = []string{"logged", "direct", "sticky", "hashed", "mirrored", "rescuing"}
 
 // parseTarget parses [TAG---]SERVICE[:PORT].
 func parseTarget(name string) (t target, ok bool) {

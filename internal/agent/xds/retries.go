@@ -1,6 +1,7 @@
 package xds
 
 import (
+	"cmp"
 	"math"
 	"net/http"
 	"net/netip"
@@ -50,6 +51,19 @@ type branch struct {
 	edits    rules.Edits
 	affinity *rules.Affinity
 	refusal  []*routev3.Route // if set, its one route answers instead
+	failures view.FailureCodes
+	mirrors  []*routev3.RouteAction_RequestMirrorPolicy
+}
+
+// failuresOf returns the statuses that count as failures of a service. v may be nil.
+func failuresOf(v *view.Service) view.FailureCodes { return cmp.Or(v, &view.Service{}).FailureCodes }
+
+// pauseHeader returns the header with the pause before a request that the branch has dropped is repeated.
+func (b *branch) pauseHeader() string {
+	if b.instances < maxAttempts {
+		return replacementPauseHeader
+	}
+	return exitPauseHeader
 }
 
 // noRule stands for the entry of a target without rules.
@@ -73,6 +87,7 @@ func forwardWithRetries(branches []branch, e *rules.Entry, loop string) (routes 
 			routes[0].Match.Headers = []*routev3.HeaderMatcher{headerMatches(":path", `(?i)[^?]*(/|%2f)(\.|%2e){2}(([/?]|%2f).*)?`)}
 		}
 	}
+	routes = append(routes, rescueRoutes(branches, e, loop)...)
 	first := firstPass(branches, e.Rule, loop)
 	if first != nil {
 		routes = append(routes, first)
@@ -138,7 +153,7 @@ func firstPass(branches []branch, rule *rules.Rule, loop string) (r *routev3.Rou
 	needed, pause := false, exitPauseHeader
 	for _, b := range branches {
 		if b.refusal == nil && (!b.repeatsInOnePass(rule) || rule.Retry == nil && b.instances <= maxAttempts) {
-			if needed = true; b.instances < maxAttempts {
+			if needed = true; b.pauseHeader() == replacementPauseHeader {
 				pause = replacementPauseHeader
 			}
 		}
@@ -174,6 +189,7 @@ func (b *branch) routes(p part, e *rules.Entry, looped bool) []*routev3.Route {
 	}
 	for _, r := range routes {
 		keepSession(r, b.affinity)
+		r.GetRoute().RequestMirrorPolicies = b.mirrors
 		if action := r.GetRoute(); e != noRule {
 			rewrite(action, e, p.path)
 			action.Timeout = durationpb.New(max(0, rule.Timeout))

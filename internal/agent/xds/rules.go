@@ -26,7 +26,7 @@ import (
 type ruleSet struct {
 	text     string
 	entries  []ruleEntry     // in order of precedence
-	backends map[string]bool // the services that get requests
+	backends map[string]bool // the services that get requests, or copies of them
 }
 
 // ruleEntry is an entry with the matches that Envoy needs for it.
@@ -45,7 +45,11 @@ func newRuleSet(text string) (*ruleSet, error) {
 	s := &ruleSet{text: text, backends: map[string]bool{}}
 	for _, e := range rules.NewTable(sets).Entries() {
 		s.entries = append(s.entries, newRuleEntry(e))
-		for _, b := range weighted(e.Rule) {
+		destinations := weighted(e.Rule)
+		for _, m := range e.Rule.Mirrors {
+			destinations = append(destinations, m.Backend)
+		}
+		for _, b := range destinations {
 			if _, _, _, err := bootstrap.ParseService(target{service: b.Service, tag: b.Tag, port: b.Port}.String()); err != nil {
 				return nil, fmt.Errorf("cannot read the routing rules: a back end of %s: %w", e.Set.Name, err)
 			}
@@ -203,8 +207,23 @@ func (s *snapshot) backendTargets(t target, generated bool) (all []target) {
 		for _, b := range weighted(e.Rule) {
 			all = append(all, s.backendTarget(t, e.Rule, &b, generated))
 		}
+		for i := range e.Rule.Mirrors {
+			all = append(all, mirrorTarget(&e.Rule.Mirrors[i]))
+		}
 	}
 	return all
+}
+
+// narrow returns the part of the view of t's port that its clusters have. v may be nil.
+func (t target) narrow(v *view.Service) *view.Service {
+	switch {
+	case v == nil:
+	case t.traits&mirrored != 0:
+		v = withoutGateways(v)
+	case t.traits&rescuing != 0:
+		v = baselineView(v)
+	}
+	return avoidFailing(v, t)
 }
 
 // avoidFailing returns v without the endpoints that fail the target's rule, unless no other is usable. v may be nil.

@@ -53,6 +53,7 @@ func (s *snapshot) entryRoutes(parent target, e *rules.Entry, loop string) []*ro
 		}
 		branches = append(branches, branch{
 			layout: l, weight: float64(b.Weight), edits: b.Edits, affinity: affinityOf(parent, t, v, e.Rule), refusal: refusal,
+			failures: failuresOf(v), mirrors: s.mirrorPolicies(parent, e, &b),
 		})
 	}
 	if splitsSessions(e.Rule) {
@@ -122,8 +123,7 @@ func redirect(e *rules.Entry) *routev3.Route {
 	case to.Port != 0 && (to.Port != 443 || to.Scheme != "https") && (to.Port != 80 || to.Scheme == "https"):
 		port = fmt.Sprint(":", to.Port)
 	}
-	location := headerValue("location", cmp.Or(to.Scheme, "%REQ(:scheme)%")+"://"+cmp.Or(to.Host, requestHost)+port+"%REQ(:path)%")
-	location.AppendAction = corev3.HeaderValueOption_OVERWRITE_IF_EXISTS_OR_ADD
+	location := replacedHeader("location", cmp.Or(to.Scheme, "%REQ(:scheme)%")+"://"+cmp.Or(to.Host, requestHost)+port+"%REQ(:path)%")
 	r := &routev3.Route{Match: matchAll(), Action: &routev3.Route_Redirect{Redirect: action}}
 	editHeaders(r, e.Rule.Edits)
 	r.ResponseHeadersToAdd = append(r.ResponseHeadersToAdd, location)

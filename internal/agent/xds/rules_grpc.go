@@ -274,6 +274,9 @@ func (s *snapshot) ignoredByGRPC(parent target, r *rules.Rule) (features []strin
 	} else if splitsSessions(r) {
 		features = append(features, "the session header when it chooses a back end")
 	}
+	if len(r.Mirrors) > 0 {
+		features = append(features, "the mirrors")
+	}
 	if retries(r) {
 		if r.AttemptTimeout > 0 {
 			features = append(features, "the timeout of each attempt")

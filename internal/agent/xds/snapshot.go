@@ -34,6 +34,8 @@ type snapshot struct {
 	lists     map[string]part
 	clustered map[target]bool
 	channels  map[string]*channel // by the name of a gRPC client's route configuration
+	// beforeTrial holds the views whose endpoints the client still gets, by service; see holdForRescue.
+	beforeTrial map[string]*view.Service
 }
 
 // service is the state of a service that a stream needs.
@@ -282,7 +284,7 @@ func (s *snapshot) drainHosts() []*routev3.VirtualHost {
 func (s *snapshot) virtualHosts(l proxyListener) (hosts []*routev3.VirtualHost) {
 	taken := map[string]bool{} // Envoy rejects all routes if two have the same domain
 	add := func(name string, routes []*routev3.Route, domains ...string) {
-		host := &routev3.VirtualHost{Name: name, Routes: routes}
+		host := &routev3.VirtualHost{Name: name, Routes: routes, IncludeRequestAttemptCount: slices.ContainsFunc(routes, countsAttempts)}
 		for _, domain := range domains {
 			if !taken[domain] {
 				host.Domains, taken[domain] = append(host.Domains, domain), true
@@ -363,7 +365,7 @@ func (s *snapshot) proxyRoutes(t target, loop string) []*routev3.Route {
 	if set := s.rulesOf(t); set != nil {
 		return s.ruleRoutes(t, set, loop)
 	}
-	return forwardWithRetries([]branch{{layout: l, weight: 1, affinity: affinityOf(t, t, v, noRule.Rule)}}, noRule, loop)
+	return forwardWithRetries([]branch{{layout: l, weight: 1, affinity: affinityOf(t, t, v, noRule.Rule), failures: failuresOf(v)}}, noRule, loop)
 }
 
 // refusal returns the route for a target that Envoy cannot call, or nil. missing is the status if it does not exist.
@@ -402,9 +404,11 @@ func (s *snapshot) clusters(w, routes *watch) map[string]*resource {
 		return out
 	}
 	addRouted := func(t target, generated bool) {
-		add(t)
-		for _, backend := range s.backendTargets(t, generated) {
-			add(backend)
+		for _, to := range append(s.backendTargets(t, generated), t) {
+			add(to)
+			if _, l := s.services[to.service].resolve(to); l.rescues && generated && to.traits&mirrored == 0 {
+				add(to.baseline())
+			}
 		}
 	}
 	for _, t := range routes.names {
@@ -466,8 +470,11 @@ func (s *snapshot) endpoints(name string, t target) *resource {
 		return s.node.tcpEndpoints(v, p, s.drains[t])
 	}
 	a := svc.adjustments[t.rule]
-	if svc.leaving != nil && s.node.isEnvoy {
+	if svc.leaving != nil && s.node.isEnvoy && t.traits&mirrored == 0 {
 		a = &adjustment{leaving: portView(svc.leaving, t.port)} // gateways are never penalized
+	}
+	if held := s.beforeTrial[t.service]; held != nil && t.traits&rescuing == 0 {
+		return svc.endpoints.get(held, p, s.node.zone, a)
 	}
 	return svc.endpoints.get(svc.view, p, s.node.zone, a)
 }

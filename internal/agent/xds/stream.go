@@ -71,7 +71,7 @@ type stream struct {
 
 func newStream(s *Server, n *node, delta bool, send func(*response) error, onStall func()) *stream {
 	st := &stream{
-		snapshot: snapshot{node: n, services: map[string]*service{}, drains: map[target]*drain{}},
+		snapshot: snapshot{beforeTrial: map[string]*view.Service{}, node: n, services: map[string]*service{}, drains: map[target]*drain{}},
 		server:   s, client: s.cfg.Hub.Connect(n.identity, n.session, n.library), send: send,
 		unreported: map[string]*service{}, unencoded: map[string]*service{}, postponed: map[string]time.Time{},
 		stalled:   time.AfterFunc(answerTimeout, onStall),
@@ -320,6 +320,7 @@ func (s *stream) refreshViews() (changed []string) {
 		}
 		delete(s.postponed, name)
 		changed = append(changed, name)
+		s.holdForRescue(name, svc.view, v)
 		s.routesChanged = svc.setView(v) || state != svc.state || s.routesChanged
 		if svc.state = state; svc.leaving != nil {
 			s.postponed[name] = svc.leavingUntil
@@ -505,6 +506,10 @@ func (s *stream) push() error {
 			return err
 		}
 	}
+	if s.releaseHeld() {
+		s.refresh()
+		return s.push()
+	}
 	if !slices.ContainsFunc(w[:], func(w *watch) bool { return w.awaited != 0 }) {
 		s.stalled.Stop()
 		s.awaiting = false
@@ -577,7 +582,7 @@ func (s *stream) report() {
 		maps.Copy(s.unreported, s.services)
 	}
 	for name, svc := range s.unreported {
-		accepted, problem := len(svc.lists) > 0 && s.unencoded[name] == nil, ""
+		accepted, problem := len(svc.lists) > 0 && s.unencoded[name] == nil && s.beforeTrial[name] == nil, ""
 		if len(svc.lists) == 0 && !svc.addressed && s.watches[eds].requested && s.isBackend(name) {
 			accepted = true // none of the client's routes leads to it
 		}
