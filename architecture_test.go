@@ -32,7 +32,7 @@ var allowed = map[string]string{
 
 	// The data plane. The region signal may be read from a bucket.
 	"stream":   "base schema bucket",
-	"resolver": "base schema stream",
+	"resolver": "base schema stream gateway/rescue",
 	"gateway":  "base schema stream",
 	"agent":    "base schema stream prober/netprobe gateway host/instancenet host/sockdiag",
 	"relay":    "base schema stream agent/downstream",

@@ -136,9 +136,9 @@ func (r *Resolver) tick() (outcomes []*pb.InstanceOutcomes) {
 
 // enqueueOutcomes queues per-endpoint request summaries for the control plane without blocking.
 func (r *Resolver) enqueueOutcomes(outcomes []*pb.InstanceOutcomes, loads []*pb.RevisionLoad) {
-	for ; len(outcomes)+len(loads) > 0; loads = nil {
+	for convictions := r.convictions(); len(outcomes)+len(loads)+len(convictions) > 0; loads, convictions = nil, nil {
 		batch := outcomes[:min(len(outcomes), maxEndpointsPerBatch)]
 		outcomes = outcomes[len(batch):]
-		r.outcomes.Send(&pb.ReportOutcomesRequest{Rows: batch, Loads: loads, Zone: r.cfg.Zone, Revision: r.cfg.Revision})
+		r.outcomes.Send(&pb.ReportOutcomesRequest{Rows: batch, Loads: loads, Convictions: convictions, Zone: r.cfg.Zone, Revision: r.cfg.Revision})
 	}
 }

@@ -159,11 +159,15 @@ func (r router) Rules(service string, options []Option) (*rules.Table, error) {
 		return nil, sb.errs.noView
 	}
 	current := r.currentRules(sb)
-	targeted := func(o Option) bool { return o.kind == optTag || o.kind == optRevision || o.kind == optInstance }
-	if current == nil || slices.ContainsFunc(options, targeted) || sb.portBalancer(t.view, options) != sb {
+	if current == nil || slices.ContainsFunc(options, isTargeted) || sb.portBalancer(t.view, options) != sb {
 		return nil, nil
 	}
 	return current.table, nil
+}
+
+// isTargeted reports whether an option overrides the traffic split.
+func isTargeted(o Option) bool {
+	return o.kind == optTag || o.kind == optRevision || o.kind == optInstance
 }
 
 func (r router) BackendOptions(ctx context.Context, service string, d *rules.Decision, h http.Header, options []Option) ([]Option, error) {

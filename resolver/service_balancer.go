@@ -8,6 +8,7 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/internal/stream/retrypolicy"
@@ -39,6 +40,7 @@ type serviceBalancer struct {
 	dirty      atomic.Bool                                 // endpoints were ejected since the table was built
 	ports      atomic.Pointer[map[string]*serviceBalancer] // see furtherPorts; copy-on-write under mu
 
+	trial        atomic.Pointer[rescue.Trial] // nil unless a revision is unverified
 	ruleText     atomic.Pointer[string]       // the view's rules; nil until it has had some
 	rules        atomic.Pointer[serviceRules] // see Resolver.currentRules
 	backendOnly  atomic.Bool                  // only another service's rules have subscribed to it
@@ -97,6 +99,7 @@ func (sb *serviceBalancer) setViewLocked(v *view.Service) {
 		sb.requestRebuild()
 	}
 	sb.view = v
+	sb.followTrial(v)
 	sb.updatePortsLocked()
 	// Tables and statistics take more memory than the view, and a program may pick from few of its services.
 	if sb.table.Load() == nil {

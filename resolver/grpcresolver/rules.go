@@ -120,6 +120,9 @@ func (t *serviceTarget) unapplied(e *rules.Entry) (reasons []string) {
 	if i := slices.IndexFunc(names, isReserved); i >= 0 {
 		reasons = append(reasons, "grpc-go controls the header "+names[i])
 	}
+	if len(r.Mirrors) > 0 {
+		reasons = append(reasons, "the Go gRPC client sends no copies to mirrors")
+	}
 	if editsResponse {
 		reasons = append(reasons, "the Go gRPC client does not change response metadata")
 	}

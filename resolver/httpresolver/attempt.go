@@ -178,7 +178,7 @@ func (a *attempt) deliver() (*http.Response, error) {
 		return nil, a.err
 	}
 	a.resp.Request = a.exchange.req
-	if a.exchange.session != nil {
+	if x := a.exchange; x.session != nil && (x.tried == nil || !x.tried.rescued) { // a rescue does not move a session
 		a.exchange.answeredBy = a.instanceToken()
 	}
 	b := &responseBody{ReadCloser: a.resp.Body, attempt: a}

@@ -29,6 +29,9 @@ var noRule rules.Rule
 func (x *exchange) applyRules(table *rules.Table) (*http.Response, error) {
 	original := x.req
 	d := table.Decide(new(ruleRequest(original)), rand.Uint32())
+	if d.Backend != nil && len(d.Rule.Mirrors) > 0 {
+		x.transport.router.ReportUnapplied(x.service, table, d.Entry, "the Go HTTP client sends no copies to mirrors")
+	}
 	var resp *http.Response
 	var err error
 	if d.Backend == nil {

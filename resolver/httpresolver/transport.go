@@ -48,7 +48,7 @@ var ErrStale = errors.New("the address now belongs to a different instance")
 // for concurrent use.
 type Transport struct {
 	r              *resolver.Resolver
-	router         viewclient.Router[resolver.Option]
+	router         router
 	base           http.RoundTripper
 	derived        sync.Map // *http.Transport by service or namedKey; see mtlsTransport and forName
 	maxAttempts    int
@@ -106,11 +106,14 @@ func Idempotent(f func(*http.Request) bool) Option { return func(x *Transport) {
 // and may use an instance again. For the first 5 seconds after a rule names a new back end, its requests wait
 // for that service's view. If there is none, as when this caller is denied, they fail with [resolver.ErrNoView].
 //
+// While a new revision is unverified, a GET, HEAD or OPTIONS request that it fails is answered by its baseline, unless
+// [Attempts] is 1 or [Idempotent] rejects it. Once such comparisons convict the revision, all requests go to the baseline.
+//
 // If the service or the rule has session affinity, responses carry the same cookie or header as from a gateway, and
 // requests that return it go to the same instance while that is usable. For cookies, set [http.Client.Jar].
 func New(r *resolver.Resolver, options ...Option) *Transport {
 	t := &Transport{r: r, maxAttempts: DefaultAttempts, idempotent: isIdempotent}
-	t.router = viewclient.RouterOf(r).(viewclient.Router[resolver.Option])
+	t.router = viewclient.RouterOf(r).(router)
 	for _, o := range options {
 		o(t)
 	}
@@ -191,13 +194,22 @@ type exchange struct {
 	session    *rules.Session     // nil unless affinity applies
 	answeredBy uint64             // see attempt.instanceToken; set only with a session and a response
 	release    context.CancelFunc // ends the rule's timeout
+	tried      *triedRequest      // nil unless a revision is unverified
 }
 
 // run sends the request to an instance, and retries failures on others while allowed.
 func (x *exchange) run() (*http.Response, error) {
+	x.tried = x.beginCourse()
 	pick, err := x.transport.r.Pick(x.service, x.pickOptions...)
 	for err == nil {
-		a := x.attempt(pick)
+		a := x.attempt(x.tried.steer(pick))
+		if x.tried.rescues(a) {
+			if pick, err = x.transport.r.Pick(x.service, x.pickOptions...); err != nil {
+				return a.deliver()
+			}
+			a.discard()
+			continue
+		}
 		if a.isFinal() || !x.mayRetry(a) {
 			return a.deliver()
 		}
@@ -271,6 +283,7 @@ func (x *exchange) attempt(pick resolver.Pick) *attempt {
 	if s := x.session; s != nil && s.OfRule && pick.Host() != "" { // the gateway does not know the rule
 		out.Header.Set(rules.SessionHeader, s.Value)
 	}
+	x.tried.label(out)
 	body, err := x.nextBody()
 	if err != nil {
 		a.err = fmt.Errorf("cannot replay the request body: %w", err)
