@@ -173,6 +173,11 @@ func newHandler() http.Handler {
 	mux.HandleFunc("/primary", newPrimaryHandler())
 	mux.HandleFunc("/pid", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, os.Getpid()) })
 	mux.HandleFunc("/label", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, os.Getenv("LABEL")) })
+	mux.HandleFunc("/assets/{name}", func(w http.ResponseWriter, r *http.Request) {
+		if r.PathValue("name") != os.Getenv("ASSET") {
+			http.NotFound(w, r)
+		}
+	})
 	mux.HandleFunc("/env", func(w http.ResponseWriter, r *http.Request) {
 		for _, kv := range os.Environ() {
 			fmt.Fprintln(w, kv)
@@ -204,6 +209,11 @@ func newHandler() http.Handler {
 		}
 		n := served.Add(1)
 		fmt.Printf("request %d: %s %s\n", n, r.Method, r.URL.Path)
+		noteArrival(w, r)
+		if r.URL.Path == os.Getenv("LOGIN_ON") {
+			w.WriteHeader(http.StatusUnauthorized)
+			return
+		}
 		if hangs.Load() || r.URL.Path == os.Getenv("HANG_ON") {
 			<-r.Context().Done()
 			return
@@ -218,6 +228,19 @@ func newHandler() http.Handler {
 		}
 		mux.ServeHTTP(w, r)
 	})
+}
+
+// noteArrival appends the request's "key" parameter to the file $ARRIVALS, if both exist, and returns it in X-Key.
+func noteArrival(w http.ResponseWriter, r *http.Request) {
+	path := os.Getenv("ARRIVALS")
+	if path == "" || !r.URL.Query().Has("key") {
+		return
+	}
+	key := r.URL.Query().Get("key")
+	w.Header().Set("X-Key", key)
+	if err := appendToFile(path, key+"\n"); err != nil {
+		fmt.Println("cannot note the request:", err)
+	}
 }
 
 // handleNeeds fails unless the URL in $NEEDS answers "good".
@@ -342,7 +365,11 @@ func appendToLedger(line string) error {
 		}
 		return resp.Body.Close()
 	}
-	f, err := os.OpenFile(filepath.Join(os.Getenv("LEDGER"), "executed"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	return appendToFile(filepath.Join(os.Getenv("LEDGER"), "executed"), line)
+}
+
+func appendToFile(path, line string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}

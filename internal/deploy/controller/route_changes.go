@@ -111,7 +111,7 @@ func (x standby) addTo(r routing.Route) routing.Route {
 	return x.trial.Mark(r)
 }
 
-// standbyLocked returns the additions to a service's route. The warm revision gets a split only if sessions or a trial need it.
+// standbyLocked returns the additions to a service's route.
 func (sc *storeCache) standbyLocked(s *service.Snapshot, route routing.Route) (x standby) {
 	if s.Stopped() {
 		return x
@@ -120,8 +120,9 @@ func (sc *storeCache) standbyLocked(s *service.Snapshot, route routing.Route) (x
 	x.trial = s.Routing().Trial(x.addTo(route))
 	hasAffinity := func(p routing.Split) bool { return s.Revision(p.Revision).Value.Template.SessionAffinity }
 	keepsSessions := slices.ContainsFunc(route.Splits, hasAffinity) || sc.access.SessionAffinity(s.Service) || sc.rules.hasAffinity(s.Service)
-	if !keepsSessions && x.trial.Baseline != x.split.Revision {
-		x.split = routing.Split{}
+	isBaseline := x.split.Revision != "" && x.split.Revision == x.trial.Baseline
+	if !keepsSessions && !isBaseline {
+		x.split = s.Routing().AssetSplit(route)
 	}
 	return x
 }

@@ -27,6 +27,28 @@ func (s *Snapshot) mayStandBy(revision, primary string) bool {
 // StandbySplit returns the split that lets sessions and rescued requests reach the warm revision while route is
 // published, if they may. It is not stored with the route, so it never delays the end of the standby.
 func (s Routing) StandbySplit(route routing.Route) (_ routing.Split, ok bool) {
+	split, superseded := s.warmSplit(route)
+	if !superseded {
+		return routing.Split{}, false
+	}
+	return split, true
+}
+
+// AssetSplit is like [Routing.StandbySplit] for a service without sessions, where it carries only the requests for
+// hashed assets. Clients may still have the pages of a revision that an operator has withdrawn, so that gets one too.
+func (s Routing) AssetSplit(route routing.Route) routing.Split {
+	split, _ := s.warmSplit(route)
+	warm, rollout := s.Revision(split.Revision).Value, s.Catalog.Value.Rollout
+	isRejected := rollout.Revision == warm.Name && rollout.SetsTraffic()
+	isStricter := func(p routing.Split) bool { return !warm.mayAnswerFor(s.Revision(p.Revision).Value) }
+	if isRejected || warm.Template.EffectiveProtocol() == view.GRPC || slices.ContainsFunc(route.Splits, isStricter) {
+		return routing.Split{}
+	}
+	return split
+}
+
+// warmSplit returns a split for the warm revision, or zero if that cannot get requests while route is published.
+func (s Routing) warmSplit(route routing.Route) (_ routing.Split, superseded bool) {
 	var shares []TrafficShare
 	for _, p := range route.Splits {
 		shares = append(shares, TrafficShare{Revision: p.Revision, Percent: p.Percent})
@@ -40,12 +62,12 @@ func (s Routing) StandbySplit(route routing.Route) (_ routing.Split, ok bool) {
 			r.Template.EffectiveProtocol() != warm.Template.EffectiveProtocol())
 	}
 	switch {
-	case warm.Name == "", !c.WarmSuperseded, warm.Template.EffectiveProtocol() == view.TCP, slices.ContainsFunc(route.Splits, conflicts):
+	case warm.Name == "", warm.Template.EffectiveProtocol() == view.TCP, slices.ContainsFunc(route.Splits, conflicts):
 		return routing.Split{}, false
 	case stored.Warm == warm.Name && stored.Referenced(warm.Name) && s.Scaling().Autoscaled():
 		return routing.Split{}, false // a tag keeps it active, so its sessions would scale it up
 	}
 	split := s.BuildRoute([]TrafficShare{{Revision: warm.Name, Percent: 100, Group: warm.RequestGroup()}}, nil).Splits[0]
 	split.Percent, split.SessionsOnly = 0, true
-	return split, true
+	return split, c.WarmSuperseded
 }
