@@ -88,6 +88,8 @@ func (noAnalyzer) Suspect(_, _, _ string, _ canary.Options) canary.Suspicion {
 	return canary.Suspicion{}
 }
 
+func (noAnalyzer) Accusation(_, _, _ string) canary.Accusation { return canary.Accusation{} }
+
 func (noAnalyzer) CallersOf(string) []string               { return nil }
 func (noAnalyzer) Recent(string) canary.Seconds            { return nil }
 func (noAnalyzer) SlowStart(string) ([]int, time.Duration) { return nil, 0 }

@@ -20,9 +20,10 @@ import (
 
 // Analyzer compares the requests that revisions serve. Its methods must not block.
 type Analyzer interface {
-	// Compare and Suspect are described in [rollout.Observer].
+	// Compare, Suspect and Accusation are described in [rollout.Observer].
 	Compare(canary.Key, canary.Options) canary.Result
 	Suspect(service, revision, baseline string, o canary.Options) canary.Suspicion
+	Accusation(service, revision, baseline string) canary.Accusation
 	// CallersOf returns the workloads that have called a service lately, and Recent the requests that it has served.
 	CallersOf(service string) []string
 	Recent(service string) canary.Seconds

@@ -27,6 +27,9 @@ func (o *rolloutObserver) SameOwner(a, b string) bool {
 	sc := o.cache
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
+	if !sc.snapshotLocked(a).Deployed() || !sc.snapshotLocked(b).Deployed() {
+		return false
+	}
 	first, second := &sc.snapshotLocked(a).Desired.Value, &sc.snapshotLocked(b).Desired.Value
 	switch app := first.Template.Application; {
 	case app != "" && app == second.Template.Application:

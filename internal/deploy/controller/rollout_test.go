@@ -29,12 +29,13 @@ type rolloutFixture struct {
 	*fixture
 	leader *replica
 
-	mu       sync.Mutex
-	observed time.Time
-	busy     time.Duration // with requests, until observed
-	health   rolloutHealth
-	compared canary.Key     // the latest comparison
-	caller   canary.Seconds // the requests that the service "web" has served, if it calls this one
+	mu         sync.Mutex
+	observed   time.Time
+	busy       time.Duration // with requests, until observed
+	health     rolloutHealth
+	accusation canary.Accusation
+	compared   canary.Key     // the latest comparison
+	caller     canary.Seconds // the requests that the service "web" has served, if it calls this one
 }
 
 type rolloutHealth struct {

@@ -25,10 +25,11 @@ type Evidence struct {
 	Instances Instances
 	Outage    Outage
 
-	// Conviction is set if a gateway has sent the same requests to both sides, and found that the release fails them.
+	// Conviction is set if a proxy has sent the same requests to both sides, and found that the release fails them.
 	Conviction routing.Conviction
 	// AllGatewaysCounted is set if the conviction has the counts of every gateway.
 	AllGatewaysCounted bool
+	Accusation         Accusation
 	// Requests compares rates, and so covers the requests that cannot be sent twice or pass through no gateway. While
 	// the baseline has no traffic, it describes only the release, and History takes the baseline's place.
 	Requests canary.Result

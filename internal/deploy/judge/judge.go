@@ -41,14 +41,14 @@ var abstain Verdict
 var rules = map[Stage][]rule{
 	Canary: {
 		convicted, crashing, regressed, gateViolated,
-		sharedCrashes, awaitingInstances, breaksOthersCaller, callerFails, stepRunning, sharedErrors, stepNotReady,
+		sharedCrashes, awaitingInstances, breaksOthersCaller, accused, callerFails, stepRunning, sharedErrors, stepNotReady,
 		untestableCaller, gateNotMet, stepInDoubt, stepLacksRequests, stepHadExit, stepPassed,
 	},
-	Ramp:          {convicted, crashing, regressed, breaksOthersCaller, callerFails, stepRunning, stepPassed},
+	Ramp:          {convicted, crashing, regressed, breaksOthersCaller, accused, callerFails, stepRunning, stepPassed},
 	UnguardedRamp: {stepRunning, stepPassed},
 	Watching: {
 		dependencyDown, convicted, noTraffic, crashing, regressed, gateViolated, awaitingInstances,
-		checkDue, bothFailing, uncheckable, breaksOthersCaller, callerFails, disputed,
+		checkDue, bothFailing, uncheckable, breaksOthersCaller, accused, callerFails, disputed,
 		untestableCaller, slower, windowOpen,
 	},
 	Checking: {
@@ -58,17 +58,17 @@ var rules = map[Stage][]rule{
 	},
 	Closing: {
 		dependencyDown, convicted, noTraffic, crashing, regressed, gateViolated, awaitingInstances,
-		checkDue, bothFailing, uncheckable, breaksOthersCaller, disputed,
+		checkDue, bothFailing, uncheckable, breaksOthersCaller, accused, disputed,
 		undecided, failingOften, unproven, verified,
 	},
 	Overtime: {
 		dependencyDown, noTraffic, crashingOnceAwake, gateViolated,
-		checkDue, bothFailing, uncheckable, breaksOthersCaller, disputed,
+		checkDue, bothFailing, uncheckable, breaksOthersCaller, accused, disputed,
 		failingOften, unproven, verified,
 	},
 	Expired: {
 		dependencyDown, noTraffic,
-		bothFailing, uncheckable, breaksOthersCaller, disputed,
+		bothFailing, uncheckable, breaksOthersCaller, accused, disputed,
 		failingOften, neverProven, verified,
 	},
 	Withdrawn: {

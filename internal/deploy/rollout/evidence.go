@@ -31,6 +31,7 @@ func (r *release) evidence(stage judge.Stage) judge.Evidence {
 	}
 	e.Instances, e.Outage = r.instances(), r.outage.Outage
 	e.Conviction, e.AllGatewaysCounted = r.conviction()
+	r.addAccusation(&e)
 	return e
 }
 

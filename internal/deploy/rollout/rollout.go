@@ -30,9 +30,11 @@ type Observer interface {
 	// Readings returns the latest answers to a gate's query, which is evaluated regularly for as long as this is
 	// called. A new round discards the earlier ones.
 	Readings(service, round, query string) []judge.Reading
+	// Accusation returns what the proxies of a service's callers hold against a revision.
+	Accusation(service, revision, baseline string) canary.Accusation
 	// Recent returns the requests that a service has served lately.
 	Recent(service string) canary.Seconds
-	// SameOwner reports whether two services belong to one application or owner.
+	// SameOwner reports whether two deployed services belong to one application or owner.
 	SameOwner(a, b string) bool
 	// WatchPeriod returns how long a revision is watched. It is not positive if none is.
 	WatchPeriod() time.Duration

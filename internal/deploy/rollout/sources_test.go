@@ -62,6 +62,8 @@ func (w *moveWorld) Readings(_, _, _ string) []judge.Reading { return nil }
 func (w *moveWorld) Recent(string) canary.Seconds { return nil }
 func (w *moveWorld) SameOwner(_, _ string) bool   { return false }
 
+func (w *moveWorld) Accusation(_, _, _ string) canary.Accusation { return canary.Accusation{} }
+
 func (w *moveWorld) WatchPeriod() time.Duration { return 10 * time.Minute }
 
 func (w *moveWorld) Progress(_, timer, stage string, requests uint64) (time.Duration, uint64) {

@@ -157,6 +157,7 @@ func (sh *shard) takeReports(name string) {
 		sh.ingest.AddOutcomes(name, r, func(numericID uint32) { sh.latency.recordFailure(numericID, q.at) })
 		relayed := q.relay != reporterID{}
 		s.addRequests(r, relayed, q.at)
+		s.addConvictions(r)
 		r.Loads = slices.DeleteFunc(r.Loads, func(l outcome.Load) bool {
 			if !s.hasRevision(l.Revision) {
 				sh.counters.Discarded.Add(outcome.UnknownRevision, 1)

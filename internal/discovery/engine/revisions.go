@@ -8,6 +8,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -48,6 +49,22 @@ func (e *Engine) CallersOf(service string) (names []string) {
 func (e *Engine) Recent(service string) (seconds canary.Seconds) {
 	e.query(service, func(sh *shard) { seconds = sh.services.get(service).monitor.Recent() })
 	return seconds
+}
+
+// Accusation returns what the proxies of a service's callers hold against a revision. It is zero if this replica is not
+// the leader.
+func (e *Engine) Accusation(service, revision, baseline string) (a canary.Accusation) {
+	e.query(service, func(sh *shard) { a = sh.services.get(service).monitor.Accusation(revision, baseline) })
+	return a
+}
+
+func (s *serviceState) addConvictions(r *outcome.ServiceReport) {
+	s.monitor.AddReports(int(r.Reports))
+	for _, c := range r.Convictions {
+		if c.Valid() && s.hasRevision(c.Revision) {
+			s.monitor.AddConviction(canary.Group(c.Group), c.Conviction)
+		}
+	}
 }
 
 // monitorOf returns the monitor for a revision, or for the request group of a source.

@@ -55,6 +55,7 @@ func Submit(m *pb.ReportOutcomesRequest, s Sink) bool {
 	return s.Submit(outcome.Report{
 		Sequence: m.GetSequence(), Caller: outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()},
 		Rows: rows, Loads: decodeLoads(m.GetLoads()), Unsent: decodeUnsent(m.GetUnsent()),
+		Convictions: wire.MapSlice(m.GetConvictions(), decodeConviction),
 	})
 }
 
@@ -99,6 +100,10 @@ func decodeLoads(messages []*pb.RevisionLoad) []outcome.Load {
 			Busy: m.GetBusyInstances(),
 		}
 	})
+}
+
+func decodeConviction(m *pb.Conviction) outcome.Conviction {
+	return outcome.Conviction{Service: m.GetService(), Conviction: wire.Conviction(m)}
 }
 
 // decodeUnsent decodes the counts of calls that reached no instance, up to the limit of a batch.
