@@ -314,10 +314,10 @@ func (m *matrix) comparePage() {
 	for i, g := range gaps {
 		fmt.Fprintf(&page, "%d. **No %s.** %s\n", i+1, strings.Join(g.behaviors, ", "), g.reason)
 	}
-	const suiteHeading = "\n## Gateway API's conformance suite\n" // `make conformance` checks this last section
+	const otherSections = "\n## Releases and mirrors\n" // other tests cover them
 	old, err := os.ReadFile(compatibilityPage)
-	_, suiteResults, _ := strings.Cut(string(old), suiteHeading)
-	page.WriteString(suiteHeading + suiteResults)
+	_, rest, _ := strings.Cut(string(old), otherSections)
+	page.WriteString(otherSections + rest)
 	if os.Getenv(updateEnv) != "" {
 		if err := os.WriteFile(compatibilityPage, []byte(page.String()), 0o644); err != nil {
 			m.t.Fatal(err)
