@@ -288,10 +288,7 @@ func (c *Client) heartbeatMessage() *pb.WatchRoutesRequest {
 	}
 	if c.cfg.Convictions != nil {
 		for service, x := range c.cfg.Convictions() {
-			b.Convictions = append(b.Convictions, &pb.Conviction{
-				Service: service, Revision: x.Revision, Baseline: x.Baseline, Request: x.Request, Status: x.Status, BaselineStatus: x.BaselineStatus,
-				Adverse: x.Adverse, Comparisons: x.Comparisons, Rescued: x.Rescued, Unrescued: x.Unrescued, Rehearsed: x.Rehearsed,
-			})
+			b.Convictions = append(b.Convictions, wire.ConvictionProto(service, x))
 		}
 	}
 	if c.cfg.HandshakeFailures != nil {

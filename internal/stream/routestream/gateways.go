@@ -122,10 +122,7 @@ func (s *Server) handleHeartbeat(gs *gatewayStream, b *pb.Heartbeat) {
 	}
 	g.Convictions = map[string]routing.Conviction{}
 	for _, x := range b.GetConvictions() {
-		g.Convictions[x.GetService()] = routing.Conviction{
-			Revision: x.GetRevision(), Baseline: x.GetBaseline(), Request: x.GetRequest(), Status: x.GetStatus(), BaselineStatus: x.GetBaselineStatus(),
-			Adverse: x.GetAdverse(), Comparisons: x.GetComparisons(), Rescued: x.GetRescued(), Unrescued: x.GetUnrescued(), Rehearsed: x.GetRehearsed(),
-		}
+		g.Convictions[x.GetService()] = wire.Conviction(x)
 	}
 	for _, x := range b.GetSaturated() {
 		g.Saturated[x.GetService()] = routing.Saturation{Requests: x.GetRequests(), Upgrades: x.GetUpgrades()}
