@@ -31,10 +31,22 @@ func (x *exchange) summarize(elapsed time.Duration) {
 	if x.info.grpc {
 		q.GRPCCode = uint8(r.grpcCode)
 	}
-	if t := x.svc.trial; t != nil && x.rescue.discarded > 0 && !q.Failed {
-		q.RescuedFrom = revisionOf(x.svc.splits[t.revision])
+	if !q.Failed {
+		q.RescuedFrom = x.rescuedFrom()
 	}
 	x.svc.requests.Record(&q)
+}
+
+// rescuedFrom returns the revision on trial that failed the request before another attempt answered it, or "".
+func (x *exchange) rescuedFrom() string {
+	if t := x.svc.trial; t != nil && x.rescue.stall != nil {
+		return revisionOf(x.svc.splits[t.revision])
+	}
+	failedOn := x.rescue.failedOn
+	if failedOn == nil || failedOn == x.entry.inst && x.rescue.discarded == 0 { // the client got its response
+		return ""
+	}
+	return failedOn.Revision
 }
 
 // flushRequests returns the summaries of the requests since the previous call.

@@ -40,6 +40,9 @@ func TestSummary_DescribesHowEachRequestEnded(t *testing.T) {
 	send(http.MethodGet, "/users/1001?password=hunter2")
 	send(http.MethodGet, "/users/hunter2")
 	send(http.MethodGet, "/cart?new=500")
+	send(http.MethodGet, "/dropped?new=drop")
+	send(http.MethodGet, "/private?new=401")
+	send(http.MethodGet, "/app.3f9a2c1b.js?new=404") // an asset of the earlier revision is no failure of this one
 	send(http.MethodPost, "/pay?new=503&old=503")
 	d.SetView(&view.Service{Name: "hello", Empty: true}) // the counts outlast a view
 	send(http.MethodGet, "/")
@@ -56,11 +59,14 @@ func TestSummary_DescribesHowEachRequestEnded(t *testing.T) {
 	}
 	want := []string{
 		"hello 1×GET / 503 failed=true reason=no-instances rescued=",
+		"hello 1×GET /* 200 failed=false reason= rescued=",
 		"hello 1×GET /cart 200 failed=false reason= rescued=r2",
+		"hello 1×GET /dropped 200 failed=false reason= rescued=r2",
+		"hello 1×GET /private 401 failed=false reason= rescued=",
 		"hello 1×POST /pay 503 failed=true reason= rescued=",
 		"hello 2×GET /users/* 200 failed=false reason= rescued=",
 	}
-	if slices.Sort(got); !slices.Equal(got, want) || observed != 5 {
-		t.Errorf("%d latencies and the rows\n%s\nwant 5 and\n%s", observed, strings.Join(got, "\n"), strings.Join(want, "\n"))
+	if slices.Sort(got); !slices.Equal(got, want) || observed != 8 {
+		t.Errorf("%d latencies and the rows\n%s\nwant 8 and\n%s", observed, strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 }
