@@ -41,7 +41,7 @@ type definition struct {
 	Port                                  uint16
 	Tags                                  []string
 	Labels                                map[string]string
-	Ports                                 map[string]int32
+	Ports                                 portsDefinition
 	Check                                 *checkDefinition
 
 	// Consul's fields.
@@ -127,8 +127,12 @@ func (d definition) registration(ctx context.Context) (_ *registration, err erro
 	if d.Labels == nil {
 		d.Labels = d.Meta
 	}
+	port, further, err := d.Ports.resolve(d.Port)
+	if err != nil {
+		return nil, err
+	}
 	e := &registration{program: program{
-		ID: cmp.Or(d.ID, d.Name), Service: strings.ToLower(d.Name), Port: d.Port, Labels: d.Labels, Ports: d.Ports,
+		ID: cmp.Or(d.ID, d.Name), Service: strings.ToLower(d.Name), Port: port, Labels: d.Labels, Ports: further,
 		Revision: cmp.Or(d.Revision, d.Meta["fairlead-revision"]), Protocol: cmp.Or(d.Protocol, d.Meta["fairlead-protocol"]),
 		Tags: slices.DeleteFunc(d.Tags, func(tag string) bool { return tag == "" }),
 	}}
@@ -141,14 +145,14 @@ func (d definition) registration(ctx context.Context) (_ *registration, err erro
 	switch {
 	case d.Kind != "" || d.Connect.Native || d.Connect.SidecarService != nil:
 		return nil, errors.New("service meshes and their proxies are not supported: remove kind and connect")
-	case d.Port == 0:
+	case port == 0:
 		return nil, errors.New("a port is required")
 	case !slices.Contains([]string{"", "http", "http2", "grpc", "tcp"}, e.Protocol):
 		return nil, fmt.Errorf("unknown protocol %q: use http, http2, grpc or tcp", e.Protocol)
 	case len(d.Checks) > maxChecks:
 		return nil, fmt.Errorf("there are %d checks: use at most %d", len(d.Checks), maxChecks)
 	}
-	for name, number := range d.Ports {
+	for name, number := range further {
 		if !naming.IsDNSLabel(name) || number < 1 || number > math.MaxUint16 {
 			return nil, fmt.Errorf("port %q is %d: use a DNS label, and a number from 1 to 65535", name, number)
 		}

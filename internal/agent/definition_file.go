@@ -27,7 +27,8 @@ func parseFile(ctx context.Context, file string, content []byte) (out []*registr
 			return nil, err
 		}
 		if d.ID == "" && slices.ContainsFunc(out, func(e *registration) bool { return e.ID == d.Name }) {
-			d.ID = fmt.Sprint(d.Name, "-", d.Port)
+			port, _, _ := d.Ports.resolve(d.Port) // registration reports the error
+			d.ID = fmt.Sprint(d.Name, "-", port)
 		}
 		e, err := d.registration(ctx)
 		switch {
@@ -77,6 +78,12 @@ func listedServices(file string, content []byte) ([]*yaml.Node, error) {
 // decodeNode stores the value of the named field in v. As in Consul, the names of fields may have any case, and underscores.
 func decodeNode(file, name string, n *yaml.Node, v reflect.Value) error {
 	n = userfile.Resolve(n)
+	if ports, ok := v.Addr().Interface().(*portsDefinition); ok {
+		v = reflect.ValueOf(&ports.further).Elem()
+		if n.Kind == yaml.SequenceNode {
+			v = reflect.ValueOf(&ports.listed).Elem()
+		}
+	}
 	switch kind := v.Kind(); {
 	case userfile.IsNull(n):
 	case kind == reflect.Interface: // only its presence matters
