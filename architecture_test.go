@@ -67,7 +67,7 @@ func within(name string, subtrees string) bool {
 
 // pure packages hold the core rules. They depend on no third-party module.
 var pure = []string{
-	"view", "schema/routing", "schema/rules", "schema/slo", "schema/fleet", "schema/workload", "schema/condition",
+	"view", "schema/routing", "schema/rules", "schema/slo", "schema/fleet", "schema/workload", "schema/condition", "schema/paging",
 	"deploy/saga", "deploy/judge", "deploy/rollout", "deploy/service", "deploy/planner", "deploy/explain",
 	"discovery/assemble", "discovery/eligibility", "discovery/registry",
 	"stream/admission", "stream/outlier", "stream/retrypolicy", "gateway/dispatch", "schema/policy", "deploy/exposure",

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 
 containers=(runc newuidmap unshare nsenter)
 integration=(
-  gcc python3 node nginx strace curl postgres haproxy pebble knotd docker-registry busybox dig "${containers[@]}"
+  gcc python3 node nginx strace curl postgres haproxy pebble knotd docker-registry busybox dig aiosmtpd "${containers[@]}"
 )
 kubernetes=(
   ip etcd kube-apiserver kube-controller-manager kubectl helm
@@ -48,7 +48,7 @@ declare -A debian_package=(
   [node]=nodejs [nginx]=nginx-light [postgres]=postgresql [ip]=iproute2 [busybox]=busybox-static
   [unshare]=util-linux [nsenter]=util-linux [newuidmap]=uidmap [h2load]=nghttp2-client
   [qemu-system-x86_64]=qemu-system-x86 [qemu-img]=qemu-utils [mke2fs]=e2fsprogs [mkfs.xfs]=xfsprogs [linux.uml]=user-mode-linux [/usr/lib/cni/ptp]=containernetworking-plugins
-  [knotd]=knot [mkfs.xfs]=xfsprogs [musl-gcc]=musl-tools [nft]=nftables [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
+  [aiosmtpd]=python3-aiosmtpd [knotd]=knot [mkfs.xfs]=xfsprogs [musl-gcc]=musl-tools [nft]=nftables [django-admin]=python3-django [dig]=bind9-dnsutils [javac]=default-jdk-headless [mvn]=maven
 )
 declare -A conda_package=(
   [caddy]=caddy==2.11.2 [traefik]=traefik==3.7.1 [grpcurl]=grpcurl==1.9.3 [etcd]=etcd==3.4.16

@@ -418,7 +418,7 @@ func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 	mux.Handle(fairleadv1connect.NewTimelineAPIServiceHandler(timelineAPI{d.timeline}, opts...))
 	mux.Handle(fairleadv1connect.NewOverrideAPIServiceHandler(a.Overrides, opts...))
 	mux.Handle(fairleadv1connect.NewAuditAPIServiceHandler(&auditAPI{d.AuditLog, d.state}, opts...))
-	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(alerting.API{Manager: d.Alerts, CheckService: d.health.checkServiceExists}, opts...))
+	mux.Handle(fairleadv1connect.NewAlertAPIServiceHandler(alerting.API{Manager: d.Alerts, CheckService: d.health.checkServiceExists, ReadsCluster: d.readsCluster}, opts...))
 	mux.Handle(fairleadv1connect.NewRegistryServiceHandler(a.Registry, opts...))
 	mux.Handle(fairleadv1connect.NewResolveServiceHandler(&ResolveAPI{deps: d}, opts...))
 	mux.Handle(fairleadv1connect.NewIdentityServiceHandler(identityConnect{a.identity}, opts...))

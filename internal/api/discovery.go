@@ -167,11 +167,11 @@ func isFirstChange(r history.Record) bool {
 }
 
 func requestStatsProto(s outcome.Stats) *fairleadv1.RequestStats {
-	if s.Requests == 0 {
+	if s.Requests == 0 && s.Overdue == 0 {
 		return nil
 	}
 	busy := time.Duration(min(s.BusyMicros, math.MaxInt64/1000)) * time.Microsecond
-	m := &fairleadv1.RequestStats{Requests: s.Requests, Errors: s.Errors, ClientErrors: s.ClientErrors, Busy: durationpb.New(busy)}
+	m := &fairleadv1.RequestStats{Requests: s.Requests, Errors: s.Errors, ClientErrors: s.ClientErrors, Overdue: s.Overdue, Busy: durationpb.New(busy)}
 	if len(s.Latency) > 0 {
 		m.P50, m.P99 = durationpb.New(s.Latency.Quantile(0.5)), durationpb.New(s.Latency.Quantile(0.99))
 	}

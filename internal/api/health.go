@@ -140,6 +140,10 @@ func instanceHealth(s *engine.InstanceStatus) service.InstanceHealth {
 		return service.InstanceStandby
 	case s.Verdict == view.Ineligible:
 		return service.InstanceUnhealthy
+	case s.OnTrial:
+		return service.InstanceOnTrial
+	case s.FailuresUnconfirmed:
+		return service.InstanceDoubted
 	case s.HealthUnknown:
 		return service.InstanceUnknown
 	case s.Rule == eligibility.Starting:

@@ -11,10 +11,8 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/paging"
 )
-
-// minFailingFraction is the share of errors at which calls count as failing.
-const minFailingFraction = 0.05
 
 // withCalls adds to an explanation the callers and callees that the user may see, the denied calls, and
 // the callees that may be why the workload fails. troubled is set if it has a problem that its health and
@@ -24,27 +22,29 @@ func (d *deps) withCalls(ctx context.Context, out *fairleadv1.ExplainServiceResp
 	calls := d.visibleCalls(ctx, d.authorizer.permissions(ctx), name)
 	requests, errors := calls.requests, calls.errors
 	state := out.GetHealth().GetState()
-	troubled = troubled || errors > 0 && errors >= minFailingFraction*requests ||
+	troubled = troubled || errors > 0 && errors >= paging.MinFailingRate*requests ||
 		state == fairleadv1.HealthState_HEALTH_STATE_DEGRADED || state == fairleadv1.HealthState_HEALTH_STATE_DOWN
 
 	incoming, outgoing := calls.incoming, calls.outgoing
 	out.CallersHidden, out.CalleesHidden = calls.callersHidden, calls.calleesHidden
 	out.Callers = callRates(incoming, func(c outcome.RecentCalls) string { return c.Caller.String() })
 	out.Callees = callRates(outgoing, func(c outcome.RecentCalls) string { return c.Service })
+	for _, r := range out.GetCallees() {
+		r.Missing = slices.ContainsFunc(outgoing, func(c outcome.RecentCalls) bool { return c.Service == r.GetName() && c.Missing })
+	}
 
 	var lines alert.List
 	for _, c := range out.GetCallees() {
-		failed := float64(c.GetErrorsPerSecond())
-		share := failed / float64(c.GetRequestsPerSecond())
-		// The failed calls must be comparable to the workload's own errors in number or, because one connection
-		// or cached result can serve many requests, in share.
-		explains := 4*failed >= errors || 2*share*requests >= errors
-		if troubled && share >= minFailingFraction && explains && c.GetName() != name {
+		callee := paging.Callee{Calls: paging.Requests{Total: float64(c.GetRequestsPerSecond()), Failed: float64(c.GetErrorsPerSecond())}}
+		switch {
+		case c.GetMissing():
+			lines.Add("CalleeMissing", "It calls {callee}, but no service has that name. Deploy that service, or correct the name.", c.GetName())
+		case troubled && callee.Explains(paging.Requests{Total: requests, Failed: errors}) && c.GetName() != name:
 			lines.Add("CalleeFailing", "{percent}% of its calls to {callee} fail, which may be the cause. Run `fairlead explain {callee}`.",
-				math.Round(100*share), c.GetName())
+				math.Round(100*callee.Calls.ErrorRate()), c.GetName())
 		}
 	}
-	if len(lines) > 0 && out.Summary != nil {
+	if troubled && len(lines) > 0 && out.Summary != nil {
 		out.Summary.Message += " Its calls to " + lines[0].Details["callee"] + " are failing."
 	}
 	out.Sections = append(section("calls", append(lines, describeDenials(append(outgoing, incoming...))...)), out.Sections...)

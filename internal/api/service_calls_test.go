@@ -112,3 +112,16 @@ func TestExplain_CallsAreFilteredByScope(t *testing.T) {
 		}
 	}
 }
+
+func TestExplain_NamesACalleeThatDoesNotExist(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t, memory.Open(memory.Options{}))
+	typo := calls("service/api", "dv", 1, 1, 0)
+	typo.Missing = true
+	w.configure(func(c *Config) { c.Diagnostics = &fakeDiscovery{outgoing: []outcome.RecentCalls{typo}} })
+	r := &fairleadv1.ExplainServiceResponse{Service: "api", Summary: &fairleadv1.Condition{}}
+	got := describeCalls(w.api.deps.withCalls(asUser(w.ctx, rbac.Grant{Role: rbac.Viewer}), r, true))
+	if !slices.Equal(got, []string{"dv", "CalleeMissing"}) || !r.GetCallees()[0].GetMissing() || !strings.Contains(r.GetSummary().GetMessage(), "dv") {
+		t.Errorf("got %q and the summary %q", got, r.GetSummary().GetMessage())
+	}
+}

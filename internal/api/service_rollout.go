@@ -86,6 +86,6 @@ func rolloutStatusProto(r service.RolloutStatus) *fairleadv1.Rollout {
 func sampleProto(s canary.Summary, crashes int) *fairleadv1.RevisionSample {
 	return &fairleadv1.RevisionSample{
 		Requests: s.Requests, Errors: s.Errors, ClientErrors: s.ClientErrors, Crashes: int32(crashes), Route: s.Route,
-		P50: wire.DurationProto(s.P50), P95: wire.DurationProto(s.P95),
+		P50: wire.DurationProto(s.P50), P95: wire.DurationProto(s.P95), Overdue: s.Overdue, Unfinished: s.Unfinished,
 	}
 }

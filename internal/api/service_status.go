@@ -112,9 +112,9 @@ func strandedCreditsProto(m service.StrandedCredits) *fairleadv1.StrandedCredits
 // service's own, or about its source, and are not merely informational.
 func (a *serviceAPI) alertsOf(ctx context.Context, name string) (all, problems alert.List) {
 	current, _ := a.Alerts.Current(name)
-	readsCluster, _ := a.authorizer.permissions(ctx).allows(ctx, rbac.ReadCluster, "") // false after an error
+	readsCluster := a.readsCluster(ctx)
 	for _, s := range current {
-		note := s.Note()
+		note := s.WithOrigin().Note()
 		if !readsCluster {
 			note = s.ScopedNote()
 		}
@@ -124,6 +124,11 @@ func (a *serviceAPI) alertsOf(ctx context.Context, name string) (all, problems a
 		}
 	}
 	return all, problems
+}
+
+func (d *deps) readsCluster(ctx context.Context) bool {
+	allowed, _ := d.authorizer.permissions(ctx).allows(ctx, rbac.ReadCluster, "") // false after an error
+	return allowed
 }
 
 func revisionsProto(revisions []service.Revision, c service.Catalog) []*fairleadv1.RevisionStatus {

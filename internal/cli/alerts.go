@@ -57,6 +57,8 @@ func deliveryText(a *fairleadv1.Alert) string {
 		return "-"
 	case a.GetState() == "pending":
 		return "pending"
+	case a.GetCoveredBy() != "" && len(states) == 0:
+		return "covered by another"
 	}
 	return cmp.Or(strings.Join(states, ", "), "no receiver")
 }

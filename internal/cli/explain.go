@@ -40,6 +40,9 @@ func printCalls(p *printer, heading string, calls []*fairleadv1.CallRate) {
 		if r.ErrorsPerSecond != nil {
 			errors = fmt.Sprintf("%.1f%%", 100*r.GetErrorsPerSecond()/r.GetRequestsPerSecond())
 		}
+		if r.GetMissing() {
+			errors = "no such service"
+		}
 		return []string{r.GetName(), fmt.Sprintf("%.2f", r.GetRequestsPerSecond()), errors}
 	})
 	if len(calls) > maxRows {

@@ -180,11 +180,16 @@ func viewSubscribersText(subscribers []*fairleadv1.ViewSubscriber) string {
 
 func requestStatsText(s *fairleadv1.RequestStats) string {
 	text := fmt.Sprintf("%d in the last 20-40s, %d failed (%.2f%%)",
-		s.GetRequests(), s.GetErrors(), 100*float64(s.GetErrors())/float64(s.GetRequests()))
+		s.GetRequests(), s.GetErrors(), 100*float64(s.GetErrors())/float64(max(s.GetRequests(), 1)))
+	latency := "latency"
+	if s.GetOverdue() > 0 {
+		text += fmt.Sprintf("; %d were overdue, and count only once they end", s.GetOverdue())
+		latency = "latency at least"
+	}
 	if s.GetP50() == nil {
 		return text
 	}
 	const precision = 100 * time.Microsecond
-	return fmt.Sprintf("%s; latency p50 %s, p99 %s",
-		text, s.GetP50().AsDuration().Round(precision), s.GetP99().AsDuration().Round(precision))
+	return fmt.Sprintf("%s; %s p50 %s, p99 %s",
+		text, latency, s.GetP50().AsDuration().Round(precision), s.GetP99().AsDuration().Round(precision))
 }

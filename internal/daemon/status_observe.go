@@ -78,5 +78,6 @@ func (r statusReader) Observe(only string) (out []alerting.Alert, ok bool) {
 			out = append(out, alerting.Alert{Alert: a, Service: name, Owner: policy.Owner})
 		}
 	}
+	r.addOrigins(out)
 	return out, ok
 }

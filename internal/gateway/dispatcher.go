@@ -25,6 +25,7 @@ import (
 	ports "github.com/fairlead-platform/fairlead/internal/schema/tunnel"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/stream/balance"
+	"github.com/fairlead-platform/fairlead/internal/stream/outlier"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -260,6 +261,8 @@ type Report struct {
 	Convictions []*pb.Conviction
 	// Unroutable counts the Calls that found no instance, and Failed the other server errors.
 	Calls, Failed, Unroutable uint64
+	// Abandoned counts the calls whose client gave up after a long wait, and that are in no row.
+	Abandoned uint64
 }
 
 // Tick does the work that is due every second. isolated is as [ReportConfig.Disconnected]. Calls must not
@@ -294,10 +297,37 @@ func (d *Dispatcher) Tick(isolated bool) (r Report) {
 	for service, c := range d.g.Convictions() {
 		r.Convictions = append(r.Convictions, wire.ConvictionProto(service, c))
 	}
+	r.Loads = d.withAvoided(r.Loads)
+	for _, c := range d.g.unserved.flush() {
+		r.Abandoned += uint64(c.GetAbandoned())
+	}
 	calls, failed, unroutable := d.g.RequestTotals()
 	r.Calls, r.Failed, r.Unroutable = calls-d.totals[0], failed-d.totals[1], unroutable-d.totals[2]
 	d.flushed, d.totals = now, [3]uint64{calls, failed, unroutable}
 	return r
+}
+
+// withAvoided returns the loads with one penalized instance of each revision named. The control plane ejects no instance on
+// the word of a single caller, but it raises an alert.
+func (d *Dispatcher) withAvoided(loads []*pb.RevisionLoad) []*pb.RevisionLoad {
+	for _, gq := range d.g.router.allQueues() {
+		if gq.detector.Penalties() == 0 {
+			continue
+		}
+		gq.mu.Lock()
+		for _, in := range gq.q.Instances() {
+			if in.History == nil || in.History.AnyPenalty() == outlier.None || !gq.q.Selectable(in) {
+				continue
+			}
+			i := slices.IndexFunc(loads, func(l *pb.RevisionLoad) bool { return l.GetRevision() == in.Revision })
+			if i < 0 {
+				i, loads = len(loads), append(loads, &pb.RevisionLoad{Service: d.service.Load().name, Revision: in.Revision})
+			}
+			loads[i].AvoidedInstance = max(loads[i].GetAvoidedInstance(), in.ID)
+		}
+		gq.mu.Unlock()
+	}
+	return loads
 }
 
 // refusalInterval is the time between reports that an instance still refuses connections.

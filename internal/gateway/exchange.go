@@ -63,6 +63,7 @@ type result struct {
 	bytes      int64  // of the instance's response body
 	errorCode  string // set if the gateway failed the request
 	unroutable bool   // no route or instance was available
+	stalled    bool   // it was canceled in a queue, or while its response was overdue
 	refused    bool   // by a rule's protection, which says nothing about the service
 	aborted    bool   // the response is incomplete
 }
@@ -118,6 +119,7 @@ func (x *exchange) finish() {
 	x.stopCounting(x.start.Sub(x.g.start) + elapsed)
 	x.g.metrics.recordRequest(x, elapsed)
 	x.summarize(elapsed)
+	x.countIfUnserved(elapsed)
 	x.trace.end()
 	if l := x.g.cfg.AccessLog; l != nil {
 		x.logAccess(l, elapsed)
@@ -327,6 +329,7 @@ func (x *exchange) awaitDecision(gq *groupQueue) (decided bool) {
 					t.inst.UserData.(*backend).releaseCredit()
 				}
 			}
+			x.result.stalled = true
 			x.failCanceled(context.Cause(x.ctx))
 			return false
 		}

@@ -2,7 +2,9 @@ package gateway
 
 import (
 	"math/rand/v2"
+	"time"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -69,3 +71,9 @@ func (g *Gateway) FlushOutcomes() (ok, failed uint32) {
 	}
 	return ok, failed
 }
+
+// FlushUnserved returns and resets the counts of the calls that no instance answered.
+func (g *Gateway) FlushUnserved() []*pb.UnsentCalls { return g.unserved.flush() }
+
+// UpdatePenaltiesNow counts the requests that are overdue.
+func (g *Gateway) UpdatePenaltiesNow() { g.router.updatePenalties(time.Now()) }

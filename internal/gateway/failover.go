@@ -108,6 +108,7 @@ func (c *crossing) serveLocally(gq *groupQueue) (again bool) {
 // pause waits outside any queue. If the request is canceled, it fails it and returns false.
 func (x *exchange) pause() bool {
 	if !retry.Sleep(x.ctx, supplyInterval) {
+		x.result.stalled = true
 		x.failCanceled(context.Cause(x.ctx))
 		return false
 	}

@@ -38,6 +38,7 @@ type Gateway struct {
 	router       *requestRouter
 	metrics      *metrics
 	handshakes   handshakeFailures
+	unserved     unservedCalls
 	dirLock      *os.File
 	public       *Listeners
 	hostListener net.Listener

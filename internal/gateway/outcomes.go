@@ -115,6 +115,7 @@ func (a *attempt) recordAbandoned() {
 		a.countInstanceFailure()
 		return
 	}
+	a.exchange.result.stalled = !a.responded && a.wait.Reported() && a.exchange.body.complete()
 	sentAt, sent := a.call.SentAt()
 	if sent && !a.responded && b.queue.detector.RecordCanceled(a.history(), &a.wait, now.Sub(sentAt)) {
 		b.queue.evaluatePenaltiesIfDue()

@@ -61,6 +61,7 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 		now := time.Since(g.start)
 		loads := g.router.flushLoads(flushed, now)
 		flushed = now
+		unsent := g.unserved.flush()
 		summaries := requests.Condense(g.flushRequests())
 		// An idle gateway reports too, because the autoscaler treats silence as unknown demand. Each batch
 		// repeats the loads, since it replaces those of the previous one.
@@ -68,11 +69,11 @@ func (g *Gateway) Report(ctx context.Context, cfg ReportConfig) error {
 			batch := rows[:min(len(rows), maxInstancesPerBatch)]
 			rows = rows[len(batch):]
 			select {
-			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: batch, Loads: loads, Zone: g.cfg.Zone, Requests: summaries}:
+			case batches <- &pb.ReportOutcomesRequest{Sequence: number, Rows: batch, Loads: loads, Unsent: unsent, Zone: g.cfg.Zone, Requests: summaries}:
 			default:
 				g.metrics.droppedOutcomes.Add(float64(len(batch)))
 			}
-			number, summaries = number+1, nil
+			number, summaries, unsent = number+1, nil, nil
 		}
 	}
 }

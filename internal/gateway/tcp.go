@@ -41,6 +41,7 @@ func (x *exchange) proxyTCP(t *tcpTunnel, done func()) {
 	g.metrics.totals.all.Add(1)
 	if t.server == nil {
 		g.metrics.totals.unroutable.Add(1)
+		g.unserved.addUnroutable(x.svc)
 		x.stopCounting(time.Since(g.start))
 		splice.Reset(client)
 		done()

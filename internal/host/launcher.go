@@ -64,6 +64,7 @@ type launcher struct {
 	gateways    func() []string // returns their addresses
 	volumes     *managedVolumes
 	logs        *logs.Store
+	disks       diskWatches
 }
 
 // driverFor returns the driver that runs a template's instances.

@@ -72,7 +72,7 @@ func (sv *supervisor) capacity() *pb.HostCapacity {
 		c.MilliCpu, c.Labels = sv.cfg.MilliCPU, sv.cfg.Labels
 	}
 	c.Volumes, c.ManagedVolumes = slices.Sorted(maps.Keys(sv.cfg.Volumes)), sv.launcher.volumes.store.Names()
-	for _, p := range slices.Concat(sv.launcher.logs.Problems(), sv.launcher.volumes.problems(c.ManagedVolumes)) {
+	for _, p := range slices.Concat(sv.launcher.logs.Problems(), sv.launcher.volumes.problems(c.ManagedVolumes), sv.launcher.diskProblems()) {
 		c.Problems = append(c.Problems, &pb.HostProblem{Reason: string(p.Reason), Detail: strings.ToValidUTF8(p.Cause, "?"), Volume: p.Volume})
 	}
 	if pods := sv.launcher.pods; pods != nil {

@@ -173,6 +173,9 @@ func (r *reporter) Submit(report outcome.Report) bool {
 		r.calls.AddCached(accepted.Calls, &r.edges)
 		var errs, unroutable uint64
 		for _, c := range accepted.Calls {
+			if c.Missing { // it would fail without an outage too
+				continue
+			}
 			r.requests.Add(uint64(c.Requests))
 			errs += uint64(c.Errors)
 		}

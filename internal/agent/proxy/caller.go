@@ -72,12 +72,13 @@ type Caller struct {
 	views  *Views
 	client *downstream.Client
 	open   atomic.Int64  // connections
-	added  chan struct{} // capacity 1; signaled when callees gets an entry
+	added  chan struct{} // capacity 1; signaled when callees or missing gets an entry
 
 	notInKubernetes sync.Map // the names for which prefersKubernetes has found no Service
 
 	mu      sync.Mutex
 	callees map[string]*callee // by service
+	missing map[string]uint32  // the lookups of names that no service has, since the last report
 	closed  bool
 }
 
@@ -98,7 +99,7 @@ type callee struct {
 func (p *Proxy) NewCaller(cfg CallerConfig) *Caller {
 	views := cmp.Or(cfg.Views, &Views{Hub: p.cfg.Hub, Self: p.cfg.Self, OnRefused: p.cfg.OnRefused})
 	client := views.Hub.Connect(cfg.Identity, rand.Text(), Library)
-	return &Caller{p: p, cfg: cfg, views: views, client: client, added: make(chan struct{}, 1), callees: map[string]*callee{}}
+	return &Caller{p: p, cfg: cfg, views: views, client: client, added: make(chan struct{}, 1), callees: map[string]*callee{}, missing: map[string]uint32{}}
 }
 
 // Run applies views and reports outcomes until ctx is done. It then aborts the workload's calls.
@@ -145,8 +146,12 @@ func (c *Caller) tick() *pb.ReportOutcomesRequest {
 	defer c.mu.Unlock()
 	_, age, _ := c.views.Hub.Status(view.DirectoryName)
 	m := &pb.ReportOutcomesRequest{Zone: c.p.cfg.Zone, Revision: c.cfg.Revision}
+	for name, lookups := range c.missing {
+		m.Unsent = append(m.Unsent, &pb.UnsentCalls{Service: name, Unroutable: lookups})
+	}
+	clear(c.missing)
 	for service, e := range c.callees {
-		var ok, failed uint64
+		var ok, failed, abandoned uint64
 		denied, unroutable := e.denied.Swap(0), e.unroutable.Swap(0)
 		for _, d := range e.dispatchers {
 			r := d.Tick(age > isolationThreshold)
@@ -154,14 +159,15 @@ func (c *Caller) tick() *pb.ReportOutcomesRequest {
 			m.Requests = append(m.Requests, r.Requests...)
 			m.Convictions = append(m.Convictions, r.Convictions...)
 			ok, failed, unroutable = ok+r.Calls-min(r.Calls, r.Failed+r.Unroutable), failed+r.Failed, unroutable+r.Unroutable
+			abandoned += r.Abandoned
 		}
 		if c.revoked() {
 			e.closeDispatchers()
 		}
 		c.p.cfg.Totals.all.Add(ok + failed + unroutable)
 		c.p.cfg.Totals.failed.Add(failed)
-		if c.p.cfg.Totals.unroutable.Add(unroutable); denied+unroutable > 0 {
-			m.Unsent = append(m.Unsent, &pb.UnsentCalls{Service: service, Denied: uint32(denied), Unroutable: uint32(unroutable)})
+		if c.p.cfg.Totals.unroutable.Add(unroutable); denied+unroutable+abandoned > 0 {
+			m.Unsent = append(m.Unsent, &pb.UnsentCalls{Service: service, Denied: uint32(denied), Unroutable: uint32(unroutable), Abandoned: uint32(abandoned)})
 		}
 		for result, n := range map[string]uint64{"ok": ok, "failed": failed, "unroutable": unroutable, "denied": denied} {
 			if n > 0 {

@@ -242,6 +242,9 @@ func (m *Machine) caller(id callerID, from netip.AddrPort, err error) *machineCa
 		cfg := CallerConfig{Identity: id.Identity, Listen: m.listeners.listen, Report: func(r *pb.ReportOutcomesRequest) {
 			if id.Anonymous { // its calls are demand, but not evidence
 				r.Rows = nil
+				for _, u := range r.GetUnsent() { // without its successes, these would seem to be all of its calls
+					u.Abandoned = 0
+				}
 			}
 			send(r)
 		}}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -118,7 +119,11 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 	case searched:
 		return c.answer(q, c.qualify(short))
 	case inZone:
-		return c.answer(q, label)
+		r := c.answer(q, label)
+		if r.Rcode == dns.RcodeNameError {
+			c.countMissing(question, label)
+		}
+		return r
 	case dns.CountLabel(name) == 1 && isAddress && c.prefersKubernetes(c.qualify(strings.TrimSuffix(name, "."))):
 		return reply(q, dns.RcodeNameError) // the resolver has tried its search domains
 	case dns.CountLabel(name) == 1 && isAddress: // other types are for top-level domains
@@ -127,6 +132,7 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 		} else if outside := c.forward(q, transport, labelTimeout); outside.Rcode == dns.RcodeSuccess {
 			return outside
 		}
+		c.countMissing(question, c.qualify(strings.TrimSuffix(name, "."))) // the resolver has tried its search domains
 		return reply(q, dns.RcodeNameError)
 	}
 	r := c.forward(q, transport, forwardTimeout)
@@ -139,6 +145,24 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 		}
 	}
 	return r
+}
+
+// maxMissingNames limits the unknown names in one report.
+const maxMissingNames = 8
+
+// countMissing counts a lookup that has failed for good as a call, if no service has the name. That is all that shows of
+// a callee that was deleted or is misspelled.
+func (c *Caller) countMissing(q dns.Question, name string) {
+	_, service, _ := naming.CutTag(name)
+	if _, exists := c.p.describe(service); exists || q.Qtype != dns.TypeA || naming.CheckServiceName(service) != nil || service == "localhost" {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.missing[service] > 0 || len(c.missing) < maxMissingNames {
+		c.missing[service]++
+		notify.Signal(c.added)
+	}
 }
 
 // prefersKubernetes reports whether a short name should lead to the Kubernetes Service in the pod's namespace. Anyone can

@@ -102,6 +102,10 @@ var checkedByHandler = map[string]bool{
 
 	"AlertReceiverSpec.alertmanager": true, // errors must not quote a credential
 	"AlertReceiverSpec.webhook":      true,
+	"AlertReceiverSpec.slack":        true,
+	"AlertReceiverSpec.discord":      true,
+	"AlertReceiverSpec.email":        true,
+	"AlertReceiverSpec.heartbeat":    true,
 	"AlertReceiverSpec.ca":           true,
 
 	"RouteUser.password":               true, // errors must not quote a credential

@@ -26,9 +26,10 @@ const (
 // Apply implements [resource.Handler]. It does not contact the receiver.
 func (m *Manager) Apply(ctx context.Context, c *resource.Change[*pb.AlertReceiverSpec]) error {
 	isNew := func(url string) bool { return !slices.Contains(c.Old.GetAlertmanager().GetUrls(), url) }
-	if c.KeepsCredential && slices.ContainsFunc(c.New.GetAlertmanager().GetUrls(), isNew) {
+	moved := slices.ContainsFunc(c.New.GetAlertmanager().GetUrls(), isNew) || c.New.GetEmail().GetServer() != c.Old.GetEmail().GetServer()
+	if c.KeepsCredential && moved {
 		return errcode.New(errcode.Invalid, "give the password or bearer token again",
-			"a stored credential cannot be sent to a new URL").WithReason(resource.ReasonCredentialMissing)
+			"a stored credential cannot be sent to a new URL or server").WithReason(resource.ReasonCredentialMissing)
 	}
 	return cmp.Or(c.CheckDNSLabel(), validate(c.New), m.Delete(ctx, c))
 }
@@ -110,6 +111,8 @@ type API struct {
 	*Manager
 	// CheckService returns an errcode.NotFound error if there is no such service.
 	CheckService func(ctx context.Context, name string) error
+	// ReadsCluster reports whether the caller may see the origins of alerts.
+	ReadsCluster func(ctx context.Context) bool
 }
 
 // ListAlerts returns the result of [Manager.List].
@@ -122,6 +125,11 @@ func (a API) ListAlerts(ctx context.Context, req *pb.ListAlertsRequest) (*pb.Lis
 			return nil, err
 		}
 	}
+	if a.ReadsCluster(ctx) {
+		for i, s := range all {
+			all[i].Alert.Alert = s.WithOrigin()
+		}
+	}
 	return &pb.ListAlertsResponse{Alerts: wire.MapSlice(all, alertProto)}, err
 }
 
@@ -129,7 +137,7 @@ func alertProto(s Status) *pb.Alert {
 	out := &pb.Alert{
 		Id: s.ID(), Reason: string(s.Reason), Service: s.Service, Owner: s.Owner, Severity: string(s.Severity()), State: "pending",
 		Since: wire.TimestampProto(s.Since), Message: s.Message, Details: s.Details, History: s.History,
-		Actions: wire.ActionsProto(s.Note()), Deliveries: s.Deliveries,
+		Actions: wire.ActionsProto(s.Note()), Deliveries: s.Deliveries, CoveredBy: s.CoveredBy,
 	}
 	if s.Firing {
 		out.State = "firing"

@@ -1,4 +1,4 @@
-// Package alerting tracks which alerts are firing, and delivers them to Alertmanager and webhooks. It
+// Package alerting tracks which alerts are firing, and delivers them to chat, mail, Alertmanager and webhooks. It
 // runs on the leader, and evaluates alerts periodically only while a receiver exists.
 package alerting
 
@@ -43,7 +43,11 @@ type Config struct {
 	Region  string
 	// Observe returns the conditions that hold: all, or those that concern a service. ok is false if
 	// some are not known yet.
-	Observe   func(service string) (alerts []Alert, ok bool)
+	Observe func(service string) (alerts []Alert, ok bool)
+	// Releases returns what is true of each service's releases at present, without owners. OwnerOf returns a service's, or "".
+	// If they are nil, no release is reported.
+	Releases  func() []Alert
+	OwnerOf   func(service string) string
 	Transport http.RoundTripper // optional, for tests
 	Log       *slog.Logger      // optional
 }
@@ -158,6 +162,7 @@ type term struct {
 	stepMu   sync.Mutex
 	loaded   *table.Snapshot // that the outboxes match
 	obsolete []string        // stored episodes to delete
+	releases releaseLog
 
 	mu             sync.Mutex
 	tracker        tracker
@@ -220,7 +225,7 @@ func (t *term) reload(s *table.Snapshot, episodes map[string][]*episode) {
 	}
 	if len(t.outboxes) == 0 {
 		clear(t.tracker)
-		t.tracking, t.unrouted = false, 0
+		t.tracking, t.unrouted, t.releases = false, 0, releaseLog{}
 	}
 }
 
@@ -265,46 +270,16 @@ func (t *term) evaluate() {
 	for _, a := range failingAlerts(t.receivers()) {
 		observed = append(observed, Alert{Alert: a})
 	}
+	t.announceReleases(now)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.tracker.observe(observed, now)
+	t.tracker.sharePages(now)
 	routed, unrouted := route(t.tracker.deliverable(), t.outboxes)
 	for name, o := range t.outboxes {
 		t.obsolete = append(t.obsolete, o.update(routed[name], now)...)
 	}
 	t.tracking, t.unrouted, t.evaluationTime = true, unrouted, time.Since(now)
-}
-
-// route returns the alerts of each receiver, and the number that need a person but have none. A receiver
-// without owners gets those of all owners. Those whose owner no receiver lists are routed as if they had the default owner.
-func route(alerts map[string]Alert, outboxes map[string]*outbox) (routed map[string]map[string]Alert, unrouted int) {
-	routed = map[string]map[string]Alert{}
-	var forAll []string
-	byOwner := map[string][]string{}
-	for name, o := range outboxes {
-		routed[name] = map[string]Alert{}
-		if len(o.receiver.Owners) == 0 {
-			forAll = append(forAll, name)
-		}
-		for _, owner := range o.receiver.Owners {
-			byOwner[owner] = append(byOwner[owner], name)
-		}
-	}
-	for id, a := range alerts {
-		names, listed := byOwner[a.Owner]
-		if !listed {
-			names = byOwner[DefaultOwner]
-		}
-		if names = slices.Concat(names, forAll); len(names) == 0 && a.Condition().Pages {
-			unrouted++
-		}
-		for _, name := range names {
-			if outboxes[name].receiver.wants(a) {
-				routed[name][id] = a
-			}
-		}
-	}
-	return routed, unrouted
 }
 
 // storeEpisodes writes the episodes that have changed, and deletes those that are over.
@@ -362,7 +337,7 @@ func (t *term) statuses(current tracker, service string) ([]Status, bool) {
 	}
 	for key, x := range t.tracker {
 		if c := current[key]; c != nil {
-			c.Since, c.firing = x.Since, x.firing
+			c.Since, c.firing, c.CoveredBy, c.Affected = x.Since, x.firing, x.CoveredBy, x.Affected
 		} else if x.firing && (service == "" || x.Service == service) {
 			current[key] = x
 		}

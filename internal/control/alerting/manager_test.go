@@ -48,6 +48,8 @@ type fixture struct {
 
 	mu           sync.Mutex
 	conditions   []Alert
+	releases     []Alert
+	blind        bool // the conditions are not known
 	observations int
 	sequence     uint64
 	storeDown    bool
@@ -64,7 +66,10 @@ func withFixture(t *testing.T, test func(*fixture)) {
 		f := &fixture{t: t, status: map[string]int{}, events: map[string][]string{}}
 		f.db = tabletest.Open(t, countingStore{st, f})
 		keys := &keyring.Keyring{Path: filepath.Join(t.TempDir(), "key"), Store: f.db}
-		f.Manager = New(Config{Store: f.db, Keyring: keys, Region: "eu", Observe: f.observe, Transport: f})
+		f.Manager = New(Config{
+			Store: f.db, Keyring: keys, Region: "eu", Observe: f.observe, Transport: f,
+			Releases: f.currentReleases, OwnerOf: func(string) string { return "pay" },
+		})
 		f.receivers = tabletest.Register(&resource.Registry{DB: f.db, Keyring: keys}, KindReceiver, f.Manager)
 		f.start()
 		defer func() { f.stop() }()
@@ -84,8 +89,13 @@ func (f *fixture) locked(change func()) {
 }
 
 func (f *fixture) observe(string) (out []Alert, ok bool) {
-	f.locked(func() { out = slices.Clone(f.conditions); f.observations++ })
-	return out, true
+	f.locked(func() { out = slices.Clone(f.conditions); f.observations++; ok = !f.blind })
+	return out, ok
+}
+
+func (f *fixture) currentReleases() (out []Alert) {
+	f.locked(func() { out = slices.Clone(f.releases) })
+	return out
 }
 
 // countingStore counts the Manager's commits, or fails them while the fixture's store is down.
@@ -119,8 +129,12 @@ func (f *fixture) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, r.Context().Err()
 	} else if status > 0 || bytes.Contains(body, []byte("Rejected")) {
 		resp.Header().Set("Location", "http://elsewhere/")
+		resp.Header().Set("Retry-After", "90")
 		resp.WriteHeader(max(status, 307))
 		return resp.Result(), nil
+	}
+	if resp, ok := acceptChat(f, r, body); ok {
+		return resp, nil
 	}
 	var alerts []postableAlert
 	if r.URL.Path == "/api/v2/alerts" {
@@ -176,7 +190,7 @@ func (f *fixture) hold(d time.Duration, conditions ...string) {
 			}
 			a := declared.Raise("Instance {instance} at {time}.", "i1", time.Now())
 			a.History = []string{"out", "in"}
-			f.conditions = append(f.conditions, Alert{a, "web", owner})
+			f.conditions = append(f.conditions, Alert{Alert: a, Service: "web", Owner: owner})
 		}
 	})
 	time.Sleep(d)
@@ -390,7 +404,7 @@ func TestDelivery(t *testing.T) {
 			f.setStatus("a", 503)
 			f.locked(func() {
 				for i := range maxUnsentResolved + 7 {
-					f.conditions = append(f.conditions, Alert{condition.InstanceQuarantined.Raise("{instance}", i), "web", "pay"})
+					f.conditions = append(f.conditions, Alert{Alert: condition.InstanceQuarantined.Raise("{instance}", i), Service: "web", Owner: "pay"})
 				}
 			})
 			time.Sleep(evaluationInterval + time.Second)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -26,7 +28,12 @@ const (
 	// maxUnsentAge is how long a resolution is retried.
 	maxUnsentAge = 24 * time.Hour
 
+	// retriesInBatches is how often a message is tried along with others. Chat and mail accept all of a batch or none.
+	retriesInBatches = 3
+
 	initialBackoff, maxBackoff = time.Second, time.Minute
+	// messageInterval is the least time between messages to people. Slack allows one a second.
+	messageInterval = time.Second
 )
 
 // phase is the latest state of an alert that an endpoint has accepted.
@@ -38,7 +45,8 @@ const (
 )
 
 // episode is one period for which an alert fires at one receiver. It is stored from before the first
-// notification until the resolution is delivered, so that any leader can complete it.
+// notification until the resolution is delivered, so that any leader can complete it. The news of a release is an episode
+// that has ended at once.
 type episode struct {
 	Alert    Alert     `json:"alert"`
 	Receiver string    `json:"receiver"`
@@ -68,9 +76,10 @@ func (e *episode) phase() phase {
 // outbox delivers one receiver's alerts. It holds their latest state instead of a queue of messages,
 // and each endpoint has a goroutine that sends whatever that endpoint lacks.
 type outbox struct {
-	log     *slog.Logger
-	changed notify.Broadcast
-	stop    func() // ends the senders and waits for them
+	log       *slog.Logger
+	changed   notify.Broadcast
+	evaluated chan struct{} // capacity 1; signaled by each update
+	stop      func()        // ends the senders and waits for them
 
 	mu                    sync.Mutex
 	receiver              *receiver
@@ -95,16 +104,24 @@ func (o *outbox) start(ctx context.Context, r *receiver) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.receiver, o.endpoints = r, make([]EndpointStatus, len(r.Addresses))
+	o.evaluated = make(chan struct{}, 1)
 	for _, e := range o.episodes {
 		if e.ReceiverVersion != r.version || len(e.Sent) != len(o.endpoints) {
 			e.ReceiverVersion, e.Sent = r.version, make([]phase, len(o.endpoints))
+		}
+		if isNews := e.Alert.Severity() == condition.Info; r.Type == typeHeartbeat || isNews && !r.wantsReleases() {
+			e.Sent = slices.Repeat([]phase{phaseResolved}, len(o.endpoints)) // it was meant for an earlier version
 		}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var senders sync.WaitGroup
 	for i, address := range r.Addresses {
 		o.endpoints[i].Address = address
-		senders.Go(func() { o.runSender(ctx, r, i) })
+		if r.Type == typeHeartbeat {
+			senders.Go(func() { o.runHeartbeat(ctx, r) })
+		} else {
+			senders.Go(func() { o.runSender(ctx, r, i) })
+		}
 	}
 	o.stop = func() {
 		cancel()
@@ -151,12 +168,26 @@ func (o *outbox) update(firing map[string]Alert, now time.Time) (over []string) 
 		return true
 	})
 	for _, id := range slices.Sorted(maps.Keys(added)) {
-		o.episodes = append(o.episodes, &episode{
-			Alert: added[id], Receiver: o.receiver.name, ReceiverVersion: o.receiver.version, Sent: make([]phase, len(o.endpoints)),
-			name: ulid.Make().String(), alertID: id, held: true, changes: 1,
-		})
+		o.addEpisode(added[id])
 	}
+	notify.Signal(o.evaluated)
 	return over
+}
+
+func (o *outbox) addEpisode(a Alert) *episode {
+	e := &episode{
+		Alert: a, Receiver: o.receiver.name, ReceiverVersion: o.receiver.version, Sent: make([]phase, len(o.endpoints)),
+		name: ulid.Make().String(), alertID: a.ID(), held: true, changes: 1,
+	}
+	o.episodes = append(o.episodes, e)
+	return e
+}
+
+// announce queues the news of a release.
+func (o *outbox) announce(news Alert, now time.Time) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.addEpisode(news).EndsAt = now
 }
 
 // pendingWrite is a write together with the function to call once it is committed.
@@ -215,10 +246,17 @@ func (o *outbox) runSender(ctx context.Context, r *receiver, endpoint int) {
 		if ctx.Err() != nil {
 			return
 		}
-		if o.recordResult(endpoint, batch, err); err == nil {
-			backoff.Reset()
-		} else {
+		o.recordResult(endpoint, batch, err)
+		if limit, limited := errors.AsType[rateLimitError](err); limited {
+			retry.Sleep(ctx, limit.wait)
+		}
+		if err != nil {
 			backoff.Sleep(ctx)
+			continue
+		}
+		backoff.Reset()
+		if r.readByPeople() {
+			retry.Sleep(ctx, messageInterval)
 		}
 	}
 }
@@ -256,7 +294,11 @@ func (o *outbox) nextBatch(endpoint int) (batch []notification) {
 		}
 		return []notification{n}
 	}
-	for _, e := range due[:min(len(due), maxBatch)] {
+	size := batchSizes[o.receiver.Type]
+	if o.receiver.Type != typeAlertmanager && due[0].retries >= retriesInBatches {
+		size = 1
+	}
+	for _, e := range due[:min(len(due), size)] {
 		batch = append(batch, notification{Alert: e.Alert, phase: e.phase(), endsAt: e.EndsAt, episode: e})
 	}
 	return batch
@@ -311,7 +353,7 @@ func (o *outbox) status() ReceiverStatus {
 }
 
 // addDeliveries adds the state of each firing alert to byAlertID. One endpoint's acceptance is enough,
-// because Alertmanager's replicas are equivalent.
+// because Alertmanager's replicas are equivalent, and any recipient can act.
 func (o *outbox) addDeliveries(byAlertID map[string][]*pb.AlertDelivery) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

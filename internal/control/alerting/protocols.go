@@ -18,12 +18,14 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
 
 const (
 	defaultRunbookURL = "https://github.com/fairlead-platform/fairlead/blob/main/docs/reference/runbook.md"
 
 	requestTimeout = 10 * time.Second
+	maxRetryAfter  = 15 * time.Minute
 
 	// Alertmanager keeps alerts only in memory, so firing ones are sent again at resendInterval. It
 	// resolves them after alertLifetime without a resend, which outlasts a change of leader.
@@ -67,12 +69,10 @@ func (n notification) postable(region string, spec *pb.AlertReceiverSpec) postab
 	if region != "" {
 		p.Labels["region"] = region
 	}
-	p.Annotations = map[string]string{
-		"summary":     n.Message,
-		"runbook_url": cmp.Or(spec.GetRunbookUrl(), defaultRunbookURL) + "#" + n.Condition().Runbook,
-	}
-	if len(n.Details) > 0 {
-		details, _ := json.Marshal(n.Details) // strings always encode
+	described := n.WithOrigin()
+	p.Annotations = map[string]string{"summary": described.Message, "runbook_url": n.runbookURL(spec)}
+	if len(described.Details) > 0 {
+		details, _ := json.Marshal(described.Details) // strings always encode
 		p.Annotations["details"] = string(details)
 	}
 	if len(n.History) > 0 {
@@ -81,27 +81,36 @@ func (n notification) postable(region string, spec *pb.AlertReceiverSpec) postab
 	return p
 }
 
-// send makes one request to an endpoint. A batch for a webhook must have one notification. The error
+func (n notification) runbookURL(spec *pb.AlertReceiverSpec) string {
+	return cmp.Or(spec.GetRunbookUrl(), defaultRunbookURL) + "#" + n.Condition().Runbook
+}
+
+var errNoResponse = errors.New("no response in time")
+
+// rateLimitError is a receiver's request to send nothing for some time.
+type rateLimitError struct{ wait time.Duration }
+
+func (rateLimitError) Error() string { return "status 429 Too Many Requests" }
+
+// send makes one request to an endpoint, or sends it one mail. The batch must not exceed [batchSizes]. The error
 // includes neither the URL nor the response's body, which may hold credentials.
 func (r *receiver) send(ctx context.Context, endpoint int, batch []notification) error {
 	spec, client, err := r.connect()
 	if err != nil {
 		return err
 	}
+	if r.Type == typeEmail {
+		return sendMail(ctx, spec, spec.GetEmail().GetTo()[endpoint], r.messages(spec, batch))
+	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	var req *http.Request
-	if spec.GetWebhook() != nil {
-		req, err = newWebhookRequest(ctx, r.cfg.Region, spec, batch[0])
-	} else {
-		req, err = newAlertmanagerRequest(ctx, r.cfg.Region, spec, endpoint, batch)
-	}
+	req, err := r.newRequest(ctx, spec, endpoint, batch)
 	if err != nil {
 		return err
 	}
 	resp, err := client.Do(req)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return errors.New("no response in time")
+		return errNoResponse
 	} else if withURL, ok := errors.AsType[*url.Error](err); ok {
 		return withURL.Err
 	} else if err != nil {
@@ -109,24 +118,55 @@ func (r *receiver) send(ctx context.Context, endpoint int, batch []notification)
 	}
 	defer resp.Body.Close()
 	_, _ = io.CopyN(io.Discard, resp.Body, 4096) // lets the connection be reused
-	switch code := resp.StatusCode; code / 100 {
-	case 2:
+	switch code := resp.StatusCode; {
+	case code/100 == 2:
 		return nil
-	case 3:
+	case code/100 == 3:
 		return fmt.Errorf("status %d, and redirects are not followed", code)
+	case code == http.StatusTooManyRequests:
+		wait, _ := time.ParseDuration(resp.Header.Get("Retry-After") + "s") // without one, the usual backoff applies
+		return rateLimitError{min(wait, maxRetryAfter)}
 	default:
 		return fmt.Errorf("status %d %s", code, http.StatusText(code))
 	}
 }
 
-func newPost(ctx context.Context, url string, body []byte) (*http.Request, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, bytes.NewReader(body))
+func (r *receiver) messages(spec *pb.AlertReceiverSpec, batch []notification) []message {
+	return wire.MapSlice(batch, func(n notification) message { return n.message(r.cfg.Region, spec) })
+}
+
+func (r *receiver) newRequest(ctx context.Context, spec *pb.AlertReceiverSpec, endpoint int, batch []notification) (*http.Request, error) {
+	switch address := urlsOf(spec)[endpoint]; r.Type {
+	case typeWebhook:
+		return newWebhookRequest(ctx, r.cfg.Region, spec, batch[0])
+	case typeSlack:
+		return newJSONPost(ctx, address, newSlackPayload(r.messages(spec, batch)))
+	case typeDiscord:
+		return newJSONPost(ctx, awaitingConfirmation(parseURL(address)), newDiscordPayload(r.messages(spec, batch)))
+	case typeHeartbeat:
+		return newRequest(ctx, http.MethodGet, address, nil)
+	}
+	return newAlertmanagerRequest(ctx, r.cfg.Region, spec, endpoint, batch)
+}
+
+func newRequest(ctx context.Context, method, url string, body []byte) (*http.Request, error) {
+	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
 		return nil, errors.New("the URL is invalid")
 	}
-	req.Header.Set("Content-Type", "application/json")
+	if body != nil {
+		req.Header.Set("Content-Type", "application/json")
+	}
 	req.Header.Set("User-Agent", "fairlead")
 	return req, nil
+}
+
+func newJSONPost(ctx context.Context, url string, payload any) (*http.Request, error) {
+	body, err := json.Marshal(payload)
+	if err != nil {
+		return nil, err
+	}
+	return newRequest(ctx, http.MethodPost, url, body)
 }
 
 func newAlertmanagerRequest(ctx context.Context, region string, spec *pb.AlertReceiverSpec, endpoint int, batch []notification) (*http.Request, error) {
@@ -135,12 +175,8 @@ func newAlertmanagerRequest(ctx context.Context, region string, spec *pb.AlertRe
 		n.endsAt = cmp.Or(n.endsAt, time.Now().Add(alertLifetime))
 		alerts[i] = n.postable(region, spec)
 	}
-	body, err := json.Marshal(alerts)
-	if err != nil {
-		return nil, err
-	}
 	am := spec.GetAlertmanager()
-	req, err := newPost(ctx, strings.TrimSuffix(am.GetUrls()[endpoint], "/")+"/api/v2/alerts", body)
+	req, err := newJSONPost(ctx, strings.TrimSuffix(am.GetUrls()[endpoint], "/")+"/api/v2/alerts", alerts)
 	switch {
 	case err != nil:
 	case am.GetUsername() != "":
@@ -163,7 +199,7 @@ func newWebhookRequest(ctx context.Context, region string, spec *pb.AlertReceive
 	if err != nil {
 		return nil, err
 	}
-	req, err := newPost(ctx, spec.GetWebhook().GetUrl(), body)
+	req, err := newRequest(ctx, http.MethodPost, spec.GetWebhook().GetUrl(), body)
 	if err != nil {
 		return nil, err
 	}

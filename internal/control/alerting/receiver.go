@@ -1,6 +1,7 @@
 package alerting
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -30,22 +31,28 @@ var (
 const (
 	typeAlertmanager = "alertmanager"
 	typeWebhook      = "webhook"
+	typeSlack        = "slack"
+	typeDiscord      = "discord"
+	typeEmail        = "email"
+	typeHeartbeat    = "heartbeat"
 
-	maxURLs    = 8
+	maxURLs    = 8 // or recipients
 	maxOwners  = 1000
 	maxCABytes = 256 << 10
 )
 
 // receiver is one version of a stored receiver.
 type receiver struct {
-	Type      string
-	Owners    []string
-	reasons   []string
-	Addresses []string // the scheme and host of each URL
-	record    resource.Record[*pb.AlertReceiverSpec]
-	name      string
-	version   uint64
-	cfg       Config
+	Type          string
+	Owners        []string
+	reasons       []string
+	omitsReleases bool
+	interval      time.Duration // of a heartbeat
+	Addresses     []string      // the scheme and host of each URL, or each recipient
+	record        resource.Record[*pb.AlertReceiverSpec]
+	name          string
+	version       uint64
+	cfg           Config
 
 	mu     sync.Mutex
 	spec   *pb.AlertReceiverSpec // nil until connect succeeds
@@ -55,7 +62,13 @@ type receiver struct {
 // newReceiver returns a receiver even for a corrupt record. It gets the alerts of all owners and fails to send them.
 func newReceiver(cfg Config, row table.Row[resource.Record[*pb.AlertReceiverSpec]]) *receiver {
 	spec, _ := row.Value.Open(cfg.Keyring, row.Name) // connect reports the error
-	r := &receiver{Type: typeOf(spec), Owners: spec.GetOwners(), reasons: spec.GetReasons(), record: row.Value, name: row.Name, version: row.Version, cfg: cfg}
+	r := &receiver{
+		Type: typeOf(spec), Owners: spec.GetOwners(), reasons: spec.GetReasons(), omitsReleases: spec.GetOmitReleases(), interval: heartbeatInterval(spec),
+		record: row.Value, name: row.Name, version: row.Version, cfg: cfg,
+	}
+	for _, to := range spec.GetEmail().GetTo() {
+		r.Addresses = append(r.Addresses, "mailto:"+to)
+	}
 	for _, text := range urlsOf(spec) {
 		if u := parseURL(text); u != nil {
 			r.Addresses = append(r.Addresses, u.Scheme+"://"+u.Host)
@@ -71,21 +84,43 @@ func newReceiver(cfg Config, row table.Row[resource.Record[*pb.AlertReceiverSpec
 const allReasons = "*"
 
 func (r *receiver) wants(a Alert) bool {
-	return a.Condition().Pages || slices.Contains(r.reasons, allReasons) || slices.Contains(r.reasons, string(a.Reason))
+	return a.needsPerson() || slices.Contains(r.reasons, allReasons) || slices.Contains(r.reasons, string(a.Reason))
 }
 
+// readByPeople reports whether the receiver is chat or mail, rather than a program.
+func (r *receiver) readByPeople() bool {
+	return r.Type == typeSlack || r.Type == typeDiscord || r.Type == typeEmail
+}
+
+func (r *receiver) wantsReleases() bool { return r.readByPeople() && !r.omitsReleases }
+
+// batchSizes has the most notifications that one request or mail may have, by type.
+var batchSizes = map[string]int{typeAlertmanager: maxBatch, typeWebhook: 1, typeSlack: slackBatch, typeDiscord: discordBatch, typeEmail: mailBatch}
+
 func typeOf(spec *pb.AlertReceiverSpec) string {
-	if spec.GetWebhook() != nil {
+	switch spec.GetType().(type) {
+	case *pb.AlertReceiverSpec_Webhook:
 		return typeWebhook
+	case *pb.AlertReceiverSpec_Slack:
+		return typeSlack
+	case *pb.AlertReceiverSpec_Discord:
+		return typeDiscord
+	case *pb.AlertReceiverSpec_Email:
+		return typeEmail
+	case *pb.AlertReceiverSpec_Heartbeat:
+		return typeHeartbeat
 	}
 	return typeAlertmanager
 }
 
 func urlsOf(spec *pb.AlertReceiverSpec) []string {
-	if w := spec.GetWebhook(); w != nil {
-		return []string{w.GetUrl()}
+	switch typeOf(spec) {
+	case typeAlertmanager:
+		return spec.GetAlertmanager().GetUrls()
+	case typeEmail:
+		return nil
 	}
-	return spec.GetAlertmanager().GetUrls()
+	return []string{cmp.Or(spec.GetWebhook().GetUrl(), spec.GetSlack().GetUrl(), spec.GetDiscord().GetUrl(), spec.GetHeartbeat().GetUrl())}
 }
 
 // connect returns the spec and an HTTP client for it. A failure is not cached, because the key file may
@@ -133,47 +168,68 @@ func certPool(pem string) *x509.CertPool {
 	return nil
 }
 
+func invalid(hint, format string, args ...any) error {
+	return errcode.New(errcode.Invalid, hint, format, args...)
+}
+
 // validate checks a spec. Its errors quote no URLs or credentials.
 func validate(spec *pb.AlertReceiverSpec) error {
-	invalid := func(hint, format string, args ...any) error {
-		return errcode.New(errcode.Invalid, hint, format, args...)
-	}
 	for _, reason := range spec.GetReasons() {
 		if c, known := condition.Lookup(alert.Reason(reason)); reason != allReasons && (!known || c.Severity == condition.Info) {
 			return invalid(`use "*", or a warning from docs/reference/alerts.md`, "%q is not a reason that can be delivered", reason)
 		}
 	}
-	am := spec.GetAlertmanager()
 	switch {
+	case spec.GetType() == nil:
+		return invalid("set slack, discord, email, alertmanager, webhook or heartbeat", "unknown receiver type")
 	case len(spec.GetOwners()) > maxOwners || slices.Contains(spec.GetOwners(), ""):
 		return invalid("omit the owners to receive all alerts", "a receiver takes up to %d owners, and none may be empty", maxOwners)
 	case spec.GetCa() != "" && (len(spec.GetCa()) > maxCABytes || certPool(spec.GetCa()) == nil):
 		return invalid("use up to 256 KiB of certificates in PEM format", "invalid CA")
 	case spec.GetRunbookUrl() != "" && parseURL(spec.GetRunbookUrl()) == nil:
 		return invalid("use an http or https URL without a fragment", "invalid runbook URL")
-	case spec.GetWebhook() != nil:
+	}
+	for i, text := range urlsOf(spec) {
+		if parseURL(text) == nil {
+			return invalid("use http://HOST or https://HOST, without a user name or a fragment", "URL %d is invalid", i+1)
+		}
+	}
+	switch typeOf(spec) {
+	case typeAlertmanager:
+		return validateAlertmanager(spec.GetAlertmanager())
+	case typeWebhook:
 		if _, err := signingKey(spec.GetWebhook().GetSecret()); err != nil {
 			return invalid("to create one, run: echo whsec_$(openssl rand -base64 32)", "%w", err)
 		}
-	case am == nil:
-		return invalid("set alertmanager or webhook", "unknown receiver type")
+	case typeEmail:
+		return validateEmail(spec.GetEmail())
+	case typeHeartbeat:
+		return validateHeartbeat(spec)
+	}
+	return nil
+}
+
+func validateAlertmanager(am *pb.AlertmanagerReceiver) error {
+	switch {
 	case (am.GetUsername() == "") != (am.GetPassword() == "") || am.GetUsername() != "" && am.GetBearerToken() != "":
 		return invalid("set both a user name and a password, or only a bearer token", "invalid authentication")
-	case len(am.GetBearerToken()+am.GetPassword()) > 16<<10 || strings.ContainsAny(am.GetBearerToken(), "\r\n\x00"):
+	case len(am.GetPassword()) > maxCredentialBytes || !isCredential(am.GetBearerToken()):
 		return invalid("use one line of up to 16 KiB", "invalid password or bearer token")
 	case len(am.GetUrls()) == 0 || len(am.GetUrls()) > maxURLs:
 		return invalid("give the URL of each replica", "an Alertmanager receiver needs 1 to %d URLs", maxURLs)
 	}
-	for i, text := range urlsOf(spec) {
-		u := parseURL(text)
-		if u == nil {
-			return invalid("use http://HOST or https://HOST, without a user name or a fragment", "URL %d is invalid", i+1)
-		}
-		if am != nil && (strings.Contains(text, "?") || strings.Contains(u.Path, "/api/v")) {
+	for i, text := range am.GetUrls() {
+		if strings.Contains(text, "?") || strings.Contains(parseURL(text).Path, "/api/v") {
 			return invalid("use the base URL, such as http://alertmanager:9093", "URL %d has a query or an API path", i+1)
 		}
 	}
 	return nil
+}
+
+const maxCredentialBytes = 16 << 10
+
+func isCredential(text string) bool {
+	return len(text) <= maxCredentialBytes && !strings.ContainsAny(text, "\r\n\x00")
 }
 
 // parseURL returns nil unless text is an HTTP URL without user information or a fragment.

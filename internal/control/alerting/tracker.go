@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
+	"github.com/fairlead-platform/fairlead/internal/schema/paging"
 )
 
 // DefaultOwner owns the alerts of the cluster and of services whose policy has no owner.
@@ -29,6 +30,11 @@ type Alert struct {
 	condition.Alert
 	Service string // empty for an alert of the cluster
 	Owner   string
+	// Origin is set if the condition shares pages.
+	Origin paging.Origin `json:",omitzero"`
+	// CoveredBy is the ID of the alert that has paged for the same cause. Affected lists the other services that this one pages for.
+	CoveredBy string   `json:",omitempty"`
+	Affected  []string `json:",omitempty"`
 }
 
 // Severity returns the severity of the alert's condition.
@@ -62,10 +68,15 @@ type tracked struct {
 	// keepUntil is when a firing alert is resolved unless it is observed again. It is zero for an alert
 	// of an earlier leader, until this leader's first observation.
 	keepUntil time.Time
+	// paged is set once an alert with an origin has fired without being covered.
+	paged        bool
+	coveredUntil time.Time
 }
 
 // restore adds an alert that was firing under an earlier leader.
-func (t tracker) restore(a Alert) { t[a.conditionKey()] = &tracked{Alert: a, firing: true} }
+func (t tracker) restore(a Alert) {
+	t[a.conditionKey()] = &tracked{Alert: a, firing: true, paged: a.CoveredBy == ""}
+}
 
 // observe records all conditions that hold at present. Of several with one identity, the first counts.
 func (t tracker) observe(observed []Alert, now time.Time) {
@@ -85,6 +96,7 @@ func (t tracker) observe(observed []Alert, now time.Time) {
 		if a.Since.After(now) { // it was stored while the clock was ahead
 			a.Since = now
 		}
+		a.CoveredBy = x.CoveredBy
 		x.Alert, x.keepUntil = a, now.Add(resolveDelay)
 		x.firing = x.firing || now.Sub(a.Since) >= a.Condition().Delay
 	}

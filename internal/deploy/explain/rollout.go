@@ -29,12 +29,23 @@ func Release(r service.RolloutStatus) (out alert.List) {
 func describeSample(revision string, s canary.Summary, crashes int) alert.Alert {
 	const precision = 100 * time.Microsecond
 	sample := alert.New("RevisionSample", "{revision}: {errors} of {requests} requests failed", revision, s.Errors, s.Requests)
-	if s.Requests == 0 {
+	switch ended := s.Requests - s.Unfinished; {
+	case s.Requests == 0:
 		sample = alert.New("RevisionSample", "{revision}: no requests measured", revision)
+	case ended == 0:
+		return alert.New("RevisionSample", "{revision}: none of {requests} requests has been answered", revision, s.Requests).
+			AppendIf(crashes > 0, ", unexpected exits: {crashes}", crashes).Append(".")
+	case s.Unfinished > 0:
+		sample = alert.New("RevisionSample", "{revision}: {errors} of {ended} finished requests failed, up to {unfinished} had no response yet",
+			revision, s.Errors, ended, s.Unfinished)
+	}
+	latency := ", p50 {median}, p95 {tail}"
+	if s.Overdue > 0 {
+		latency = ", p50 at least {median}, p95 at least {tail}"
 	}
 	return sample.
 		AppendIf(s.ClientErrors > 0, ", {client_errors} got a 4xx status", s.ClientErrors).
-		AppendIf(s.P50 > 0, ", p50 {median}, p95 {tail}", fmt.Sprint(s.P50.Round(precision)), fmt.Sprint(s.P95.Round(precision))).
+		AppendIf(s.P50 > 0, latency, fmt.Sprint(s.P50.Round(precision)), fmt.Sprint(s.P95.Round(precision))).
 		AppendIf(crashes > 0, ", unexpected exits: {crashes}", crashes).Append(".")
 }
 

@@ -19,6 +19,8 @@ const (
 	InstanceOverridden                       // taken out of rotation by an operator
 	InstanceStandby                          // not ready, in a service that follows readiness
 	InstanceUnknown                          // in rotation, without recent evidence that it can serve
+	InstanceDoubted                          // in rotation, although requests fail, because nothing else confirms that
+	InstanceOnTrial                          // ejected for its requests, and being tested with a few
 	InstanceHealthy
 )
 
@@ -30,7 +32,7 @@ type Health struct {
 	Starting int
 	// Waking counts the starting instances of a service that has slept, until they fail or are overdue.
 	Waking int
-	// Recovering counts the unhealthy instances that have stayed live since a crash loop, and so receive requests.
+	// Recovering counts the unhealthy instances that receive requests: they are on trial, or have stayed live since a crash loop.
 	Recovering int
 	// Standby counts the instances that wait to become ready, as the policy allows. They are not desired
 	// instances.
@@ -46,6 +48,8 @@ type Health struct {
 	IdentityRevoked bool
 	// CrashLoop is true if a desired instance is in a crash loop. It counts as unhealthy.
 	CrashLoop bool
+	// FailuresUnconfirmed is true if an instance counts as unknown because some of its requests fail.
+	FailuresUnconfirmed bool
 	// ServesDespiteProbes is true if an instance that only probes call unhealthy serves requests. ProbersCutOff is
 	// true if one has probers that reach none of their targets.
 	ServesDespiteProbes, ProbersCutOff bool
@@ -79,6 +83,12 @@ func (h *Health) Add(i InstanceHealth) {
 		h.Overridden++
 	case InstanceUnknown:
 		h.Unknown++
+	case InstanceDoubted:
+		h.Unknown++
+		h.FailuresUnconfirmed = true
+	case InstanceOnTrial:
+		h.Unhealthy++
+		h.Recovering++
 	case InstanceStandby:
 		h.Standby++
 	case InstanceStarting:

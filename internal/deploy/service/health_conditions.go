@@ -32,6 +32,7 @@ const (
 	ReasonInstancesNotRunning HealthReason = "InstancesNotRunning"
 	ReasonInstancesNotReady   HealthReason = "InstancesNotReady"
 	ReasonNoEvidence          HealthReason = "NoEvidence"
+	ReasonFailuresUnconfirmed HealthReason = "FailuresUnconfirmed"
 	ReasonSourceUnreadable    HealthReason = "SourceUnreadable"
 	ReasonScaledToZero        HealthReason = "ScaledToZero"
 	ReasonWakingUp            HealthReason = "WakingUp"
@@ -127,7 +128,7 @@ var HealthConditions = []HealthCondition{
 	},
 	{
 		Reason: ReasonInstancesUnhealthy, State: HealthImpaired, Summary: "instances unhealthy",
-		Text:   "Instances fail a [probe](instances.md#probes) or are ineligible, even if the guard keeps them in rotation.",
+		Text:   "Instances fail a [probe](instances.md#probes) or are ineligible, even if the guard or a recovery test keeps them in rotation.",
 		Advice: "`fairlead instances NAME`",
 		holds:  func(h *Health) bool { return h.Unhealthy > 0 },
 	},
@@ -153,6 +154,12 @@ var HealthConditions = []HealthCondition{
 		Text:   "An operator [took instances out of rotation](overrides.md).",
 		Advice: "`fairlead get overrides NAME`",
 		holds:  func(h *Health) bool { return h.Overridden > 0 },
+	},
+	{
+		Reason: ReasonFailuresUnconfirmed, State: HealthDegraded, Summary: "requests fail at some instances",
+		Text:   "Requests to an instance fail, but it stays in rotation, because no second caller or probe confirms that.",
+		Advice: "`fairlead instances NAME`",
+		holds:  func(h *Health) bool { return h.FailuresUnconfirmed },
 	},
 	{
 		Reason: ReasonNoEvidence, State: HealthUnknown, Summary: "no recent evidence",

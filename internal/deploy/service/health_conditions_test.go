@@ -34,6 +34,7 @@ func TestHealth_State(t *testing.T) {
 		// Missing evidence is not failure, and is not health.
 		{"restored routes are withheld", Health{Restoring: true, Healthy: 2}, unknown, ReasonRestoring},
 		{"one has no evidence", Health{Healthy: 1, Unknown: 1}, unknown, ReasonNoEvidence},
+		{"requests fail at one", Health{Healthy: 1, Unknown: 1, FailuresUnconfirmed: true}, degraded, ReasonFailuresUnconfirmed},
 		{"a source is unreadable", Health{SourceUnreadable: true, Healthy: 2}, unknown, ReasonSourceUnreadable},
 		{"its instances fail all the same", Health{SourceUnreadable: true, Unhealthy: 2}, down, ReasonSourceUnreadable},
 		{"all are on unreachable hosts", Health{Unreachable: 2}, unknown, ReasonHostUnreachable},

@@ -21,6 +21,9 @@ func problemAlerts(h fleet.HostState) (out condition.Alerts) {
 		case fleet.ProblemLogsNotExported:
 			out.Raise(condition.LogsNotExported, "Host {host} cannot export logs: {cause}. Lines stay on its disk until they expire, and rejected ones "+
 				"are not sent again. Check the collector, and the host's --otlp-logs-endpoint.", h.Name, p.Cause)
+		case fleet.ProblemDiskFilling:
+			out.Raise(condition.DiskFilling, "The disk of host {host} is {cause}. Once it is full, instances can neither write nor start there. "+
+				"Find what grows, and free space.", h.Name, p.Cause)
 		case fleet.ProblemVolumeNearlyFull:
 			out.Raise(condition.VolumeNearlyFull, "Volume {volume} on host {host} takes {cause}, beyond which writes fail. "+
 				"Delete files, or run `fairlead volume limit {volume} SIZE`.", p.Volume, h.Name, p.Cause)

@@ -78,6 +78,19 @@ func (s *State) ServesDespiteProbes(c *Params, nowTick int64) bool {
 		!o.failing(c) && (o.Last > o.LastFailure || o.Last == o.LastHealthy)
 }
 
+// OnTrial reports whether the instance was ejected for its requests, and gets some to show that it has recovered.
+func (s *State) OnTrial() bool { return s.Rule == HalfOpen && s.NeedsHalfOpen }
+
+// FailingAndNotRecovered reports whether the instance was ejected because its requests fail, and has yet to pass a trial.
+func (s *State) FailingAndNotRecovered() bool {
+	return s.Rule == FailingRequests || s.OnTrial() && !s.SlowAndNotRecovered()
+}
+
+// FailuresUnconfirmed reports whether the instance's health is unknown because requests fail, rather than for lack of evidence.
+func (s *State) FailuresUnconfirmed(c *Params, nowTick int64) bool {
+	return s.InRotation() && s.Outcomes.failing(c) && c.isFresh(s.Outcomes.Last, nowTick) && s.HealthUnknown(c, nowTick)
+}
+
 // HealthUnknown reports whether evidence is missing to say if the instance can serve. That is so if it has no recent
 // evidence, if too few clients report its failures, or if its first probe is overdue. A starting instance that a new
 // leader has yet to check counts too, because it may have served since before the election.

@@ -25,12 +25,12 @@ import (
 var serviceConditions = []condition.Condition{
 	condition.NoHealthyInstances, condition.SourceUnavailable, condition.RevisionBypassed, condition.GuardTripped,
 	condition.HealthUnknown, condition.HighErrorRate, condition.RouteFailing, condition.SpillingToRegion,
-	condition.ClientsFailing, condition.InstanceAvoided, condition.SlowInstance, condition.RemovalUnconfirmed,
-	condition.NameNotResolved, condition.SlowPropagation, condition.FailoverUnavailable,
+	condition.ClientsFailing, condition.InstanceFailing, condition.InstanceAvoided, condition.SlowInstance,
+	condition.RemovalUnconfirmed, condition.NameNotResolved, condition.SlowPropagation, condition.FailoverUnavailable,
 }
 
-// updateHealthAlerts raises or resolves four alerts of a service: no healthy instances, an active
-// fraction guard, no recent evidence, and slow instances.
+// updateHealthAlerts raises or resolves the alerts that follow from a service's verdicts: no healthy instances, an active
+// fraction guard, no recent evidence, and failing or slow instances.
 func (sh *shard) updateHealthAlerts(service string, v evaluate.PublishResult) {
 	s, guards := &sh.alerts, sh.guards.refresh(service)
 	unknown, total := sh.eval.Health(service).StaleCounts()
@@ -59,6 +59,13 @@ func (sh *shard) updateHealthAlerts(service string, v evaluate.PublishResult) {
 				"Run `fairlead instances {service}`.", unknown, total, service))
 	} else {
 		s.resolve(service, condition.HealthUnknown)
+	}
+	if failing := sh.eval.Health(service).FailingInstances(); len(failing) > 0 {
+		s.raise(service, condition.InstanceFailing.Raise(
+			"Instance {instance} was ejected because its requests fail, and gets only enough of them to test it. "+
+				"Failing instances: {count}. Run `fairlead explain {service}/{instance}`.", sh.eval.Instance(failing[0]).ID, len(failing), service))
+	} else {
+		s.resolve(service, condition.InstanceFailing)
 	}
 	if slow := sh.eval.Health(service).SlowInstances(); len(slow) > 0 {
 		s.raise(service, slowInstanceAlert(sh.eval, service, slow))
@@ -117,6 +124,7 @@ func (sh *shard) checkAlerts(slowPropagation map[string]string) {
 	}
 	for name, s := range sh.services {
 		sh.checkEmptyView(name, s)
+		sh.checkErrorRate(name, s)
 		sh.checkAvoided(name, s)
 		sh.checkSourceShares(name, s)
 		sh.checkRevisionShares(name, s)
@@ -258,7 +266,7 @@ func (s *alertSet) raise(service string, a condition.Alert) {
 	if old, ok := s.active[key]; ok {
 		a.Since = old.Since
 	} else {
-		a.Since = s.now().UTC()
+		a.Since = cmp.Or(a.Since, s.now().UTC())
 		s.log.Error("alert: "+a.Message, "service", service, "reason", a.Reason)
 		s.event(service, alert.Alert{Reason: a.Reason, Details: a.Details, Message: string(a.Reason) + ": " + a.Message})
 	}

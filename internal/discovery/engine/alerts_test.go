@@ -175,16 +175,16 @@ func TestAlerts_ClientsFailing(t *testing.T) {
 			t.Errorf("alerts = %q, want none", got)
 		}
 		seconds(20, "b")
-		if got := l.alertReasons(t); got != "ClientsFailing" {
-			t.Errorf("alerts = %q, want ClientsFailing", got)
+		if got := l.alertReasons(t); got != "HighErrorRate ClientsFailing" { // a third of the requests fail
+			t.Errorf("alerts = %q, want HighErrorRate and ClientsFailing", got)
 		}
 		r.wantVerdicts(l, "i1 eligible serving, i2 eligible serving, i3 eligible serving")
 		seconds(20, "")
 		if got := l.alertReasons(t); got != "" {
 			t.Errorf("alerts after recovery = %q, want none", got)
 		}
-		text := "ClientsFailing"
-		if d := cmp.Diff([]string{"s alert " + text, "s alert " + text + " resolved"}, r.events()); d != "" {
+		want := []string{"s alert ClientsFailing", "s alert HighErrorRate", "s alert ClientsFailing resolved", "s alert HighErrorRate resolved"}
+		if d := cmp.Diff(want, r.events()); d != "" {
 			t.Error(d)
 		}
 	})

@@ -19,6 +19,7 @@ func (e *Engine) Calls(workload string) (incoming, outgoing []outcome.RecentCall
 		if c.Denied > 0 && (authz.IsOpen(list) || !c.Anonymous() && authz.Check(c.Caller, c.Service, list) == nil) {
 			continue
 		}
+		c.Missing = c.Missing && t.summaries.handle(c.Service) == nil // it may have been created since
 		if c.Service == workload {
 			incoming = append(incoming, c)
 		}

@@ -67,9 +67,25 @@ func (sh *shard) noHealthyInstancesAlert(name string) condition.Alert {
 	return a.Append(" Run `fairlead instances {service}`.", name)
 }
 
-// noInstancesAlert returns an alert if a service has no instances, although it is exposed or an
-// orchestrator lists it. There is none if the orchestrator says that it was scaled to zero.
+// hasInstances reports whether a service has instances, or is meant to.
+func (sh *shard) hasInstances(name string) bool {
+	for x := range sh.eval.Health(name).Records {
+		if !x.Gone {
+			return true
+		}
+	}
+	return sh.expectsEndpoints(name, sh.services.get(name).route)
+}
+
+// noInstancesAlert returns an alert if a service has no instances, although it has callers, is exposed or an
+// orchestrator lists it. Without callers, there is none if the orchestrator says that it was scaled to zero.
 func (sh *shard) noInstancesAlert(name string) (_ condition.Alert, ok bool) {
+	if excess, failing := sh.errors.excess(name); failing && !sh.hasInstances(name) {
+		a := condition.NoInstances.Raise("Service {service} has no instances, but it has callers, whose requests fail. "+
+			"Start or deploy it, or stop them.", name)
+		a.Since = sh.startOf(excess)
+		return a, true
+	}
 	if sh.eval.Health(name).Len() > 0 || sh.leader.HasService(name) || sh.failover.services[name] || sh.isSettling() {
 		return condition.Alert{}, false
 	}

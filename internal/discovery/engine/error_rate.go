@@ -1,87 +1,92 @@
 package engine
 
 import (
+	"fmt"
 	"math"
+	"sync"
+	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
+	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/paging"
 )
 
-// errorRate tracks a service's overall request failures. Failures spread evenly across instances
-// eject none of them, so they need their own alert.
-type errorRate struct {
-	results, failed float64 // exponentially decayed counts
-	failingTicks    int     // consecutive ticks in which at least half failed
-	idleTicks       int     // consecutive ticks without a result
-	streak          int     // consecutive failures; detects an outage at a low request rate
-	streakTicks     int     // ticks since the streak began
-	alerting        bool
+// errorWatches knows which services fail more calls than usual. It counts the calls that no instance answered too,
+// and outlives a service whose callers remain. It is safe for concurrent use.
+type errorWatches struct {
+	mu      sync.Mutex
+	watches map[string]*paging.ErrorWatch // by service
 }
 
-const (
-	errorRateDecay       = 0.875 // fraction of the request counts that remains after each tick
-	errorRateMinRequests = 50    // recent requests needed to raise an alert
-	errorRateAlertTicks  = 10    // delay before alerting; lets a single bad instance be ejected first
-	errorRateMinStreak   = 20    // consecutive failures that raise an alert at any request rate
-	errorRateIdleTicks   = 90    // time without requests after which earlier failures are forgotten
-)
-
-// checkErrorRates raises and resolves HighErrorRate alerts.
-func (sh *shard) checkErrorRates(tick evidence.Tick) {
-	for _, row := range tick.Instances {
-		if len(row.Outcomes) == 0 {
-			continue
-		}
-		x := sh.eval.Instance(row.Instance)
-		if x == nil {
-			continue
-		}
-		f := &sh.services.get(x.Service).errors
-		for _, o := range row.Outcomes {
-			f.add(int(o.OK), int(o.Failed))
-		}
+// tick ends a second of calls. If that ends one of their periods, it passes them to the watches.
+func (w *errorWatches) tick(calls *outcome.CallTable) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.watches == nil {
+		w.watches = map[string]*paging.ErrorWatch{}
 	}
-	for name, s := range sh.services {
-		f := &s.errors
-		if f.advance() {
-			sh.alerts.raise(name, condition.HighErrorRate.Raise(
-				"{percent}% of requests are failing, evenly across instances. Check the latest "+
-					"deployment and shared dependencies.", math.Round(100*f.failed/f.results)))
-		} else {
-			sh.alerts.resolve(name, condition.HighErrorRate)
+	sums := map[string]paging.Requests{}
+	ended := calls.Tick(func(c outcome.Calls) {
+		if w.watches[c.Service] == nil && !c.Missing { // a name that never had a service is only the caller's mistake
+			w.watches[c.Service] = &paging.ErrorWatch{}
+		}
+		sums[c.Service] = sums[c.Service].Plus(paging.Requests{Total: float64(c.Requests), Failed: float64(c.Errors)})
+	})
+	if !ended {
+		return
+	}
+	for name, watch := range w.watches {
+		if watch.Add(sums[name]); watch.Unused() {
+			delete(w.watches, name)
 		}
 	}
 }
 
-func (r *errorRate) add(ok, failed int) {
-	if ok+failed > 0 {
-		r.results, r.failed, r.idleTicks = r.results+float64(ok+failed), r.failed+float64(failed), 0
+func (w *errorWatches) excess(service string) (_ paging.Excess, failing bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if watch := w.watches[service]; watch != nil {
+		return watch.Excess()
 	}
-	if r.streak += failed; ok > 0 {
-		r.streak, r.streakTicks = 0, 0
+	return paging.Excess{}, false
+}
+
+func (w *errorWatches) dismiss(service string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if watch := w.watches[service]; watch != nil {
+		watch.Dismiss()
 	}
 }
 
-// advance ends one tick of counting and reports whether the high error rate alert is active. It
-// stays active until fewer than a quarter of requests fail or traffic stops.
-func (r *errorRate) advance() bool {
-	mostFailed := r.results >= errorRateMinRequests && 2*r.failed >= r.results
-	r.failingTicks++
-	if !mostFailed {
-		r.failingTicks = 0
+func (w *errorWatches) failingServices() (names []string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for name, watch := range w.watches {
+		if _, failing := watch.Excess(); failing {
+			names = append(names, name)
+		}
 	}
-	if r.streak > 0 {
-		r.streakTicks++
-	}
-	allFailed := r.idleTicks == 0 && r.streak >= errorRateMinStreak && r.streakTicks >= errorRateAlertTicks && 2*r.failed >= r.results
-	switch r.idleTicks++; {
-	case r.idleTicks > errorRateIdleTicks:
-		*r = errorRate{}
-	case r.failingTicks >= errorRateAlertTicks, allFailed:
-		r.alerting = true
-	case 4*r.failed < r.results:
-		r.alerting = false
-	}
-	r.results, r.failed = r.results*errorRateDecay, r.failed*errorRateDecay
-	return r.alerting
+	return names
 }
+
+// checkErrorRate raises or resolves a service's HighErrorRate alert. That of a service without instances is NoInstances.
+func (sh *shard) checkErrorRate(name string, s *serviceState) {
+	wasPopulated := s.populated
+	s.populated = sh.hasInstances(name)
+	if s.populated && !wasPopulated { // the failures so far were for lack of instances
+		sh.errors.dismiss(name)
+	}
+	excess, failing := sh.errors.excess(name)
+	if !failing || !s.populated {
+		sh.alerts.resolve(name, condition.HighErrorRate)
+		return
+	}
+	a := condition.HighErrorRate.Raise("{percent}% of requests are failing", math.Round(100*excess.Rate)).
+		AppendIf(excess.UsualKnown, ", against {usual_percent}% usually", fmt.Sprintf("%.1f", 100*excess.Usual)).
+		Append(". Run `fairlead explain {service}`.", name)
+	a.Since = sh.startOf(excess)
+	sh.alerts.raise(name, a)
+}
+
+func (sh *shard) startOf(e paging.Excess) time.Time { return sh.engine.cfg.Now().UTC().Add(-e.For) }

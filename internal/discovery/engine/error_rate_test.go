@@ -1,14 +1,20 @@
 package engine
 
 import (
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/paging"
 )
 
 func TestAlerts_HighErrorRate(t *testing.T) {
@@ -53,64 +59,164 @@ func TestAlerts_HighErrorRate(t *testing.T) {
 		if d := cmp.Diff([]string{"s alert " + text, "s alert " + text + " resolved"}, r.events()); d != "" {
 			t.Error(d)
 		}
-		seconds(20, "i1")
-		if got := l.alertReasons(t); got != "" {
-			t.Errorf("alerts with one failing instance = %q, want none", got)
+	})
+}
+
+// reportEachSecond submits a report for some seconds.
+func (l *runningEngine) reportEachSecond(c *ClientReceiver, seconds int, r outcome.Report) {
+	for range seconds {
+		l.sequence++
+		r.Sequence = l.sequence
+		c.Submit(r)
+		time.Sleep(time.Second)
+	}
+	synctest.Wait()
+}
+
+// outOfTen returns a report in which i1 to i3 each fail so many of ten requests.
+func outOfTen(i1, i2, i3 uint32) outcome.Report {
+	return outcome.Report{Rows: []outcome.Observation{
+		{Instance: "i1", OK: 10 - i1, Failed: i1}, {Instance: "i2", OK: 10 - i2, Failed: i2}, {Instance: "i3", OK: 10 - i3, Failed: i3},
+	}}
+}
+
+func TestAlerts_EveryKindOfFailedCallCounts(t *testing.T) {
+	withAbandoned := outOfTen(0, 0, 0)
+	withAbandoned.Unsent = []outcome.Unsent{{Service: "s", Abandoned: 10}}
+	for name, tc := range map[string]struct {
+		report  outcome.Report
+		percent string
+	}{
+		"errors":              {outOfTen(4, 4, 4), "40"},
+		"a few errors":        {outOfTen(1, 1, 1), "10"},
+		"requests that hang":  {withAbandoned, "25"},
+		"requests that queue": {outcome.Report{Unsent: []outcome.Unsent{{Service: "s", Unroutable: 10}}}, "100"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(r *fixture) {
+				r.hosts.run(3)
+				l := r.startLeader()
+				defer l.stop()
+				time.Sleep(3 * time.Second)
+				c := l.NewClientReceiver("gateway/g")
+				l.reportEachSecond(c, 60, outOfTen(0, 0, 0))
+				start := time.Now()
+				l.reportEachSecond(c, 90, tc.report)
+				i := slices.IndexFunc(l.ServiceAlerts("s"), func(a alert.Alert) bool { return a.Reason == condition.HighErrorRate.Reason })
+				if i < 0 {
+					t.Fatalf("alerts = %q", l.alertReasons(t))
+				}
+				a := l.ServiceAlerts("s")[i]
+				if a.Details["percent"] != tc.percent || a.Details["usual_percent"] != "0.0" || a.Since.Sub(start).Abs() > paging.Period {
+					t.Errorf("alert = %+v, want %s%% since %s", a, tc.percent, start)
+				}
+			})
+		})
+	}
+}
+
+func TestAlerts_FailingInstanceIsReportedThroughItsTrials(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(3)
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3 * time.Second)
+		c := l.NewClientReceiver("gateway/g")
+		l.reportEachSecond(c, 40, outOfTen(0, 0, 0))
+		l.reportEachSecond(c, 10, outOfTen(10, 0, 0))
+		others := outcome.Report{Rows: outOfTen(0, 0, 0).Rows[1:]}
+		onTrial := func() (found bool) {
+			l.VisitVerdicts("s", func(s *InstanceStatus) { found = found || s.OnTrial })
+			return found
+		}
+		for range 90 {
+			if l.reportEachSecond(c, 1, others); !strings.Contains(l.alertReasons(t), "InstanceFailing") {
+				t.Fatalf("alerts = %q with the verdicts %s", l.alertReasons(t), l.verdicts())
+			}
+		}
+		if !onTrial() {
+			t.Fatalf("no instance is on trial: %s", l.verdicts())
+		}
+		if l.reportEachSecond(c, 30, outOfTen(0, 0, 0)); l.alertReasons(t) != "" || onTrial() {
+			t.Errorf("after the recovery, alerts = %q", l.alertReasons(t))
 		}
 	})
 }
 
-func TestErrorRate_DecaysWithoutTraffic(t *testing.T) {
-	f := errorRate{results: 1000, failed: 1000}
-	for range errorRateAlertTicks {
-		f.advance()
-		f.results, f.failed = f.results+100, f.failed+100
-	}
-	if !f.alerting {
-		t.Fatal("not alerting at a 100% error rate")
-	}
-	for range 100 {
-		f.advance()
-	}
-	if f.alerting || f.results >= 1 {
-		t.Errorf("error rate did not decay: %+v", f)
-	}
+func TestVerdicts_FailuresThatOneCallerSeesAreNoLackOfEvidence(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(3)
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3 * time.Second)
+		l.reportEachSecond(l.NewClientReceiver("service/web"), 60, outOfTen(4, 0, 0))
+		l.VisitVerdicts("s", func(s *InstanceStatus) {
+			if s.FailuresUnconfirmed != (s.ID == "i1") {
+				t.Errorf("%s: unconfirmed failures = %t, with the verdicts %s", s.ID, s.FailuresUnconfirmed, l.verdicts())
+			}
+		})
+	})
 }
 
-func TestErrorRate_AlertsAtAnyRequestRate(t *testing.T) {
-	for _, interval := range []int{1, 5, 60} { // in ticks
-		var r errorRate
-		request := func(ok, failed int) (alerting bool) {
-			r.add(ok, failed)
-			for range interval {
-				alerting = r.advance()
+func TestAlerts_ServiceThatIsGoneStillHasCallers(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(3)
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3 * time.Second)
+		c := l.NewClientReceiver("service/web")
+		l.reportEachSecond(c, 40, outOfTen(0, 0, 0))
+		r.hosts.edit(func() { r.hosts.all = nil })
+		l.fake.mu.Lock()
+		l.fake.deleted = true
+		l.fake.mu.Unlock()
+		calls := outcome.Report{Unsent: []outcome.Unsent{{Service: "s", Unroutable: 5}, {Service: "typo", Unroutable: 5}}}
+		for _, seconds := range []int{30, inventory.ExitedRetentionTicks + 2*cleanupInterval} { // before and after it is forgotten
+			l.reportEachSecond(c, seconds, calls)
+			if all, _ := l.AllServiceAlerts(""); len(all) != 1 || l.alertReasons(t) != "NoInstances" {
+				t.Errorf("after %d s more, alerts = %v", seconds, all)
 			}
-			return alerting
 		}
-		for i := range 100 {
-			if request(i%2, 1-i%2) {
-				t.Fatalf("every %d ticks: alerting although every second request succeeds", interval)
-			}
+		if _, callees := l.Calls("web"); len(callees) != 2 || !callees[0].Missing || !callees[1].Missing {
+			t.Errorf("callees = %+v, want two that are missing", callees)
 		}
-		for i := 1; i < 2*errorRateMinStreak; i++ {
-			if got := request(0, 1); got != (i >= errorRateMinStreak) {
-				t.Fatalf("every %d ticks: alerting = %t after %d failures", interval, got, i)
-			}
+		if time.Sleep(2 * time.Minute); l.alertReasons(t) != "" {
+			t.Errorf("without callers, alerts = %q", l.alertReasons(t))
 		}
-		for range errorRateMinStreak {
-			request(1, 0)
+	})
+}
+
+func TestAlerts_EndOfAnEmptyServiceRaisesNoOther(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(3)
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3500 * time.Millisecond)
+		l.inspect("s", func(sh *shard) { sh.services["s"].populated = false })
+		for range 60 { // as if it had been empty for that long
+			l.currentLeaderState().calls.Add(outcome.CallList{}.With(authz.ParseCaller("gateway/g"), "s", 0, 10))
+			l.currentLeaderState().errors.tick(&l.currentLeaderState().calls)
 		}
-		if r.alerting {
-			t.Errorf("every %d ticks: still alerting after the recovery", interval)
+		if _, failing := l.currentLeaderState().errors.excess("s"); !failing {
+			t.Fatal("its callers do not count as failing")
 		}
-	}
-	var burst errorRate
-	burst.add(0, errorRateMinRequests)
-	for range errorRateIdleTicks {
-		if burst.advance() {
-			t.Fatal("alerting for one burst of failures")
+		if l.reportEachSecond(l.NewClientReceiver("gateway/g"), 2, outOfTen(0, 0, 0)); l.alertReasons(t) != "" {
+			t.Errorf("alerts = %q", l.alertReasons(t))
 		}
-	}
+	})
+}
+
+func TestCalls_MissingCalleeIsReportedThroughARelay(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(3 * time.Second)
+		calls := outcome.CallList{}.WithMissing(authz.ParseCaller("service/web"), "typo", 5)
+		l.NewRelayReceiver().submit(1, "typo", outcome.ServiceReport{Calls: calls})
+		if _, callees := l.Calls("web"); len(callees) != 1 || callees[0].Service != "typo" || !callees[0].Missing {
+			t.Errorf("callees = %+v", callees)
+		}
+	})
 }
 
 func TestAlerts_ClearedWhenServiceIsDeleted(t *testing.T) {

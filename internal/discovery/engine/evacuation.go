@@ -16,8 +16,13 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-// zoneOutcomes holds the recent outcomes in evacuated zones. The counts decay like those of errorRate.
+// zoneOutcomes holds the recent outcomes in evacuated zones and, while there are any, those of whole services.
 type zoneOutcomes map[serviceZone]outcomeCounts
+
+const (
+	outcomeDecay = 0.875 // the fraction of the counts that remains after each tick
+	allZones     = "*"
+)
 
 type (
 	serviceZone   struct{ service, zone string }
@@ -34,22 +39,25 @@ func (z zoneOutcomes) record(tick evidence.Tick, eval *evaluate.Evaluator) {
 	for i := range tick.Instances {
 		row := &tick.Instances[i]
 		x := cmp.Or(eval.Instance(row.Instance), &registry.Instance{})
-		if _, limited := limits[x.Zone]; !limited {
-			continue
-		}
-		key := serviceZone{x.Service, x.Zone}
-		c := z[key]
+		var c outcomeCounts
 		for _, o := range row.Outcomes {
 			c.requests += float64(o.OK) + float64(o.Failed)
 			c.errors += float64(o.Failed)
 		}
-		z[key] = c
+		z.add(serviceZone{x.Service, allZones}, c)
+		if _, limited := limits[x.Zone]; limited {
+			z.add(serviceZone{x.Service, x.Zone}, c)
+		}
 	}
 	for key, c := range z {
-		if z[key] = (outcomeCounts{c.requests * errorRateDecay, c.errors * errorRateDecay}); c.requests < 0.1 {
+		if z[key] = (outcomeCounts{c.requests * outcomeDecay, c.errors * outcomeDecay}); c.requests < 0.1 {
 			delete(z, key)
 		}
 	}
+}
+
+func (z zoneOutcomes) add(key serviceZone, c outcomeCounts) {
+	z[key] = outcomeCounts{z[key].requests + c.requests, z[key].errors + c.errors}
 }
 
 // Census returns the health of each service that has a view, sorted by name, and the zone limits that
@@ -78,7 +86,8 @@ func (e *Engine) Census() (services []shiftback.Service, zoneLimits map[string]i
 				s.View = new(*s.View)
 				s.View.Failover = sh.reach.Load().limit(name, s.View.Failover)
 			}
-			s.Total.Requests, s.Total.Errors = sh.services[name].errors.results, sh.services[name].errors.failed
+			total := sh.zoneOutcomes[serviceZone{name, allZones}]
+			s.Total.Requests, s.Total.Errors = total.requests, total.errors
 			for zone, h := range s.Zones {
 				c := sh.zoneOutcomes[serviceZone{name, zone}]
 				h.Requests, h.Errors = c.requests, c.errors

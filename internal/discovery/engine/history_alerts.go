@@ -138,9 +138,14 @@ func (e *Engine) AllServiceAlerts(only string) (out map[string]condition.Alerts,
 	if only != "" {
 		return out, e.query(only, func(sh *shard) { add(sh, only) })
 	}
+	var called []string // some may no longer exist
+	if t := e.currentLeaderState(); t != nil {
+		called = t.errors.failingServices()
+	}
 	return out, e.queryAll(func(sh *shard) {
 		names := slices.AppendSeq(slices.Collect(maps.Keys(sh.feed.Conditions().Empty)), maps.Keys(sh.services))
-		for _, name := range slices.AppendSeq(names, maps.Keys(sh.historyAlerts.removals)) {
+		names = slices.AppendSeq(append(names, called...), maps.Keys(sh.historyAlerts.removals))
+		for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 			if sh.owns(name) {
 				add(sh, name)
 			}

@@ -79,6 +79,7 @@ func (in *intake) queue(from reporterID, r outcome.EncodedReport) {
 	h := in.ls.summaries.handle(r.Service)
 	if h == nil {
 		in.ls.counters.Discarded.Add(outcome.UnknownInstance, r.Rows)
+		in.addMissingCalls(r)
 		return
 	}
 	if h.reports.add(from, r.Data); r.Refused {
@@ -91,6 +92,19 @@ func (in *intake) queue(from reporterID, r outcome.EncodedReport) {
 		sh.refusing[r.Service] = true
 		sh.requestFlush()
 	}
+}
+
+// addMissingCalls counts the failed calls in a relay's report about a service that does not exist.
+func (in *intake) addMissingCalls(encoded outcome.EncodedReport) {
+	var r outcome.ServiceReport
+	if r.Decode(encoded.Service, encoded.Data) != nil {
+		return
+	}
+	var missing outcome.CallList
+	for _, c := range r.Calls {
+		missing = missing.WithMissing(c.Caller, encoded.Service, c.Errors)
+	}
+	in.ls.calls.Add(missing)
 }
 
 // reportQueue holds the encoded reports about a service that wait for its shard. It is safe for concurrent use.
@@ -233,7 +247,7 @@ func (r *ClientReceiver) Submit(report outcome.Report) bool {
 	}
 	for _, c := range accepted.Calls {
 		// Default deny affects a gateway's requests in report mode if the service is cluster-local.
-		if record := r.engine.cfg.OnUnlisted; record != nil && r.id.gateway != "" && authz.IsReporting(t.summaries.get(c.Service).info.Callers) {
+		if record := r.engine.cfg.OnUnlisted; record != nil && r.id.gateway != "" && !c.Missing && authz.IsReporting(t.summaries.get(c.Service).info.Callers) {
 			record(authz.Use{Service: c.Service, Caller: c.Caller.String(), Anonymous: true})
 		}
 	}

@@ -34,9 +34,9 @@ type serviceState struct {
 	analyzedAs      map[string]string // the request group of each revision's source, if the sources have weights
 	hadInstance     bool              // an instance was added or changed during this term
 	emptyTicks      int               // consecutive ticks in which it should have had an endpoint in rotation, but had none
+	populated       bool              // at the last tick, it had instances or was meant to
 	unconfirmed     bool              // the source of some ephemeral instances cannot be read
 	declared        SourceSettings
-	errors          errorRate
 	avoided         map[string]avoidance // by instance ID
 	traffic         serviceTraffic
 	routeTraffic    map[string]*routeTraffic // by name

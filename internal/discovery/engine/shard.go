@@ -40,6 +40,7 @@ type shared struct {
 	counters    evidence.Counters
 	concurrency concurrencyTable
 	calls       outcome.CallTable
+	errors      errorWatches
 
 	reach       atomic.Pointer[peerReach]
 	pace        atomic.Pointer[pace]

@@ -70,7 +70,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 		notify.Signal(ls.archiveDue)
 	}
 	ls.records.MarkLate()
-	ls.calls.Tick(nil)
+	ls.errors.tick(&ls.calls)
 	ls.inputs.Load().overrides.sweep(ctx, ls)
 	ls.reservedIDs.extend(ctx, ls)
 	if number%cleanupInterval == 0 {
@@ -103,7 +103,6 @@ func (sh *shard) tick(slowPropagation map[string]string) evidence.Tick {
 	}
 	sh.checkAlerts(slowPropagation)
 	sh.keepRunning()
-	sh.checkErrorRates(tick)
 	sh.zoneOutcomes.record(tick, sh.eval)
 	sh.services.analyzeRevisions(sh.eval)
 

@@ -28,6 +28,8 @@ type InstanceStatus struct {
 	// OnlyProbesFail is set if probes have ejected it, and no other signal says that it fails.
 	OnlyProbesFail      bool
 	ServesDespiteProbes bool // see [Condition]
+	// OnTrial and FailuresUnconfirmed are as in [eligibility.State].
+	OnTrial, FailuresUnconfirmed bool
 }
 
 // Status returns an instance's status, and whether the instance exists.
@@ -45,6 +47,7 @@ func (inst *instance) status(now int64, explain bool) InstanceStatus {
 		Instance: inst.record, Verdict: viewVerdicts[inst.state.Verdict], Rule: inst.state.Rule,
 		Weight: int(inst.state.Weight), Ramp: int(inst.state.SlowStartWeight(params)), Flaps: inst.state.Flaps.Recent(now),
 		Freshness: inst.state.Freshness(params, now), HealthUnknown: inst.state.HealthUnknown(params, now), Duplicate: inst.duplicate,
+		OnTrial: inst.state.OnTrial(), FailuresUnconfirmed: inst.state.FailuresUnconfirmed(params, now),
 	}
 	if r := st.Rule; r == eligibility.FailingProbes || r == eligibility.ProbeConnectionRefused || r == eligibility.NoProbePassed {
 		standing := inst.state.Standing(params)
@@ -209,12 +212,21 @@ func (h ServiceHealth) BlockedEjections() map[eligibility.EjectionBlocker]int {
 
 // SlowInstances returns the sorted numeric IDs of the service's instances that were found to be slow and
 // have not recovered.
-func (h ServiceHealth) SlowInstances() (numericIDs []uint32) {
-	if h.service.counts.slow == 0 {
+func (h ServiceHealth) SlowInstances() []uint32 {
+	return h.instancesIn(func(c healthCounts) int32 { return c.slow })
+}
+
+// FailingInstances is like SlowInstances for those that were ejected because their requests fail.
+func (h ServiceHealth) FailingInstances() []uint32 {
+	return h.instancesIn(func(c healthCounts) int32 { return c.failing })
+}
+
+func (h ServiceHealth) instancesIn(count func(healthCounts) int32) (numericIDs []uint32) {
+	if count(h.service.counts) == 0 {
 		return nil
 	}
 	for _, x := range h.service.instances {
-		if x.healthCounts().slow > 0 {
+		if count(x.healthCounts()) > 0 {
 			numericIDs = append(numericIDs, x.record.NumericID)
 		}
 	}

@@ -282,13 +282,14 @@ type service struct {
 }
 
 // healthCounts counts instances for the alerts that are checked with every view.
-type healthCounts struct{ inRotation, stale, slow int32 }
+type healthCounts struct{ inRotation, stale, slow, failing int32 }
 
 // setCounted replaces an instance's part of the service's counts.
 func (s *service) setCounted(x *instance, c healthCounts) {
 	s.counts.inRotation += c.inRotation - x.counted.inRotation
 	s.counts.stale += c.stale - x.counted.stale
 	s.counts.slow += c.slow - x.counted.slow
+	s.counts.failing += c.failing - x.counted.failing
 	x.counted = c
 }
 
@@ -300,6 +301,9 @@ func (inst *instance) healthCounts() (c healthCounts) {
 	}
 	if inst.state.SlowAndNotRecovered() && !inst.record.Terminating {
 		c.slow = 1
+	}
+	if inst.state.FailingAndNotRecovered() && !inst.record.Terminating {
+		c.failing = 1
 	}
 	return c
 }

@@ -154,7 +154,7 @@ func TestMonitor_StateIsBounded(t *testing.T) {
 	var m Monitor
 	tr := traffic{}
 	for i := range 1000 {
-		tr[Group(fmt.Sprint("w", i))] = [2]Counts{good, {math.MaxUint64, 1 << 29, outcome.Histogram{math.MaxUint64}, math.MaxUint64, ""}}
+		tr[Group(fmt.Sprint("w", i))] = [2]Counts{good, {Requests: math.MaxUint64, Errors: 1 << 29, Latency: outcome.Histogram{math.MaxUint64}, ClientErrors: math.MaxUint64}}
 	}
 	m.Suspect("new", "old", Options{})
 	tr.compare(&m, 2)

@@ -59,6 +59,10 @@ type Summary struct {
 	// P50 and P95 are quantiles of the time to first byte. They are zero if it was not measured.
 	P50 time.Duration `json:"p50,omitempty"`
 	P95 time.Duration `json:"p95,omitempty"`
+	// Overdue counts the requests that were timed while they still waited, which makes the quantiles lower bounds.
+	Overdue uint64 `json:"overdue,omitempty"`
+	// Unfinished is the part of Requests that is not known to have ended.
+	Unfinished uint64 `json:"unfinished,omitempty"`
 }
 
 // Result is the state of a comparison.

@@ -60,6 +60,8 @@ type Counts struct {
 	Requests, Errors uint64 // requests that ended
 	// Latency covers 2xx and 3xx responses, and overdue requests. It may be empty.
 	Latency outcome.Histogram
+	// Overdue counts the entries of Latency that are the age of a request without a response.
+	Overdue uint64
 	// ClientErrors counts 4xx responses. They are part of Requests, but not of Errors.
 	ClientErrors uint64
 	// Route, if set, names the routing rules of these requests. They must be added without it too.
@@ -70,7 +72,7 @@ func (c Counts) empty() bool { return c.Requests == 0 && len(c.Latency) == 0 }
 
 // CountsOfStats converts the sums of clients' reports.
 func CountsOfStats(s *outcome.Stats) Counts {
-	return Counts{Requests: uint64(s.Requests), Errors: uint64(s.Errors), ClientErrors: uint64(s.ClientErrors), Latency: s.Latency}
+	return Counts{Requests: uint64(s.Requests), Errors: uint64(s.Errors), ClientErrors: uint64(s.ClientErrors), Latency: s.Latency, Overdue: uint64(s.Overdue)}
 }
 
 // CountsOfLoad converts the counts of a client that does not report which instances served it.
@@ -88,6 +90,7 @@ const (
 type sample struct {
 	requests, errors uint64
 	clientErrors     uint64
+	overdue          uint64
 	timed            uint64 // the sum of latency
 	latency          [buckets]uint64
 }
@@ -98,6 +101,7 @@ func (s *sample) add(c Counts) {
 	s.requests += requests
 	errors := min(c.Errors, requests)
 	s.errors += errors
+	s.overdue += min(c.Overdue, maxCount)
 	s.clientErrors += min(c.ClientErrors, requests-errors)
 	for _, entry := range c.Latency[:min(len(c.Latency), buckets)] {
 		n := min(entry/buckets, maxCount)
@@ -118,6 +122,7 @@ func (s *sample) histogram() (h outcome.Histogram) {
 func (s *sample) merge(o *sample) {
 	s.requests, s.errors, s.timed = s.requests+o.requests, s.errors+o.errors, s.timed+o.timed
 	s.clientErrors += o.clientErrors
+	s.overdue += o.overdue
 	for i, n := range &o.latency {
 		s.latency[i] += n
 	}
@@ -126,6 +131,7 @@ func (s *sample) merge(o *sample) {
 func (s *sample) subtract(o *sample) {
 	s.requests, s.errors, s.timed = s.requests-min(o.requests, s.requests), s.errors-min(o.errors, s.errors), 0
 	s.clientErrors -= min(o.clientErrors, s.clientErrors)
+	s.overdue -= min(o.overdue, s.overdue)
 	for i, n := range &o.latency {
 		s.latency[i] -= min(n, s.latency[i])
 		s.timed += s.latency[i]
@@ -133,12 +139,13 @@ func (s *sample) subtract(o *sample) {
 }
 
 func (s *sample) counts() Counts {
-	return Counts{Requests: s.requests, Errors: s.errors, ClientErrors: s.clientErrors, Latency: s.histogram()}
+	return Counts{Requests: s.requests, Errors: s.errors, ClientErrors: s.clientErrors, Latency: s.histogram(), Overdue: s.overdue}
 }
 
 func (s *sample) halve() {
 	s.requests, s.errors, s.timed = s.requests/2, s.errors/2, 0
 	s.clientErrors /= 2
+	s.overdue /= 2
 	for i := range s.latency {
 		s.latency[i] /= 2
 		s.timed += s.latency[i]
@@ -150,7 +157,10 @@ func (s *sample) size() uint64 { return max(s.requests, s.errors+s.clientErrors+
 
 func (s *sample) summary() Summary {
 	h := s.histogram()
-	return Summary{Requests: s.size(), Errors: s.errors, ClientErrors: s.clientErrors, P50: h.Quantile(0.5), P95: h.Quantile(0.95)}
+	return Summary{
+		Requests: s.size(), Errors: s.errors, ClientErrors: s.clientErrors, P50: h.Quantile(0.5), P95: h.Quantile(0.95),
+		Overdue: s.overdue, Unfinished: min(s.size()-s.requests, s.overdue),
+	}
 }
 
 // lowerBounds holds the least latency of each bucket.

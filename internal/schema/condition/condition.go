@@ -32,6 +32,9 @@ type declaration struct {
 	// Pages is true if every receiver gets the alert. Other warnings usually clear by themselves, or precede one
 	// that pages, so a receiver must ask for them.
 	Pages bool
+	// SharesPage is true if the alert reports an outage, or a fault of a host that can cause one. Such an alert
+	// has an origin, and does not page if another with the same origin has.
+	SharesPage bool
 	// Delay is how long the condition must last before its alert fires.
 	Delay time.Duration
 	// Subjects names the details that tell the alerts of one service apart. They become labels, so their values

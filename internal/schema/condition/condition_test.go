@@ -14,11 +14,12 @@ func TestDeclarations_AreComplete(t *testing.T) {
 	}
 	for _, c := range All() {
 		for rule, kept := range map[string]bool{
-			"it has a severity":                slices.Contains(Severities, c.Severity),
-			"it has a text and advice":         c.Text != "" && c.Advice != "",
-			"a critical one pages":             c.Severity != Critical || c.Pages,
-			"an informational one never pages": c.Severity != Info || !c.Pages,
-			"a deliverable one has a runbook":  c.Severity == Info || c.Runbook != "",
+			"it has a severity":                 slices.Contains(Severities, c.Severity),
+			"it has a text and advice":          c.Text != "" && c.Advice != "",
+			"a critical one pages":              c.Severity != Critical || c.Pages,
+			"an informational one never pages":  c.Severity != Info || !c.Pages,
+			"only one that pages shares a page": c.Pages || !c.SharesPage,
+			"a deliverable one has a runbook":   c.Severity == Info || c.Runbook != "",
 		} {
 			if !kept {
 				t.Errorf("%s breaks the rule that %s", c.Reason, rule)

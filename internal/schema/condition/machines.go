@@ -42,7 +42,7 @@ var (
 		Advice:  "Stop the copy, and delete its data directory.",
 	})
 	HostUnreachable = machines.declare(declaration{
-		Reason: "HostUnreachable", Severity: Warning, Pages: true, Delay: time.Minute, Subjects: "host", Runbook: "host-problem",
+		Reason: "HostUnreachable", Severity: Warning, Pages: true, SharesPage: true, Delay: time.Minute, Subjects: "host", Runbook: "host-problem",
 		Text:    "A host is not reporting.",
 		Details: "`host`",
 		Advice: "Read its log, which names a [wrong clock](runbook.md#wrong-clock). Restart it or, if it is gone for good, run `fairlead " +
@@ -99,7 +99,7 @@ var (
 		Advice:  "Restore the API server or the permission.",
 	})
 	LogsNotMaintained = machines.declare(declaration{
-		Reason: "LogsNotMaintained", Severity: Warning, Pages: true, Delay: time.Minute, Subjects: "host", Runbook: "host-problem",
+		Reason: "LogsNotMaintained", Severity: Warning, Pages: true, SharesPage: true, Delay: time.Minute, Subjects: "host", Runbook: "host-problem",
 		Text:    "A host cannot compress or delete the [logs](logs.md) of instances. After a loss of lines, the alert lasts 15 minutes.",
 		Details: "`host`, `cause`",
 		Advice:  "Check the disk and the permissions of its state directory.",
@@ -121,6 +121,12 @@ var (
 		Text:    "A volume takes 90% of its [limit](volumes.md#size-and-limits).",
 		Details: "`volume`, `host`, `cause`",
 		Advice:  "Delete files, or raise the limit.",
+	})
+	DiskFilling = machines.declare(declaration{
+		Reason: "DiskFilling", Severity: Warning, Pages: true, SharesPage: true, Delay: 30 * time.Second, Subjects: "host", Runbook: "host-problem",
+		Text:    "A host's disk is nearly full, or [will fill](monitoring.md#disks) if it keeps growing.",
+		Details: "`host`, `cause`",
+		Advice:  "Find what grows, and free space.",
 	})
 	HostUnschedulable = machines.declare(declaration{
 		Reason: "HostUnschedulable", Severity: Warning, Delay: 30 * time.Second, Subjects: "host", Runbook: "host-problem",

@@ -5,34 +5,35 @@ import "time"
 // The conditions of services and pools.
 var (
 	NoHealthyInstances = services.declare(declaration{
-		Reason: "NoHealthyInstances", Severity: Critical, Pages: true, Delay: 10 * time.Second, Runbook: "no-healthy-instances",
+		Reason: "NoHealthyInstances", Severity: Critical, Pages: true, SharesPage: true, Delay: 10 * time.Second, Runbook: "no-healthy-instances",
 		Text: "No instance is healthy, apart from overridden ones, or the view has been unintentionally empty for 5 s. Also: a revision with " +
 			"traffic has been down for its ready timeout, or requests time out during a handover.",
 		Details: "`service`, `instance`, `cause`; with an override, `target`, `requested_by`",
 		Advice:  "Run `fairlead explain SERVICE` and check the logs, or run `fairlead discovery override remove`.",
 	})
 	NoInstances = services.declare(declaration{
-		Reason: "NoInstances", Severity: Warning, Pages: true, Delay: time.Minute, Runbook: "no-healthy-instances",
-		Text: "A service that is exposed, or that Kubernetes or AWS lists, has no instances, and was not [scaled to zero](kubernetes.md) in " +
-			"Kubernetes.",
+		Reason: "NoInstances", Severity: Warning, Pages: true, SharesPage: true, Delay: time.Minute, Runbook: "no-healthy-instances",
+		Text: "A service has no instances, or was deleted, and requests to it keep failing. Or it has none although it is exposed, or " +
+			"Kubernetes or AWS lists it, and was not [scaled to zero](kubernetes.md) in Kubernetes.",
 		Details: "`service`",
-		Advice:  "Start some, or remove the annotation, tag or exposure.",
+		Advice:  "Start some, stop its callers, or remove the annotation, tag or exposure.",
 	})
 	NoSourceMatches = services.declare(declaration{
-		Reason: "NoSourceMatches", Severity: Critical, Pages: true, Delay: 10 * time.Second, Subjects: "source", Runbook: "no-healthy-instances",
+		Reason: "NoSourceMatches", Severity: Critical, Pages: true, SharesPage: true, Delay: 10 * time.Second, Subjects: "source",
+		Runbook: "no-healthy-instances",
 		Text:    "No source with traffic has an instance, while ready pods or tasks have labels or a revision that no source selects.",
 		Details: "`service`, `source`, `error`, `remedy`",
 		Advice:  "Change what the source selects, or undo the rollout.",
 	})
 	LastInstanceRemoved = services.declare(declaration{
-		Reason: "LastInstanceRemoved", Severity: Critical, Pages: true, Delay: 10 * time.Second, Runbook: "no-healthy-instances",
+		Reason: "LastInstanceRemoved", Severity: Critical, Pages: true, SharesPage: true, Delay: 10 * time.Second, Runbook: "no-healthy-instances",
 		Text: "The last leased, Kubernetes or AWS instance disappeared without a planned stop. It clears after 15 minutes, when another is " +
 			"registered, or when you delete a discovered service.",
 		Details: "`service`, `instance`, `cause`",
 		Advice:  "Run `fairlead discovery history SERVICE`.",
 	})
 	GuardTripped = services.declare(declaration{
-		Reason: "GuardTripped", Severity: Critical, Pages: true, Delay: 30 * time.Second, Runbook: "fraction-guard-tripped",
+		Reason: "GuardTripped", Severity: Critical, Pages: true, SharesPage: true, Delay: 30 * time.Second, Runbook: "fraction-guard-tripped",
 		Text:    "Too few instances are healthy, so the fraction guard applies.",
 		Details: "`service`, `groups`, `mode`",
 		Advice:  "Run `fairlead instances SERVICE`. In `hold` mode, decide with `fairlead discovery guard`.",
@@ -50,10 +51,10 @@ var (
 		Advice:  "Check the probers and hosts.",
 	})
 	HighErrorRate = services.declare(declaration{
-		Reason: "HighErrorRate", Severity: Critical, Pages: true, Delay: 30 * time.Second, Runbook: "requests-are-failing",
-		Text:    "Most requests fail for 10 s, evenly across instances; with little traffic, 20 in a row.",
-		Details: "`percent`",
-		Advice:  "Check shared dependencies, or run `fairlead rollback SERVICE`.",
+		Reason: "HighErrorRate", Severity: Critical, Pages: true, SharesPage: true, Delay: 40 * time.Second, Runbook: "requests-are-failing",
+		Text:    "Clearly [more requests fail than usual](monitoring.md#error-rates).",
+		Details: "`percent`, `service`; `usual_percent`, once that is known",
+		Advice:  "Run `fairlead explain SERVICE`.",
 	})
 	RouteFailing = services.declare(declaration{
 		Reason: "RouteFailing", Severity: Warning, Delay: 30 * time.Second, Runbook: "requests-are-failing",
@@ -63,9 +64,15 @@ var (
 	})
 	InstanceAvoided = services.declare(declaration{
 		Reason: "InstanceAvoided", Severity: Warning, Delay: 30 * time.Second, Runbook: "instance-avoided",
-		Text:    "A resolver or an identified Envoy avoids an instance that fails, hangs or is slow, and no other client has confirmed that.",
+		Text:    "A node proxy, a resolver or an identified Envoy avoids an instance that fails, hangs or is slow, and no other client has confirmed that.",
 		Details: "`instance`, `name`, `service`",
 		Advice:  "Run `fairlead explain SERVICE/INSTANCE`. Restart the instance, or remove it with an override.",
+	})
+	InstanceFailing = services.declare(declaration{
+		Reason: "InstanceFailing", Severity: Warning, Delay: 30 * time.Second, Runbook: "requests-are-failing",
+		Text:    "An instance was ejected because its requests fail, and has not passed a recovery test since.",
+		Details: "`instance`, `count`, `service`",
+		Advice:  "Run `fairlead explain SERVICE/INSTANCE`, and check its logs.",
 	})
 	SlowInstance = services.declare(declaration{
 		Reason: "SlowInstance", Severity: Warning, Delay: 5 * time.Minute, Runbook: "slow-instance",
@@ -86,6 +93,18 @@ var (
 		Details: "`revision`, `baseline`, `cause`",
 		Advice:  "Run `fairlead explain SERVICE`.",
 	})
+	ReleaseLive = services.declare(declaration{
+		Reason: "ReleaseLive", Severity: Info, Subjects: "revision",
+		Text:    "Another revision has all of the traffic. It is not listed, and only [chat and mail](monitoring.md#releases) are told.",
+		Details: "`revision`, `deployed_by`",
+		Advice:  "None.",
+	})
+	ReleaseFailed = services.declare(declaration{
+		Reason: "ReleaseFailed", Severity: Info, Subjects: "revision",
+		Text:    "A deploy has failed. It is not listed, and only [chat and mail](monitoring.md#releases) are told.",
+		Details: "`revision`, `cause`, `service`",
+		Advice:  "Run `fairlead explain SERVICE`.",
+	})
 	BothRevisionsFailing = services.declare(declaration{
 		Reason: "BothRevisionsFailing", Severity: Warning, Subjects: "revision", Runbook: "release-problem",
 		Text:    "A new revision and its baseline both fail, so it is neither promoted nor rolled back.",
@@ -93,7 +112,8 @@ var (
 		Advice:  "Check shared dependencies.",
 	})
 	RegressionSuspected = services.declare(declaration{
-		Reason: "RegressionSuspected", Severity: Warning, Delay: 30 * time.Second, Subjects: "revision", Runbook: "release-problem",
+		Reason: "RegressionSuspected", Severity: Warning, Pages: true, SharesPage: true, Delay: 30 * time.Second, Subjects: "revision",
+		Runbook: "release-problem",
 		Text: "A new revision does worse than its baseline used to, and a comparison is running, inconclusive or impossible. Or it is only " +
 			"slower, or answers far more requests with 4xx.",
 		Details: "`revision`, `baseline`, `cause`",
@@ -228,7 +248,7 @@ var (
 		Advice:  "Follow the message; see `fairlead explain SERVICE`.",
 	})
 	CrashLoop = services.declare(declaration{
-		Reason: "CrashLoop", Severity: Warning, Pages: true, Delay: time.Minute, Runbook: "jobs-or-workers-failing",
+		Reason: "CrashLoop", Severity: Warning, Pages: true, SharesPage: true, Delay: time.Minute, Runbook: "jobs-or-workers-failing",
 		Text:    "Instances of a worker pool keep exiting.",
 		Details: "`service`, `revision`, `count`, `total`",
 		Advice:  "Run `fairlead logs POOL --previous`.",

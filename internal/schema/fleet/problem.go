@@ -9,6 +9,7 @@ const (
 	ProblemLogsNotConverted  ProblemReason = "LogsNotConverted"  // those of an earlier release
 	ProblemLogsNotExported   ProblemReason = "LogsNotExported"
 	ProblemVolumeNearlyFull  ProblemReason = "VolumeNearlyFull" // it is about to reach its limit
+	ProblemDiskFilling       ProblemReason = "DiskFilling"      // it is nearly full, or will be
 )
 
 // HostProblem is a failure of a host's background work.

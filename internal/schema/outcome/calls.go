@@ -3,10 +3,12 @@ package outcome
 import (
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // Calls counts one caller's calls to one service. It is never evidence about an instance.
@@ -15,6 +17,8 @@ type Calls struct {
 	Service string
 	// Requests includes Errors, but not the calls that the service's policy denied.
 	Requests, Errors, Denied uint32
+	// Missing is set if no service has that name, so that all of the requests are errors. It is not encoded.
+	Missing bool
 }
 
 // CallList sums the calls in one client's report, so that a [CallTable] is searched once for each service
@@ -37,17 +41,25 @@ func (l CallList) With(caller authz.Caller, service string, ok, failed uint32) C
 	return append(l, Calls{Caller: caller, Service: service, Requests: ok + failed, Errors: failed})
 }
 
-// Unsent counts a client's calls to a service that reached no instance.
+// Unsent counts a client's calls to a service that no instance answered.
 type Unsent struct {
-	Service            string
-	Unroutable, Denied uint32
+	Service                       string
+	Unroutable, Abandoned, Denied uint32
+}
+
+// WithMissing returns the list with a client's failed calls to a name that no service has, if one could have it.
+func (l CallList) WithMissing(caller authz.Caller, name string, calls uint32) CallList {
+	if calls == 0 || calls > MaxCount || naming.CheckServiceName(name) != nil {
+		return l
+	}
+	return append(l, Calls{Caller: caller, Service: strings.Clone(name), Requests: calls, Errors: calls, Missing: true})
 }
 
 // WithUnsent returns the list with u added. allowList is the service's published list of callers. Of a
 // caller that it does not allow, only the denials count.
 func (l CallList) WithUnsent(caller authz.Caller, u Unsent, allowList []string) CallList {
 	if authz.Check(caller, u.Service, allowList) == nil {
-		l = l.With(caller, u.Service, 0, u.Unroutable)
+		l = l.With(caller, u.Service, 0, u.Unroutable).With(caller, u.Service, 0, u.Abandoned)
 	}
 	if u.Denied > 0 {
 		l = append(l, Calls{Caller: caller, Service: u.Service, Denied: min(u.Denied, MaxCount)})
@@ -64,6 +76,8 @@ const (
 
 	// maxWorkloadCallers limits the callers of a service that are workloads of one agent, which can invent them.
 	maxWorkloadCallers = 4
+	// Callers can invent the names of missing services too. Further ones are not counted.
+	maxMissingPerCaller, maxMissing = 8, 4096
 )
 
 // maxCallers limits the callers of one service, by role. Denied ones have limits of their own.
@@ -73,20 +87,24 @@ var maxCallers = map[string]int{"service": 1024, authz.RoleAgent: 64, "caller": 
 var printableCaller = regexp.MustCompile(`^[a-z]+(/([\w.-]{1,128}|\*)){1,2}$`)
 
 // CallTable holds the recent calls between callers and services. Its size is limited for each service:
-// further callers are summed as agent/NAME/* or ROLE/*, and never displace others. Its owner must add
-// only services that exist. The zero value is empty. It is safe for concurrent use.
+// further callers are summed as agent/NAME/* or ROLE/*, and never displace others. Its owner must mark
+// the calls to services that do not exist. The zero value is empty. It is safe for concurrent use.
 type CallTable struct {
 	mu      sync.Mutex
 	ticks   uint64
 	forgets uint64 // calls to Forget
 	edges   map[callKey]*callEdge
 	usage   map[callKey]int // the number of edges that each key with a * covers
+	// missing counts the edges to missing services by caller, and numMissing all of them.
+	missing    map[authz.Caller]int
+	numMissing int
 }
 
 type callKey struct {
 	caller  authz.Caller
 	service string
 	denied  bool
+	missing bool
 }
 
 type callEdge struct {
@@ -123,8 +141,12 @@ func (t *CallTable) edge(k callKey) *callEdge {
 	case t.usage[role] >= limit || !printableCaller.MatchString(k.caller.String()):
 		return t.edge(role)
 	}
+	return t.create(k)
+}
+
+func (t *CallTable) create(k callKey) *callEdge {
 	if t.edges == nil {
-		t.edges, t.usage = map[callKey]*callEdge{}, map[callKey]int{}
+		t.edges, t.usage, t.missing = map[callKey]*callEdge{}, map[callKey]int{}, map[authz.Caller]int{}
 	}
 	t.edges[k] = &callEdge{}
 	t.addUsage(k, 1)
@@ -132,6 +154,13 @@ func (t *CallTable) edge(k callKey) *callEdge {
 }
 
 func (t *CallTable) addUsage(k callKey, n int) {
+	if k.missing {
+		t.numMissing += n
+		if t.missing[k.caller] += n; t.missing[k.caller] == 0 {
+			delete(t.missing, k.caller)
+		}
+		return
+	}
 	agent, role := k.wildcards()
 	for _, w := range []callKey{agent, role} {
 		if w == k {
@@ -165,7 +194,7 @@ func (c *CallCache) edge(t *CallTable, calls *Calls) *callEdge {
 			return e.callEdge
 		}
 	}
-	e := t.edge(callKey{calls.Caller, calls.Service, false})
+	e := t.edge(callKey{caller: calls.Caller, service: calls.Service})
 	if len(c.edges) < maxCachedEdges {
 		c.edges = append(c.edges, cachedEdge{calls.Service, e})
 	}
@@ -184,15 +213,28 @@ func (t *CallTable) AddCached(list []Calls, cache *CallCache) {
 	defer t.mu.Unlock()
 	for i := range list {
 		c := &list[i]
-		if c.Requests > 0 && cache != nil {
+		if c.Missing {
+			t.addMissing(c)
+		} else if c.Requests > 0 && cache != nil {
 			t.add(cache.edge(t, c), c.Requests, min(c.Errors, c.Requests))
 		} else if c.Requests > 0 {
-			t.add(t.edge(callKey{c.Caller, c.Service, false}), c.Requests, min(c.Errors, c.Requests))
+			t.add(t.edge(callKey{caller: c.Caller, service: c.Service}), c.Requests, min(c.Errors, c.Requests))
 		}
 		if c.Denied > 0 {
-			t.add(t.edge(callKey{c.Caller, c.Service, true}), c.Denied, 0)
+			t.add(t.edge(callKey{caller: c.Caller, service: c.Service, denied: true}), c.Denied, 0)
 		}
 	}
+}
+
+func (t *CallTable) addMissing(c *Calls) {
+	k := callKey{caller: c.Caller, service: c.Service, missing: true}
+	if t.edges[k] == nil {
+		if t.missing[k.caller] >= maxMissingPerCaller || t.numMissing >= maxMissing || !printableCaller.MatchString(k.caller.String()) {
+			return
+		}
+		t.create(k)
+	}
+	t.add(t.edges[k], c.Requests, c.Requests)
 }
 
 func (t *CallTable) add(e *callEdge, calls, errors uint32) {
@@ -203,13 +245,13 @@ func (t *CallTable) add(e *callEdge, calls, errors uint32) {
 	saturatingAdd(&e.total, calls)
 }
 
-// Tick ends a second. If that ends a period, it passes the period's calls to emit, which may be nil, and
-// forgets idle callers.
-func (t *CallTable) Tick(emit func(Calls)) {
+// Tick ends a second. If that ends a period, it passes the period's calls to emit, which may be nil,
+// forgets idle callers, and returns true.
+func (t *CallTable) Tick(emit func(Calls)) (periodEnded bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ticks++; t.ticks%CallPeriodTicks != 0 {
-		return
+		return false
 	}
 	period := t.ticks / CallPeriodTicks
 	for k, e := range t.edges {
@@ -219,7 +261,7 @@ func (t *CallTable) Tick(emit func(Calls)) {
 		case k.denied:
 			emit(Calls{Caller: k.caller, Service: k.service, Denied: ended.calls})
 		default:
-			emit(Calls{Caller: k.caller, Service: k.service, Requests: ended.calls, Errors: ended.errors})
+			emit(Calls{Caller: k.caller, Service: k.service, Requests: ended.calls, Errors: ended.errors, Missing: k.missing})
 		}
 		clear(e.periods[period%n:][:1])
 		if idle := period - e.lastPeriod; idle > denialPeriods || !k.denied && idle > callWindowPeriods {
@@ -227,6 +269,7 @@ func (t *CallTable) Tick(emit func(Calls)) {
 			t.addUsage(k, -1)
 		}
 	}
+	return true
 }
 
 // Forget removes the calls to the given services, or to all if none is given.
@@ -258,6 +301,8 @@ type RecentCalls struct {
 	// Denied counts calls, of which the latest is at most DeniedWithin old.
 	Denied       uint32
 	DeniedWithin time.Duration
+	// Missing is set if no service had that name at the time.
+	Missing bool
 }
 
 // Anonymous reports whether the caller stands for the clients of an agent that have no identity. A policy
@@ -273,7 +318,7 @@ func (t *CallTable) Recent(service string, callers map[authz.Caller]bool) (out [
 		if k.service != service && !callers[k.caller] {
 			continue
 		}
-		c := RecentCalls{Caller: k.caller, Service: k.service}
+		c := RecentCalls{Caller: k.caller, Service: k.service, Missing: k.missing}
 		if k.denied {
 			c.Denied, c.DeniedWithin = e.total, time.Duration(t.ticks+1-e.lastPeriod*CallPeriodTicks)*time.Second
 		} else {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"testing"
+	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 )
@@ -86,5 +87,31 @@ func TestCallCache_DoesNotOutliveItsEdges(t *testing.T) {
 		if table.AddCached(calls, &cache); table.Len() != 1 {
 			t.Fatalf("a call after %d idle seconds was not counted", idle)
 		}
+	}
+}
+
+func TestCallTable_LimitsMissingServices(t *testing.T) {
+	var table CallTable
+	add := func(caller, name string) { table.Add(CallList{}.WithMissing(authz.ParseCaller(caller), name, 1)) }
+	if add("service/web", "Not a name"); table.Len() != 0 {
+		t.Error("a name that no service can have is counted")
+	}
+	for i := range 100 {
+		add("service/web", fmt.Sprint("typo-", i))
+	}
+	if table.Len() != maxMissingPerCaller {
+		t.Errorf("one caller has %d edges", table.Len())
+	}
+	for i := range 2 * maxMissing {
+		add(fmt.Sprint("agent/a/w", i), "typo")
+	}
+	if table.Len() != maxMissing {
+		t.Errorf("all callers have %d edges", table.Len())
+	}
+	for range time.Minute / time.Second {
+		table.Tick(nil)
+	}
+	if table.Len()+table.numMissing+len(table.missing) != 0 {
+		t.Errorf("%d edges of %d callers have not expired", table.Len(), len(table.missing))
 	}
 }

@@ -201,7 +201,7 @@ func (m *Merger) Add(stream *Stream, r Report) *Accepted {
 		if info := m.catalog.Describe(u.Service); info != nil {
 			m.result.Calls = m.result.Calls.WithUnsent(stream.caller, u, info.Callers)
 		} else {
-			m.discarded.Add(UnknownRevision, 1)
+			m.result.Calls = m.result.Calls.WithMissing(stream.caller, u.Service, u.Unroutable)
 		}
 	}
 	return &m.result

@@ -221,7 +221,7 @@ func (r *ServiceReport) decodeElement(kind byte, d *Decoder, service string) int
 	case convictionsSection:
 		return push(&r.Convictions, d.conviction(service))
 	case callsSection:
-		return push(&r.Calls, Calls{authz.ParseCaller(d.Text()), service, d.Uint32(), d.Uint32(), d.Uint32()})
+		return push(&r.Calls, Calls{Caller: authz.ParseCaller(d.Text()), Service: service, Requests: d.Uint32(), Errors: d.Uint32(), Denied: d.Uint32()})
 	}
 	d.at = len(d.data)
 	return 0

@@ -109,7 +109,7 @@ func decodeConviction(m *pb.Conviction) outcome.Conviction {
 // decodeUnsent decodes the counts of calls that reached no instance, up to the limit of a batch.
 func decodeUnsent(messages []*pb.UnsentCalls) []outcome.Unsent {
 	return wire.MapSlice(messages[:min(len(messages), outcome.MaxBatchInstances)], func(m *pb.UnsentCalls) outcome.Unsent {
-		return outcome.Unsent{Service: m.GetService(), Unroutable: m.GetUnroutable(), Denied: m.GetDenied()}
+		return outcome.Unsent{Service: m.GetService(), Unroutable: m.GetUnroutable(), Abandoned: m.GetAbandoned(), Denied: m.GetDenied()}
 	})
 }
 
