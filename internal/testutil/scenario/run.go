@@ -42,6 +42,7 @@ type Report struct {
 	Requests, Strict int
 	// Failures counts the requests that failed, by the reason why that was allowed.
 	Failures map[string]int
+	Paging   Paging
 }
 
 // count adds the responses of a round to the report, and logs its failures.
@@ -79,6 +80,7 @@ func Run(cfg Config) (report Report) {
 	w.alertAPI = fairleadv1connect.NewAlertAPIServiceClient(w.cluster.API())
 	go w.watchForStalls()
 	w.createServices()
+	w.startPager()
 
 	report.Failures = map[string]int{}
 	end := w.now() + cfg.Duration
@@ -91,10 +93,15 @@ func Run(cfg Config) (report Report) {
 		w.runRound(round)
 		fmt.Fprintf(cfg.Progress, "round %d: %d steps and %d requests in %s\n",
 			report.Rounds, len(round), len(w.responses), (w.now() - w.roundStart).Round(time.Second))
+		for _, s := range round {
+			w.pager.addStep(s, span{w.roundStart, w.now()})
+		}
+		w.pager.addResponses(w.responses)
 		if w.count(&report); len(w.violations) == 0 {
 			w.responses = nil
 		}
 	}
+	report.Paging = w.pager.measure()
 	if report.Violations = w.violations; len(w.violations) > 0 {
 		w.saveEvidence()
 	}

@@ -116,6 +116,7 @@ func run(t *testing.T, binaries string, plan Plan, duration time.Duration) (repo
 func check(t *testing.T, binaries, origin string, plan Plan, duration time.Duration) {
 	t.Helper()
 	report, dir := run(t, binaries, plan, duration)
+	t.Log("Paging:", report.Paging)
 	if len(report.Violations) == 0 {
 		t.Logf("%s passed: %d rounds and %d requests, of which %d had to succeed. Allowed failures: %v",
 			origin, report.Rounds, report.Requests, report.Strict, report.Failures)

@@ -73,6 +73,7 @@ type world struct {
 	// followUps are called repeatedly once a round's steps have ended, until they return no problem.
 	followUps  []func() (problem string)
 	violations []Violation
+	pager      pager
 }
 
 func (w *world) now() time.Duration { return time.Since(w.started) }
