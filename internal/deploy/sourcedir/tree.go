@@ -89,8 +89,8 @@ func walkTree(ctx context.Context, parent *os.Root, path string, info fs.FileInf
 		return err
 	}
 	dir, err := parent.OpenRoot(path[strings.LastIndex(path, "/")+1:] + "/.") // the suffix rules out a pipe, which would block
-	if errors.Is(err, syscall.ENOTDIR) {                                      // the directory has vanished, and a file has its name
-		return nil
+	if errors.Is(err, syscall.ENOTDIR) {
+		return nil // the directory has vanished, and a file has its name
 	} else if err != nil {
 		return err
 	}
