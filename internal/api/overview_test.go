@@ -1,19 +1,21 @@
 package api
 
 import (
-	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
@@ -29,7 +31,14 @@ var (
 	viewsPayments = rbac.Grant{Role: rbac.Viewer, Services: []string{"pay-*"}}
 )
 
-func (w *fixture) overview() overviewAPI { return overviewAPI{w.api.deps} }
+// overviewAs returns a client whose calls are authorized as those of a user with the grants.
+func (w *fixture) overviewAs(grants ...rbac.Grant) fairleadv1connect.OverviewAPIServiceClient {
+	server := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		w.ServeHTTP(rw, r.WithContext(asUser(r.Context(), grants...)))
+	}))
+	w.t.Cleanup(server.Close)
+	return fairleadv1connect.NewOverviewAPIServiceClient(server.Client(), server.URL)
+}
 
 func TestListChanges_SaysWhatItOmits(t *testing.T) {
 	t.Parallel()
@@ -61,7 +70,7 @@ func TestListChanges_SaysWhatItOmits(t *testing.T) {
 		"author in any case": {viewsAll, &pb.ListChangesRequest{Search: "aNN"}, "[pay-api/2 pay-api/1], 0 omitted, incomplete [shop]"},
 		"scope":              {viewsPayments, &pb.ListChangesRequest{}, "[pay-api/2 pay-api/1], 0 omitted, incomplete []"},
 	} {
-		list, err := w.overview().ListChanges(asUser(w.ctx, tc.grant), tc.request)
+		list, err := w.overviewAs(tc.grant).ListChanges(w.ctx, tc.request)
 		names := wire.MapSlice(list.GetChanges(), func(c *pb.WorkloadChange) string {
 			return fmt.Sprint(c.GetWorkload(), "/", c.GetChange().GetGeneration())
 		})
@@ -69,7 +78,7 @@ func TestListChanges_SaysWhatItOmits(t *testing.T) {
 			t.Errorf("%s: got %s, %v; want %s", name, got, err, tc.want)
 		}
 	}
-	if _, err := w.overview().ListChanges(asUser(w.ctx, viewsAll), &pb.ListChangesRequest{Limit: -1}); !errors.Is(err, errcode.Invalid) {
+	if _, err := w.overviewAs(viewsAll).ListChanges(w.ctx, &pb.ListChangesRequest{Limit: -1}); connect.CodeOf(err) != connect.CodeInvalidArgument {
 		t.Errorf("a negative limit: error = %v, want Invalid", err)
 	}
 }
@@ -111,7 +120,7 @@ func TestListCalls_CountsEachCallOnceAndAdmitsHiddenOnes(t *testing.T) {
 		{viewsAll, "[pay-api>pay-db 2 gateway/*>shop 9 shop>pay-api 3 caller/batch>pay-db 1], hidden false"},
 		{viewsPayments, "[pay-api>pay-db 2], hidden true"},
 	} {
-		list, err := w.overview().ListCalls(asUser(w.ctx, tc.grant), &pb.ListCallsRequest{})
+		list, err := w.overviewAs(tc.grant).ListCalls(w.ctx, &pb.ListCallsRequest{})
 		edges := wire.MapSlice(list.GetCalls(), func(c *pb.CallEdge) string {
 			if c.GetCallerIsWorkload() == strings.Contains(c.GetCaller(), "/") {
 				t.Errorf("%v has the wrong kind of caller", c)
@@ -143,7 +152,7 @@ func TestListCertificates_JudgesEachGatewaysCopy(t *testing.T) {
 		grant rbac.Grant
 		want  []string
 	}{{viewsAll, all}, {viewsPayments, all[:2]}} {
-		list, err := w.overview().ListCertificates(asUser(w.ctx, tc.grant), &pb.ListCertificatesRequest{})
+		list, err := w.overviewAs(tc.grant).ListCertificates(w.ctx, &pb.ListCertificatesRequest{})
 		got := wire.MapSlice(list.GetCertificates(), func(c *pb.GatewayCertificate) string {
 			return fmt.Sprintf("%s %s %s %v", c.GetHostName(), c.GetGateway(), c.GetCondition().GetReason(), c.GetNeedsAttention())
 		})
@@ -163,7 +172,7 @@ func TestListHostInstances_HasTasksAndAddsUpToTheHostsUsage(t *testing.T) {
 		Instances: []*fleet.Instance{{ID: "i1", Service: "web", Host: "h1", State: fleet.InstanceLive}},
 		Tasks:     []*fleet.Instance{{ID: "t1", Service: "report", Host: "h1", State: fleet.InstanceLive}},
 	}}
-	list, err := w.overview().ListHostInstances(w.ctx, &pb.ListHostInstancesRequest{Host: "h1"})
+	list, err := w.overviewAs(viewsAll).ListHostInstances(w.ctx, &pb.ListHostInstancesRequest{Host: "h1"})
 	got := wire.MapSlice(list.GetInstances(), func(i *pb.HostInstance) string {
 		return fmt.Sprint(i.GetWorkload(), " ", i.GetTask(), i.GetStatus().GetUsage().GetMilliCpu())
 	})
@@ -174,7 +183,7 @@ func TestListHostInstances_HasTasksAndAddsUpToTheHostsUsage(t *testing.T) {
 	if want := (&pb.ResourceUsage{MilliCpu: 10, MemoryBytes: 14}); err != nil || !proto.Equal(hosts.GetHosts()[0].GetUsage(), want) {
 		t.Errorf("hosts = %v, %v; want the usage %v", hosts, err, want)
 	}
-	if _, err := w.overview().ListHostInstances(w.ctx, &pb.ListHostInstancesRequest{Host: "h2"}); !errors.Is(err, errcode.NotFound) {
+	if _, err := w.overviewAs(viewsAll).ListHostInstances(w.ctx, &pb.ListHostInstancesRequest{Host: "h2"}); connect.CodeOf(err) != connect.CodeNotFound {
 		t.Errorf("an unknown host: error = %v, want NotFound", err)
 	}
 }
@@ -183,9 +192,9 @@ func TestListPermissions_FollowsNamesAndOwners(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, memory.Open(memory.Options{}))
 	w.setOwner("index", "search")
-	ctx := asUser(w.ctx, viewsAll, rbac.Grant{Role: rbac.Deployer, Services: []string{"pay-*"}, Owners: []string{"search"}})
+	client := w.overviewAs(viewsAll, rbac.Grant{Role: rbac.Deployer, Services: []string{"pay-*"}, Owners: []string{"search"}})
 	for workload, want := range map[string]bool{"pay-api": true, "index": true, "shop": false, "": false, "Not/../valid": false} {
-		list, err := w.overview().ListPermissions(ctx, &pb.ListPermissionsRequest{Workload: workload})
+		list, err := client.ListPermissions(w.ctx, &pb.ListPermissionsRequest{Workload: workload})
 		has := func(p rbac.Permission) bool { return slices.Contains(list.GetPermissions(), string(p)) }
 		if err != nil || has(rbac.DeployServices) != want || !has(rbac.ReadServices) || has(rbac.OperateServices) {
 			t.Errorf("%q: got %v, %v; want to read it, and services.deploy to be %v", workload, list, err, want)
