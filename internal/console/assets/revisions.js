@@ -1,7 +1,7 @@
 // What the pages derive from a service's revisions.
 
 /**
- * @typedef {{traffic?: {revision: string, percent?: number}[], revisions?: {name: string, state: string}[]}} Status
+ * @typedef {{traffic?: {revision: string, percent?: number}[], revisions?: {name: string, state: string, reasonCode?: string}[]}} Status
  */
 
 const colors = 5; // as in style.css
@@ -31,5 +31,7 @@ export function revisionColors(status, others = []) {
  */
 export function rollbackTargets({ traffic = [], revisions = [] }) {
   const current = traffic.find((t) => t.percent === 100)?.revision;
-  return revisions.filter((r) => r.name !== current && !["pending", "failed"].includes(r.state)).map((r) => r.name).toReversed();
+  // A revision that failed keeps its reason code after it is retired.
+  const working = revisions.filter((r) => !r.reasonCode && !["pending", "failed"].includes(r.state));
+  return working.map((r) => r.name).filter((name) => name !== current).toReversed();
 }

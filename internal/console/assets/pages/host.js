@@ -40,6 +40,11 @@ export function hostState({ state, connected, pausedReason }) {
 /** @param {HostStatus} host */
 export const hostDetail = (host) => host.detail?.message ?? host.pausedReason ?? host.unschedulableReason;
 
+const obviousLabel = /^(topology\.)?kubernetes\.io\/(arch|hostname|os|zone)=/;
+
+/** @param {HostStatus} host */
+export const hostLabels = (host) => fmt.labels(host.labels).filter((label) => !obviousLabel.test(label));
+
 /** @param {string | undefined} milli */
 const cores = (milli) => fmt.cores(Number(milli ?? 0));
 
@@ -100,7 +105,7 @@ export function Host({ host: name }) {
     const empty = html`<${Empty} text=${instances.length > 0 ? "No instance matches the filter." : "Nothing runs on this host."} />`;
     return html`<${Table} label="Instances on the host" rows=${rows} rowKey=${(/** @type {HostInstance} */ i) => i.status.id} columns=${columns} empty=${empty} />`;
   }
-  const subtitle = host && [host.kubernetes ? "Kubernetes runtime" : host.zone && `zone ${host.zone}`, ...fmt.labels(host.labels)].filter(Boolean).join(" · ");
+  const subtitle = host && [host.kubernetes ? "Kubernetes runtime" : host.zone && `zone ${host.zone}`, ...hostLabels(host)].filter(Boolean).join(" · ");
   return html`
     <${Page} title=${name} parents=${[["Hosts", href("infrastructure", "hosts")]]} subtitle=${subtitle} badge=${host && html`<${Badge} state=${hostState(host)} />`}>
       ${host && html`<${Summary} host=${host} />`}

@@ -4,12 +4,11 @@ import { href, useParam } from "../state.js";
 import { Badge, Card, Conditions, Empty, Filter, Notice, Omitted, Page, Prose, Table, Tabs, html, loaded, observed, toneOf } from "../ui.js";
 import * as fmt from "../format.js";
 import { certificates } from "./certificates.js";
-import { freeDisk, hostDetail, hostMeters, hostState } from "./host.js";
+import { freeDisk, hostDetail, hostLabels, hostMeters, hostState } from "./host.js";
 
 const connection = (x) => (x.connected ? "connected" : "disconnected");
 const lastSeen = ["Last seen", (x) => (x.connected ? "now" : x.lastSeenAge && fmt.duration(x.lastSeenAge) + " ago"), "number wide"];
 const problems = ["Problems", (x) => x.problems?.map((p) => html`<p><b>${p.reason}</b> ${p.subject} <${Prose} text=${fmt.sentence(p.message) + " " + (p.remedy ?? "")} /></p>`), "text wide"];
-const obviousLabel = /^(topology\.)?kubernetes\.io\/(arch|hostname|os|zone)=/;
 const labelList = (labels) => labels[0] && labels.map((label) => html`<small>${label}</small>`);
 const serviceLink = (name) => html`<a href=${href("services", name)}>${name}</a> `;
 
@@ -26,7 +25,7 @@ const kinds = {
       ["Instances", (h) => fmt.count(h.instances), "number"],
       ...Object.entries(hostMeters).map(meterColumn),
       ["Free disk", freeDisk, "number wide"],
-      ["Labels", (h) => labelList(fmt.labels(h.labels).filter((label) => !obviousLabel.test(label))), "wide"],
+      ["Labels", (h) => labelList(hostLabels(h)), "wide"],
       lastSeen,
       ["Detail", hostDetail, "text wide"],
     ],

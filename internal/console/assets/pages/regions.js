@@ -20,7 +20,7 @@ export function Regions() {
             ["Scope", (e) => (e.zone ? "zone " + e.zone : "region " + e.region)],
             ["Phase", (e) => html`<${Badge} state=${e.phase} />`],
             ["Traffic", (e) => html`<${Admitted} percent=${e.admitPercent} />`],
-            ["Status", (e) => html`<${Prose} text=${e.waitingFor?.message} /><p class="muted">Started <${Ago} time=${e.startedAt} /> by ${e.actor ?? e.source}: ${e.reason}</p>`, "text wide"],
+            ["Status", (e) => html`${e.waitingFor && html`${e.phase === "paused" ? "Paused:" : "Waiting for"} <${Prose} text=${e.waitingFor.message} />`}<p class="muted">Started <${Ago} time=${e.startedAt} /> by ${e.actor ?? e.source}: ${e.reason}</p>`, "text wide"],
           ]} />`)}
       <//>
       <${Card} title="Peers" note="Regions that can serve this region's requests, or call its services.">
