@@ -7,7 +7,7 @@ import { html } from "./ui.js";
  * @typedef {{x: number, y: number}} Point The middle of a node's top.
  */
 
-const node = { width: 148, height: 46, characters: 19 };
+const node = { width: 148, height: 46, characters: 16 };
 const gap = { x: 24, y: 54 };
 const margin = 28;
 
@@ -59,7 +59,7 @@ function layOut(nodes, edges, perRow) {
     const xs = edges.flatMap((e) => (e.to === target.id ? (places.get(e.from)?.x ?? []) : []));
     return xs.reduce((sum, x) => sum + x, 0) / (xs.length || 1);
   }
-  let y = 2;
+  let y = margin;
   for (const layer of layers) {
     const ordered = layer.toSorted((a, b) => pull(a) - pull(b));
     for (let start = 0; start < ordered.length; start += columns) {
@@ -68,25 +68,33 @@ function layOut(nodes, edges, perRow) {
       y += node.height + gap.y;
     }
   }
-  return { places, width, height: y - gap.y + 2 };
+  return { places, width, height: y - gap.y + margin };
 }
 
 /**
- * pathOf returns the curve of an edge. Unless it leads to the next row, it runs beside the nodes, so that it does
- * not seem to end at those in between.
+ * pathOf returns the curve from the bottom of one node to the top of another. It crosses rows in the gaps between
+ * their nodes, so that it does not seem to touch those.
  * @param {Point} from
  * @param {Point} to
+ * @param {Map<number, Point[]>} rows By their y, from the top.
+ * @param {number} lane A shift that keeps it apart from others in the same gap.
  */
-function pathOf(from, to) {
-  const bottom = from.y + node.height;
-  if (to.y - bottom === gap.y) {
-    const end = to.x + Math.max(-50, Math.min(50, (from.x - to.x) / 5));
-    return `M${from.x},${bottom} C${from.x},${bottom + gap.y / 2} ${end},${bottom + gap.y / 3} ${end},${to.y}`;
+function pathOf(from, to, rows, lane) {
+  const descends = to.y > from.y;
+  const crossed = descends ? [...rows].filter(([y]) => from.y < y && y < to.y) : [...rows].filter(([y]) => to.y <= y && y <= from.y).reverse();
+  const bend = gap.y / 2;
+  let [x, y, heading] = [from.x, from.y + node.height, 1];
+  let path = `M${x},${y}`;
+  for (const [top, row] of crossed) {
+    const gaps = row.flatMap((p) => [p.x - (node.width + gap.x) / 2, p.x + (node.width + gap.x) / 2]);
+    const middle = (x + to.x) / 2;
+    const passage = gaps.reduce((best, next) => (Math.abs(next - middle) < Math.abs(best - middle) ? next : best)) + lane;
+    const [entry, exit, direction] = descends ? [top, top + node.height, 1] : [top + node.height, top, -1];
+    path += ` C${x},${y + heading * bend} ${passage},${entry - direction * bend} ${passage},${entry} V${exit}`;
+    [x, y, heading] = [passage, exit, direction];
   }
-  const side = to.y > from.y ? 1 : -1;
-  const [start, end] = [from, to].map((p) => p.x + (side * node.width) / 2);
-  const bend = (side > 0 ? Math.max(start, end) : Math.min(start, end)) + side * margin;
-  return `M${start},${from.y + 32} C${bend},${from.y + 44} ${bend},${to.y + 2} ${end},${to.y + 14}`;
+  const end = to.x + Math.max(-50, Math.min(50, (x - to.x) / 4));
+  return `${path} C${x},${y + heading * bend} ${end},${to.y - 1.3 * bend} ${end},${to.y}`;
 }
 
 /** @param {string} label */
@@ -95,6 +103,9 @@ const shorten = (label) => (label.length > node.characters ? `${label.slice(0, n
 /** @param {{label: string, nodes: Node[], edges: Edge[], perRow: number}} props */
 export function Graph({ label, nodes, edges, perRow }) {
   const { places, width, height } = layOut(nodes, edges, perRow);
+  const rows = Map.groupBy(places.values(), (p) => p.y);
+  /** @param {Edge} edge */
+  const lane = (edge) => 5 * (([...places.keys()].indexOf(edge.from) % 3) - 1);
   /** @param {string} id */
   const at = (id) => /** @type {Point} */ (places.get(id));
   /** @param {Node} n */
@@ -113,7 +124,7 @@ export function Graph({ label, nodes, edges, perRow }) {
     <svg class="graph" role="group" aria-label=${label} viewBox="0 0 ${width} ${height}" width=${width}>
       <defs>${arrows}</defs>
       ${edges.map((e) => html`
-        <path class="edge ${e.tone}" d=${pathOf(at(e.from), at(e.to))} stroke-width=${e.width} marker-end="url(#arrow-${e.tone ?? "plain"})"><title>${e.title}</title></path>`)}
+        <path class="edge ${e.tone}" d=${pathOf(at(e.from), at(e.to), rows, lane(e))} stroke-width=${e.width} marker-end="url(#arrow-${e.tone ?? "plain"})"><title>${e.title}</title></path>`)}
       ${nodes.map(box)}
     </svg>`;
 }

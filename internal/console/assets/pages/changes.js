@@ -59,7 +59,7 @@ export function changeDetails({ reason, diff = [], state }) {
   const shown = state ? diff.slice(0, maxSettingLines) : diff;
   if (!reason && diff.length === 0) return undefined;
   return html`
-    ${reason && html`<p><${Prose} text=${fmt.sentence(reason)} /></p>`}
+    ${reason && html`<p><${Prose} text=${reason} /></p>`}
     ${shown.map(settingLine)}
     ${shown.length < diff.length && html`<small class="muted">and ${fmt.plural(diff.length - shown.length, "more setting")}</small>`}`;
 }
@@ -112,7 +112,7 @@ export function Releases() {
     <${Omitted} count=${omitted} noun="earlier change">Use the filter to find them.<//>`;
   const tools = html`
     <${Select} label="Period" value=${period} onChange=${setPeriod} options=${periods} />
-    <${Filter} label="Filter by service, user or outcome" delay=${300} />`;
+    <${Filter} label="Service, user or outcome" delay=${300} />`;
   return html`
     <${Page} title="Releases" subtitle="Deploys, rollbacks and other changes of ${useScoped() ? "the services and pools that your roles cover" : "services and pools"}.">
       <${Card} title="Changes" note="Newest first. Those of jobs and deleted services are in the audit log." tools=${tools}>${loaded(list, table)}<//>

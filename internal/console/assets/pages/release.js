@@ -23,7 +23,7 @@ const headlines = {
 
 /** @param {FailedRequest} request */
 function impact({ rehearsed, rescued = "0", unrescued = "0", baseline }) {
-  if (rehearsed) return "None. The gateway found this with its own requests, before the revision got traffic.";
+  if (rehearsed && rescued === "0" && unrescued === "0") return "None. The gateway found this with its own requests, before the revision got traffic.";
   return `${baseline} answered ${fmt.plural(rescued, "failed request")} instead, and ${fmt.plural(unrescued, "failure")} reached clients.`;
 }
 
@@ -41,7 +41,7 @@ function Verdict({ service, change: { state = "", reason, reasonCode, failedRequ
   const serving = status?.traffic?.filter((t) => t.percent).map((t) => `${t.revision} (${t.percent}%)`);
   return html`
     <section class="notice verdict ${changeTones[state]}" aria-label="Verdict">
-      <h2>${headlines[state] ?? state}${reasonCode && `: ${fmt.words(reasonCode)}`}.</h2>
+      <h2>${headlines[state] ?? state}${reasonCode && ` (${fmt.words(reasonCode)})`}.</h2>
       <dl>
         ${reason && html`<dt>Reason</dt><dd><${Prose} text=${reason} /></dd>`}
         ${failedRequest && html`<${Failing} request=${failedRequest} />`}
@@ -87,7 +87,7 @@ function Details({ service, change, later, status }) {
   return html`
     <${Verdict} service=${service} change=${change} next=${later[0]} status=${status} />
     ${hasRollout && html`<${Rollout} rollout=${rollout} />`}
-    ${revision && status?.kind !== "pool" && html`<${RevisionFailures} service=${service} revision=${revision} />`}
+    ${revision && !change.failedRequest?.rehearsed && status?.kind !== "pool" && html`<${RevisionFailures} service=${service} revision=${revision} />`}
     <${Card} title="What changed" note="Credentials and the values of variables are not recorded.">
       <${Table} label="What changed" rows=${diff} columns=${diffColumns} empty=${html`<${Empty} text="No setting changed." />`} />
     <//>
