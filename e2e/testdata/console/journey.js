@@ -1,82 +1,15 @@
 // Uses the console of a running `fairlead up --zones a,b,c` in Chromium, as an operator would in an incident.
-// Usage: browser-node journey.js FAIRLEAD GATEWAY API PID
-// If $SCREENSHOTS names a directory, each page is saved there at desktop and phone widths.
 const assert = require("node:assert/strict");
-const http = require("node:http");
-const path = require("node:path");
-const { execFile, execFileSync } = require("node:child_process");
-const { promisify } = require("node:util");
-const { setTimeout: sleep } = require("node:timers/promises");
-const { chromium } = require("playwright-core");
-const axe = require("axe-core");
-
-const [binary, gateway, api, serverPID] = process.argv.slice(2);
-const workload = ["--", "python3", path.join(__dirname, "workload.py")];
-const markup = `<img src=x onerror="document.title='injected'"><b id="injected">'`;
-const problems = [];
-
-const run = async (env, ...args) => (await promisify(execFile)(binary, args, { env: { ...process.env, ...env } })).stdout.trim();
-const fairlead = (...args) => run({}, ...args);
-const json = async (...args) => JSON.parse(await fairlead("-o", "json", ...args));
-
-const get = (url, host) => new Promise((resolve) => http.get(url, { headers: { host } }, (r) => r.resume().on("end", resolve)).on("error", resolve));
-
-async function sendRequests(service) {
-  for (;;) await Promise.all([get(`http://${gateway}/`, service + ".localhost"), sleep(15)]);
-}
-
-async function newPage(browser, link) {
-  const page = await (await browser.newContext({ viewport: { width: 1280, height: 800 } })).newPage();
-  page.setDefaultTimeout(180_000);
-  page.on("pageerror", (error) => problems.push(`${page.url()}: ${error.stack}`));
-  page.on("console", (m) => m.type() === "error" && !m.text().startsWith("Failed to load resource") && problems.push(`${page.url()}: ${m.text()}`));
-  page.on("request", (r) => r.url().startsWith(link.split("#")[0]) || problems.push("request to " + r.url()));
-  await page.goto(link);
-  return page;
-}
-
-// inspect checks the current page at both widths and in both themes.
-async function inspect(page, name) {
-  console.log("page", name);
-  await page.locator("h1").waitFor();
-  await page.locator("[aria-busy]").first().waitFor({ state: "detached" });
-  assert.equal(await page.locator("#injected, main img[src=x]").count(), 0, "markup was rendered");
-  assert.doesNotMatch(await page.locator("body").innerText(), /undefined|NaN|\[object|This page failed/);
-  await page.evaluate(`window.axe || void function () { ${axe.source} }()`);
-  for (const [device, width, colorScheme] of [["phone", 390, "dark"], ["desktop", 1280, "light"]]) {
-    await page.setViewportSize({ width, height: 800 });
-    await page.emulateMedia({ colorScheme });
-    await page.locator(`html[data-theme=${colorScheme}]`).waitFor({ state: "attached" });
-    if (await page.evaluate(() => document.documentElement.scrollWidth > innerWidth)) problems.push(`${name} is wider than a ${device}`);
-    for (const v of await page.evaluate(async () => (await window.axe.run({ resultTypes: ["violations"] })).violations)) {
-      problems.push(`${name}, ${device}: ${v.id}: ${v.nodes[0].html} ${v.nodes[0].failureSummary}`);
-    }
-    if (process.env.SCREENSHOTS) await page.screenshot({ path: `${process.env.SCREENSHOTS}/${name}-${device}.png`, fullPage: true });
-  }
-}
-
-async function visit(page, route, name, ...expectedTexts) {
-  await page.goto(page.url().split("#")[0] + "#/" + route);
-  for (const text of expectedTexts) await page.locator("main").getByText(text).locator("visible=true").first().waitFor();
-  await inspect(page, name);
-}
-
-// act confirms an action, and returns the command that its dialog showed.
-async function act(page, button, verb, fill = async () => {}) {
-  await page.getByRole("button", { name: button, exact: true }).click();
-  const dialog = page.getByRole("dialog");
-  await fill(dialog);
-  await inspect(page, "action-" + verb.toLowerCase().replace(" ", "-"));
-  const command = await dialog.locator(".command").innerText();
-  await dialog.getByRole("button", { name: verb }).click();
-  await dialog.waitFor({ state: "detached" });
-  // The CLI must accept the command's flags. With --help, it does nothing else.
-  execFileSync("sh", ["-c", command.replace(/^fairlead (.*)/, '"$0" $1 --help'), binary]);
-  return command;
-}
+const { execFileSync } = require("node:child_process");
+const {
+  settings: { binary, gateway, pid }, workload, markup, fairlead, json, signInLink, addUser, get, sendRequests, withBrowser, newPage, inspect, visit, act,
+} = require("./browser.js");
 
 async function emptyCluster(page) {
   await visit(page, "", "empty-services", "There are no services yet");
+  await visit(page, "releases", "empty-releases", "Nothing was changed");
+  await visit(page, "calls", "empty-calls", "No calls were reported");
+  await visit(page, "infrastructure/certificates", "empty-certificates", "There are no certificates");
   await visit(page, "jobs", "empty-jobs", "There are no jobs yet");
   await visit(page, "infrastructure/sources", "empty-sources", "There are no sources");
   await visit(page, "infrastructure/sinks", "empty-sinks", "There are no sinks");
@@ -106,7 +39,8 @@ async function healthyCluster(page) {
   await page.getByRole("group", { name: "Callees" }).getByRole("link", { name: "shop" }).waitFor();
   await visit(page, "services/shop/instances", "instances", "serving");
   await visit(page, "services/shop/logs", "logs", markup, "shop-00002/");
-  await visit(page, "services/shop/events", "events", "shop-00002", "Outcome");
+  await visit(page, "services/shop/events", "events", "shop-00002", "Health changes");
+  await visit(page, "services/shop/releases", "service-releases", "deploy of shop-00002", "Outcome");
   await visit(page, "services/shop/clients", "clients", "gateway/gw", "withdrawal");
   await visit(page, "services/mailer/instances", "pool", "live");
   await visit(page, "services/billing", "static-service", "not deployed by Fairlead");
@@ -180,8 +114,11 @@ async function otherActions(page) {
   await visit(page, "services/shop", "canary", "has 25% of the traffic", "baseline");
   await act(page, "Promote", "Promote");
   await page.getByText("has 50% of the traffic").waitFor();
+  await page.getByRole("group", { name: "New revision against baseline" }).waitFor();
   await act(page, "Abort", "Abort");
   await page.getByRole("row", { name: /shop-00001.*100%/ }).waitFor();
+  await page.getByText("an operator aborted its rollout").first().waitFor();
+  assert.equal(await page.getByRole("group", { name: "New revision against baseline" }).count(), 0, "no comparison ended the rollout");
   await act(page, "Scale", "Scale", (dialog) => dialog.getByLabel("Instances").fill("3"));
   await page.getByText("3 of 3 instances healthy").waitFor();
 
@@ -232,8 +169,7 @@ async function application(page) {
 }
 
 async function viewer(browser) {
-  const env = { FAIRLEAD_API: api, FAIRLEAD_TOKEN: await fairlead("auth", "add-user", "guest", "--role", "viewer", "--service", "shop", "--quiet") };
-  const page = await newPage(browser, await run(env, "cluster", "console", "--print-url"));
+  const page = await newPage(browser, await signInLink(await addUser("guest", "--role", "viewer", "--service", "shop")));
   await page.getByRole("link", { name: "shop" }).first().waitFor();
   assert.equal(await page.getByRole("link", { name: "mailer" }).count(), 0);
   await visit(page, "jobs", "viewer-jobs", "Your roles cover no jobs");
@@ -250,41 +186,27 @@ async function viewer(browser) {
 
 async function outage(page) {
   await visit(page, "services/shop", "before-outage", "Revisions");
-  process.kill(serverPID, "SIGSTOP");
+  process.kill(pid, "SIGSTOP");
   try {
     await page.getByText(/This page's data is \d+.* old/).waitFor();
     await page.getByText("3 of 3 instances healthy").waitFor();
     await inspect(page, "outage");
   } finally {
-    process.kill(serverPID, "SIGCONT");
+    process.kill(pid, "SIGCONT");
   }
   await page.getByText("The control plane is unavailable").waitFor({ state: "detached" });
 }
 
-async function main() {
-  const browser = await chromium.launch({ executablePath: execFileSync("sh", ["-c", "command -v chromium"]).toString().trim() });
-  try {
-    const link = await fairlead("cluster", "console", "--print-url");
-    const page = await newPage(browser, link);
-    await page.getByRole("heading", { name: "Services", exact: true }).waitFor();
-    assert.doesNotMatch(page.url(), /code=/);
-    const second = await newPage(browser, link);
-    await second.getByText("already used").waitFor();
-    await inspect(second, "sign-in");
-    await second.close();
-    try {
-      for (const step of [emptyCluster, healthyCluster, incident, otherActions, application]) await step(page);
-      await viewer(browser);
-      await outage(page);
-    } catch (error) {
-      console.log(`${page.url()} shows:\n${await page.locator("body").innerText()}`);
-      throw error;
-    }
-  } finally {
-    problems.forEach((problem) => console.log("problem:", problem));
-    await browser.close();
-  }
-  assert.equal(problems.length, 0);
-}
-
-main().then(() => process.exit(0), (error) => (console.error(error), process.exit(1)));
+withBrowser(async (browser) => {
+  const link = await signInLink();
+  const page = await newPage(browser, link);
+  await page.getByRole("heading", { name: "Services", exact: true }).waitFor();
+  assert.doesNotMatch(page.url(), /code=/);
+  const second = await newPage(browser, link);
+  await second.getByText("already used").waitFor();
+  await inspect(second, "sign-in");
+  await second.close();
+  for (const step of [emptyCluster, healthyCluster, incident, otherActions, application]) await step(page);
+  await viewer(browser);
+  await outage(page);
+});

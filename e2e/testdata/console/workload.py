@@ -1,6 +1,11 @@
-"""A service that passes its probes. After a request for /break, its instance fails all other requests."""
+"""A service that passes its probes.
+
+After a request for /break, its instance fails all other requests. It always fails $BROKEN_PATH.
+/crash makes it exit after a long stack trace, and /slow takes a minute.
+"""
 import http.server
 import os
+import time
 
 broken = False
 
@@ -11,7 +16,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         global broken
         broken = broken or self.path == "/break"
-        self.send_response(500 if broken else 200)
+        if self.path == "/crash":
+            print("out of (memory)", *(f"frame {n}" for n in range(1500)), sep="\n", flush=True)
+            os._exit(7)
+        if self.path == "/slow":
+            print("slow request", flush=True)
+            time.sleep(60)
+        has_bug = self.path == os.environ.get("BROKEN_PATH")
+        if has_bug:
+            print("no table named carts", flush=True)
+        self.send_response(500 if broken or has_bug else 200)
         self.send_header("Content-Length", "0")
         self.end_headers()
 
