@@ -123,7 +123,8 @@ func (m *machine) boot(clock time.Time) {
 		"-kernel", filepath.Join(m.image, "kernel"), "-initrd", filepath.Join(m.image, "initrd"), "-append", kernelFlags,
 		// A flush by the guest still reaches this machine's page cache, which survives QEMU.
 		"-drive", "if=virtio,format=qcow2,cache=unsafe,file="+m.disk,
-		"-netdev", "user,id=net,hostfwd=tcp:127.0.0.1:23-:23,hostfwd=tcp:127.0.0.1:80-:80,hostfwd=tcp:127.0.0.1:7700-:7700",
+		"-netdev", "user,id=net,hostfwd=tcp:127.0.0.1:23-:23,hostfwd=tcp:127.0.0.1:80-:80,hostfwd=tcp:127.0.0.1:7700-:7700,"+
+			"hostfwd=tcp:127.0.0.1:22-:22,hostfwd=tcp:127.0.0.1:443-:443",
 		"-device", "virtio-net-pci,netdev=net,romfile=")...)
 	// One thread emulates the whole machine, and must not get the same share of the CPU as each thread of
 	// the other tests. With autogroup scheduling, that takes a session instead of a priority.

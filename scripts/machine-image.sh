@@ -11,7 +11,7 @@ trap 'rm -rf --one-file-system "$root"' EXIT
 umask 022
 
 packages=linux-image-cloud-amd64,systemd-sysv,udev,dbus-user-session,libpam-systemd
-packages+=,runc,uidmap,busybox-static,curl,procps,zsh,fish,libnss-resolve
+packages+=,runc,uidmap,busybox-static,curl,procps,zsh,fish,libnss-resolve,openssh-server
 
 # Download from the same Debian archive as this machine, with the same settings.
 mapfile -t archive < <(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sort -u | sed 1q)
@@ -40,7 +40,7 @@ ExecStart=busybox nc -ll -p 23 -e /usr/local/bin/test-shell
 WantedBy=multi-user.target
 END
 chroot "$root" systemctl --quiet enable test-shell
-chroot "$root" systemctl --quiet disable systemd-resolved
+chroot "$root" systemctl --quiet disable systemd-resolved ssh
 chroot "$root" systemctl --quiet mask timers.target getty.target e2scrub_reap.service \
   systemd-udev{d,-trigger}.service systemd-udevd-{control,kernel}.socket
 

@@ -174,11 +174,14 @@ func (inv *invocation) withSiblings(cl *client, req *pb.DeployRequest) (_ *pb.Ap
 
 // deployTogether submits req with the workloads that share its program, and waits for all of them. handled is false
 // if there are none.
-func (cmd *deployCmd) deployTogether(c *invocation, cl *client, req *pb.DeployRequest, notice *strings.Builder) (handled bool, _ error) {
+func (cmd *deployCmd) deployTogether(c *invocation, cl *client, req *pb.DeployRequest, before *pb.Template, notice *strings.Builder) (handled bool, _ error) {
 	if !cmd.includesSiblings(req) {
 		return false, nil
 	}
 	apply, note, err := c.withSiblings(cl, req)
+	if err == nil {
+		err = cmd.addWorkers(c, cl, apply, before)
+	}
 	if notice.WriteString(note); err != nil || len(apply.GetDeploys())+len(apply.GetJobs()) == 1 {
 		return err != nil, err
 	}

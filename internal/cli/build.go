@@ -11,12 +11,13 @@ import (
 	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 type buildFlags struct {
-	Build      string `placeholder:"DIR" help:"Build and upload an image from a directory with local Docker, Podman or Buildah; $$FAIRLEAD_BUILDER picks one."`
+	Build      string `placeholder:"DIR" help:"Build and upload an image with local Docker, Podman or Buildah; $$FAIRLEAD_BUILDER picks one. Node.js, Python, Go, Ruby and static projects need no Dockerfile."`
 	Dockerfile string `placeholder:"FILE" help:"File to build. Default: Dockerfile or Containerfile in the --build directory."`
 
 	BuildArg    []string `sep:"none" placeholder:"K=V" help:"Set an ARG of the Dockerfile; K alone takes the value from the environment. May be repeated."`
@@ -27,6 +28,8 @@ type buildFlags struct {
 type imageSource struct {
 	archive string
 	build   image.Build
+	// projectKind names the kind of project for which check has written a Dockerfile, if it has.
+	projectKind string
 }
 
 // archiveReference matches the values of --image that cannot be, or are unlikely to be, names in a registry.
@@ -69,13 +72,17 @@ func newImageSource(dir, archive string, b image.Build) (*imageSource, error) {
 			*path = filepath.Join(dir, *path)
 		}
 	}
-	return &imageSource{archive, b}, err
+	return &imageSource{archive: archive, build: b}, err
 }
 
-// check returns an error if the source's files do not exist, or include credentials. It fills in the default Dockerfile.
+// check returns an error if the source's files do not exist, or include credentials. It fills in the default Dockerfile,
+// or writes one.
 func (s *imageSource) check() (err error) {
 	if s.archive == "" {
-		if s.build, err = s.build.Check(); err != nil {
+		if s.build, err = s.build.Check(); errcode.HasReason(err, image.ReasonNoDockerfile) {
+			err = s.generateDockerfile()
+		}
+		if err != nil {
 			return err
 		}
 		return checkBuildContext(s.build)
@@ -163,6 +170,9 @@ func (u *uploader) export(e *image.Exporter, src *imageSource) ([]image.Blob, er
 	builder, err := image.FindBuilder(u.ctx, u.env.Getenv(image.BuilderVariable))
 	if err != nil {
 		return nil, err
+	}
+	if src.projectKind != "" {
+		fmt.Fprintf(u.env.Stderr, "There is no Dockerfile, so this is built as a %s project. To keep and edit that recipe, run `fairlead init`.\n", src.projectKind)
 	}
 	output := u.env.Stderr
 	if t, ok := output.(terminalWriter); ok {

@@ -47,7 +47,7 @@ type Env struct {
 
 // commands defines the global flags and the command tree.
 type commands struct {
-	API     string `env:"FAIRLEAD_API" placeholder:"ADDR" help:"API address, as HOST:PORT, an https:// URL or a socket path. Default: the current context, then the socket in the data directory, then 127.0.0.1:7700."`
+	API     string `env:"FAIRLEAD_API" placeholder:"ADDR" help:"API address, as HOST:PORT, an https:// or ssh:// URL, or a socket path. Default: the current context, then the socket in the data directory, then 127.0.0.1:7700."`
 	Data    string `env:"FAIRLEAD_DATA" placeholder:"DIR" help:"Data directory. Default: /var/lib/fairlead for root, otherwise $XDG_DATA_HOME/fairlead."`
 	Context string `placeholder:"NAME" help:"Use this context instead of the current one or the environment variables. See 'fairlead auth context list'."`
 	Output  string `short:"o" enum:"table,json,yaml" default:"table" help:"Output format: ${enum}."`
@@ -55,6 +55,7 @@ type commands struct {
 	ShowVersion bool `name:"version" help:"Print the version."`
 
 	Deploy   deployCmd   `cmd:"" group:"Deploy" help:"Deploy a service or worker pool, or a new revision."`
+	Init     initCmd     `cmd:"" group:"Deploy" help:"Write a Dockerfile for a Node.js, Python, Go, Ruby or static project."`
 	Scale    scaleCmd    `cmd:"" group:"Deploy" help:"Set the number of instances, or the range for autoscaling."`
 	Restart  restartCmd  `cmd:"" group:"Deploy" help:"Replace the instances of a service or pool one at a time."`
 	Rollback rollbackCmd `cmd:"" group:"Deploy" help:"Return all traffic to the previous revision."`
@@ -89,7 +90,7 @@ type commands struct {
 	Expose exposeCmd `cmd:"" group:"Configure" help:"Make a service reachable through gateways."`
 	Delete deleteCmd `cmd:"" group:"Configure" help:"Delete a service, pool, job or other resource."`
 
-	Cluster   clusterCmd   `cmd:"" group:"Operate" help:"Open the console, check, back up and maintain the cluster."`
+	Cluster   clusterCmd   `cmd:"" group:"Operate" help:"Install, check, back up and maintain the cluster, and open the console."`
 	Token     tokenCmd     `cmd:"" group:"Operate" help:"Create tokens for joining the cluster."`
 	Auth      authCmd      `cmd:"" group:"Operate" help:"Log in, select a cluster, and manage users and their tokens."`
 	Identity  identityCmd  `cmd:"" group:"Operate" help:"Issue, renew and revoke certificates."`
@@ -194,6 +195,7 @@ func (inv *invocation) parseAndRun(env Env) int {
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
 		kong.Help(printHelp),
 		kong.PostBuild(describeDefaults),
+		kong.PostBuild(leadWithCommonFlags),
 		durationFlags(),
 		onlyNamedCommand(env.Args),
 	)

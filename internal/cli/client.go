@@ -84,6 +84,9 @@ func (inv *invocation) dial() (*client, error) {
 		return dialTarget(inv, t)
 	}
 	if api := inv.opts.API; api != "" {
+		if isSSH(api) {
+			return inv.dialSSH(api)
+		}
 		if path, ok := socketPath(api); ok {
 			return inv.dialSocket(path)
 		}
@@ -125,22 +128,29 @@ func socketPath(api string) (string, bool) {
 }
 
 func (inv *invocation) dialSocket(path string) (*client, error) {
-	dial := func(ctx context.Context) (net.Conn, error) { return listen.DialUnix(ctx, path) }
-	probe, err := dial(inv.ctx)
+	transport, err := probedTransport(inv.ctx, func(ctx context.Context) (net.Conn, error) { return listen.DialUnix(ctx, path) })
 	if err != nil {
 		return nil, &unreachableError{errcode.New(errcode.Unavailable, unreachableHint, "cannot reach the API: %w", err)}
 	}
+	return inv.newClient(transport, socketURL), nil
+}
+
+// probedTransport returns a transport that connects with dial, or the error of its first connection.
+func probedTransport(ctx context.Context, dial func(context.Context) (net.Conn, error)) (*http.Transport, error) {
+	probe, err := dial(ctx)
+	if err != nil {
+		return nil, err
+	}
 	first := make(chan net.Conn, 1) // reused for the first request
 	first <- probe
-	transport := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	return &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		select {
 		case conn := <-first:
 			return conn, nil
 		default:
 			return dial(ctx)
 		}
-	}}
-	return inv.newClient(transport, socketURL), nil
+	}}, nil
 }
 
 func (inv *invocation) dialTLS(api string) (*client, error) {

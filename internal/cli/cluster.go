@@ -60,6 +60,7 @@ func listProbers(c *invocation, cl *client) error {
 }
 
 type clusterCmd struct {
+	Install  installCmd     `cmd:"" help:"Install or upgrade Fairlead on a server over SSH, and make it the current context."`
 	Info     clusterInfoCmd `cmd:"" help:"Show the leader, the store and cluster-wide alerts."`
 	Console  consoleCmd     `cmd:"" help:"Open the web console, signed in."`
 	Doctor   doctorCmd      `cmd:"" help:"Check connectivity, clocks, certificates, disk and runtime; exit 1 on failure."`
@@ -71,6 +72,7 @@ type clusterCmd struct {
 	Drill    drillCmd       `cmd:"" help:"Simulate an outage, or test the rebuild of health verdicts."`
 	Audit    auditCmd       `cmd:"" help:"List and verify the audit log."`
 	CA       caCmd          `cmd:"" name:"ca" help:"Show and rotate the certificate authority."`
+	Tunnel   tunnelCmd      `cmd:"" hidden:"" help:"Connect standard input and output to the API's socket."`
 }
 
 type tokenCmd struct {

@@ -19,6 +19,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rpcauth"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/cli/project"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
@@ -120,7 +121,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 	if cmd.DryRun {
 		return cmd.preview(c, cl, req, notice.String())
 	}
-	if handled, err := cmd.deployTogether(c, cl, req, &notice); handled {
+	if handled, err := cmd.deployTogether(c, cl, req, liveTemplate(base), &notice); handled {
 		return err
 	}
 	resp, err := cmd.submit(c, cl, req)
@@ -161,6 +162,9 @@ func (inv *invocation) buildAndUpload(cl *client, f *programFlags, build func(so
 	local, err := f.localImage(inv.env.Getenv)
 	if local != nil && err == nil {
 		f.Image, err = new(workload.UploadedImage("")), local.check()
+	}
+	if f.Build != "" && err == nil {
+		f.needs, err = project.NeedsOf(local.build.Context, local.build.Dockerfile)
 	}
 	src := &sourceArchive{}
 	if f.Source != nil && *f.Source != "" && err == nil {
@@ -327,6 +331,7 @@ func (cmd *deployCmd) editTemplate(t *workload.Template, source string) (executa
 	if err != nil {
 		return nil, err
 	}
+	cmd.applyProject(t)
 	return resolveLocalFiles(t, cmd.Command)
 }
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/userfile"
+	"github.com/fairlead-platform/fairlead/internal/cli/project"
 	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -54,7 +55,8 @@ type programFlags struct {
 
 	IgnoreImageVolume []string `sep:"none" placeholder:"PATH" help:"Accept that the files in the image's VOLUME at or below PATH are lost when an instance exits. May be repeated. Replaces the earlier list; an empty value clears it."`
 
-	port *int // a flag that only services have
+	port  *int          // a flag that only services have
+	needs project.Needs // of the project that is built
 }
 
 // apply sets what t runs. words are the arguments after --, and source is the digest of --source.

@@ -84,7 +84,7 @@ var otherCommands = map[string][]string{
 	},
 	"write files, and return when they are written": {
 		"cluster restore", "auth login", "auth logout", "auth context use", "auth context delete", "identity attest", "identity renew",
-		"identity export", "region signal keygen", "region signal publish",
+		"identity export", "region signal keygen", "region signal publish", "init", "cluster install",
 	},
 	"last as long as their effect": {
 		"port-forward", "exec", "run", "cluster console", "discovery register", "discovery prestop",

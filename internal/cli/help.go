@@ -119,3 +119,24 @@ func describeDefaults(k *kong.Kong) error {
 		return next(nil)
 	})
 }
+
+// commonDeployFlags are the flags of `fairlead deploy` that most people need, in the order in which its help shows them.
+var commonDeployFlags = []string{"build", "image", "source", "host-name", "env", "env-file", "secret", "volume", "instances", "release"}
+
+// leadWithCommonFlags moves [commonDeployFlags] to a group of their own, before all others.
+func leadWithCommonFlags(k *kong.Kong) error {
+	i := slices.IndexFunc(k.Model.Children, func(n *kong.Node) bool { return n.Name == "deploy" })
+	if i < 0 {
+		return nil
+	}
+	deploy, group := k.Model.Children[i], &kong.Group{Key: "Common", Title: "Most deploys need only these"}
+	var common []*kong.Flag
+	for _, name := range commonDeployFlags {
+		at := slices.IndexFunc(deploy.Flags, func(f *kong.Flag) bool { return f.Name == name })
+		deploy.Flags[at].Group = group
+		common = append(common, deploy.Flags[at])
+		deploy.Flags = slices.Delete(deploy.Flags, at, at+1)
+	}
+	deploy.Flags = append(common, deploy.Flags...)
+	return nil
+}

@@ -26,7 +26,7 @@ import (
 const loginTimeout = 10 * time.Minute
 
 type loginCmd struct {
-	URL           string `arg:"" optional:"" help:"Address of the API, such as https://fairlead.example.com:7700. Default: that of the current context."`
+	URL           string `arg:"" optional:"" help:"Address of the API, such as https://fairlead.example.com:7700, or ssh://root@HOST. Default: that of the current context."`
 	Name          string `placeholder:"CONTEXT" help:"Name under which to save the context. Default: the existing context for the URL, or the host name."`
 	TokenStdin    bool   `xor:"method" help:"Read a token from standard input instead of logging in with OIDC."`
 	Device        bool   `xor:"method" help:"Log in with a browser on another machine."`
@@ -36,6 +36,9 @@ type loginCmd struct {
 }
 
 func (cmd *loginCmd) Run(c *invocation) error {
+	if isSSH(cmd.URL) {
+		return cmd.loginThroughSSH(c)
+	}
 	t, err := cmd.target(c)
 	if err != nil {
 		return err
@@ -59,12 +62,8 @@ func (cmd *loginCmd) Run(c *invocation) error {
 	if err != nil {
 		return apiError(err)
 	}
-	t.User = resp.GetName()
-	err = updateConfig(c.env, func(config *userConfig) error {
-		config.Current, config.Contexts[name] = name, &t.savedContext
-		return nil
-	})
-	if err != nil {
+	t.context, t.User = name, resp.GetName()
+	if err := saveContext(c, t); err != nil {
 		return err
 	}
 	defer warnIfContextIsOverridden(c.env)
@@ -93,6 +92,9 @@ func (cmd *loginCmd) target(c *invocation) (*target, error) {
 	} else {
 		return nil, errcode.New(errcode.Invalid, "run `fairlead auth login https://HOST:PORT`; a cluster on this machine needs no login",
 			"the address of the API is required")
+	}
+	if isSSH(t.URL) {
+		return nil, errcode.New(errcode.Invalid, "to log in as a user, run: fairlead auth login https://HOST:PORT", "context %s uses SSH, and needs no login", t.context)
 	}
 	if t.context == localContext || identity.CheckName(t.context) != nil {
 		return nil, errcode.New(errcode.Invalid, "use --name with letters, digits, dots and dashes, other than \"local\"", "invalid context name %q", t.context)
@@ -214,6 +216,9 @@ func (cmd *logoutCmd) Run(c *invocation) error {
 	saved, err := config.find(name)
 	if err != nil {
 		return err
+	}
+	if isSSH(saved.URL) {
+		return errcode.New(errcode.Invalid, "to forget it, run: fairlead auth context delete "+name, "context %s uses SSH, and has no login", name)
 	}
 	var revokeErr error
 	revoke := cmd.Revoke || strings.HasPrefix(saved.User, "oidc:")

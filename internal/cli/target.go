@@ -75,13 +75,13 @@ func selectTarget(inv *invocation) (*target, error) {
 	if saved == nil {
 		return nil, nil
 	}
-	if saved.Token == "" {
+	if saved.Token == "" && !isSSH(saved.URL) {
 		return nil, errcode.New(errcode.Unauthenticated,
 			"run `fairlead --context "+name+" auth login`, or `fairlead auth context use local`",
 			"you are logged out of context %s", name)
 	}
 	t := &target{name, *saved}
-	if inv.opts.API != "" { // another replica of the context's cluster
+	if inv.opts.API != "" && !isSSH(saved.URL) { // another replica of the context's cluster
 		t.URL, err = apiURL(inv.opts.API)
 	}
 	return t, err
@@ -91,6 +91,9 @@ func selectTarget(inv *invocation) (*target, error) {
 // local socket, on which the command would run with more permissions than the token has.
 func environmentTarget(inv *invocation, token string, current *savedContext) (*target, error) {
 	t := &target{}
+	if isSSH(inv.opts.API) || current != nil && isSSH(current.URL) {
+		return nil, errcode.New(errcode.Invalid, "use --api https://HOST:PORT, or unset FAIRLEAD_TOKEN", "FAIRLEAD_TOKEN cannot be used through SSH")
+	}
 	if current != nil {
 		t.URL, t.serverTrust = current.URL, current.serverTrust
 	} else if _, isSocket := socketPath(inv.opts.API); isSocket {
@@ -152,6 +155,9 @@ func apiAddress(api string) (string, error) {
 
 // dialTarget connects to t. The token is sent only on connections whose server has been verified.
 func dialTarget(inv *invocation, t *target) (*client, error) {
+	if isSSH(t.URL) {
+		return inv.dialSSH(t.URL)
+	}
 	address, err := apiAddress(t.URL)
 	if err != nil {
 		return nil, err

@@ -170,6 +170,15 @@ func (p *uploadProgress) add(n int) {
 	}
 }
 
+// Write counts data as sent, and clears the line after the last of it.
+func (p *uploadProgress) Write(data []byte) (int, error) {
+	p.add(len(data))
+	if p.sent == p.total {
+		p.clear()
+	}
+	return len(data), nil
+}
+
 func (p *uploadProgress) clear() {
 	if isTerminal(p.w) {
 		writeControl(p.w, "\r\x1b[K")

@@ -59,7 +59,7 @@ func (f newTokenFlags) print(c *invocation, heading string, issued *pb.IssuedTok
 
 // loginURL returns the URL by which this command reached the API, or else the advertised one.
 func loginURL(c *invocation, advertised string) string {
-	if t, _ := selectTarget(c); t != nil {
+	if t, _ := selectTarget(c); t != nil && !isSSH(t.URL) {
 		return t.URL
 	}
 	if _, isSocket := socketPath(c.opts.API); isSocket {

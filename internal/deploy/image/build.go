@@ -26,8 +26,9 @@ import (
 
 // Reasons of the errors of a build.
 const (
-	ReasonNoBuilder   = "NoImageBuilder"
-	ReasonBuildFailed = "ImageBuildFailed"
+	ReasonNoBuilder    = "NoImageBuilder"
+	ReasonBuildFailed  = "ImageBuildFailed"
+	ReasonNoDockerfile = "NoDockerfile" // and none was named
 )
 
 // BuilderVariable names the environment variable that selects the builder.
@@ -50,12 +51,17 @@ func (b Build) Check() (Build, error) {
 	if b.Dockerfile == "" {
 		names = []string{filepath.Join(b.Context, "Dockerfile"), filepath.Join(b.Context, "Containerfile")}
 	}
-	for _, b.Dockerfile = range names {
-		if info, err := os.Stat(b.Dockerfile); err == nil && !info.IsDir() {
+	for _, name := range names {
+		if info, err := os.Stat(name); err == nil && !info.IsDir() {
+			b.Dockerfile = name
 			return b, nil
 		}
 	}
-	return b, errcode.New(errcode.Invalid, "create it, or name another with --dockerfile or fairlead.build.dockerfile", "%s does not exist", names[0])
+	err := errcode.New(errcode.Invalid, "create it, or name another with --dockerfile or fairlead.build.dockerfile", "%s does not exist", names[0])
+	if b.Dockerfile == "" {
+		return b, err.WithReason(ReasonNoDockerfile)
+	}
+	return b, err
 }
 
 // Builder is the user's Docker, Podman or Buildah.
@@ -110,6 +116,10 @@ func (b Builder) buildArguments(spec Build, tag string, architectures []string) 
 	args := []string{"build", "--file", spec.Dockerfile, "--tag", tag, "--tag", kept}
 	if b.kind != "docker" {
 		args = append(args, "--layers", "--format", "docker") // the default format ignores SHELL instructions
+	}
+	ignoreFile := spec.Dockerfile + ".dockerignore" // Docker finds it by itself
+	if _, err := os.Stat(ignoreFile); err == nil && b.kind != "docker" {
+		args = append(args, "--ignorefile", ignoreFile)
 	}
 	// Given a platform, Podman and Buildah ask the registry even about base images that they have.
 	if len(architectures) == 1 && (b.kind == "docker" || architectures[0] != runtime.GOARCH) {

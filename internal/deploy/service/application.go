@@ -15,7 +15,7 @@ func CheckApplication(name, application string) error {
 	case application == "":
 	case !naming.IsDNSLabel(application):
 		return naming.Invalidf("use lower-case letters, digits and single dashes, e.g. shop", "invalid application name %.80q", application)
-	case !strings.HasPrefix(name, application+"-"):
+	case name != application && !strings.HasPrefix(name, application+"-"):
 		return naming.Invalidf("name it "+application+"-"+name, "the names of the workloads of application %s must begin with %[1]s-", application)
 	}
 	return nil

@@ -18,36 +18,16 @@ var copyInstruction = naming.LazyRegexp(`(?im)^[ \t]*(?:COPY|ADD)((?:[ \t]+--\S+
 // CopiedCredentials returns the credentials in a build context that Git ignores, but that the Dockerfile would copy
 // along with their directory. It also returns the file that can exclude or include them.
 func CopiedCredentials(context, dockerfile string) (names []string, ignoreFile string, _ error) {
-	root, err := filepath.EvalSymlinks(context)
-	if err != nil {
-		return nil, "", err
-	}
 	instructions, err := os.ReadFile(dockerfile)
 	if err != nil {
 		return nil, "", err
 	}
 	copied := copiedDirs(string(instructions))
 	ignore, ignoreFile := readDockerignore(context, dockerfile)
-	finder := newCredentialFinder(root)
-	finder.enter("")
-	err = fs.WalkDir(os.DirFS(root), ".", func(name string, e fs.DirEntry, err error) error {
-		if err != nil || name == "." {
-			return nil // the builder reports a directory that it needs
+	err = walkCredentials(context, false, ignore, func(name string, kind fs.FileMode) {
+		if isBelow(name, copied) && !includes(ignore, name, kind) {
+			names = append(names, name)
 		}
-		switch kind := e.Type(); {
-		case e.Name() == ".git", packageDir().MatchString(e.Name()), ignore.MatchPath(name, e.IsDir()):
-		case finder.gitPattern(name, kind) != "" && finder.isCredential(name, kind):
-			if isBelow(name, copied) && !includes(ignore, name, kind) {
-				names = append(names, name)
-			}
-		case e.IsDir():
-			finder.enter(name)
-			return nil
-		}
-		if e.IsDir() {
-			return fs.SkipDir
-		}
-		return nil
 	})
 	return names, ignoreFile, err
 }

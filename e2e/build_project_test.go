@@ -1,0 +1,80 @@
+//go:build slow && privileged
+
+package e2e
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// useBuildahWithNode selects a Buildah with storage of its own, in which the stand-in for Node.js has the official name.
+func useBuildahWithNode(t *testing.T) {
+	t.Helper()
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		t.Fatal(err)
+	}
+	tools := t.TempDir()
+	buildah := "buildah --root " + filepath.Join(tools, "root") + " --runroot " + filepath.Join(tools, "run")
+	cmd := exec.Command("sh", "-ec", buildah+` tag "$(`+buildah+` pull -q oci:layout:node)" docker.io/library/node:26-slim`)
+	cmd.Dir = filepath.Join(cache, "fairlead-dev", "images")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("cannot load the image; run scripts/deps.sh all: %v\n%s", err, out)
+	}
+	t.Setenv("XDG_CACHE_HOME", tools)
+	t.Setenv("BUILDAH_ISOLATION", "chroot")
+	t.Setenv("FAIRLEAD_BUILDER", buildah)
+}
+
+func TestBuild_WithoutADockerfile(t *testing.T) {
+	useBuildahWithNode(t)
+	w, project := newFixture(t), t.TempDir()
+	write := func(name, text string) {
+		t.Helper()
+		if err := os.WriteFile(filepath.Join(project, name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	up := w.up("--min-ready", "200ms")
+	defer func() { // killing the host would leave its containers and their cgroups behind
+		up.signal(syscall.SIGTERM)
+		if err := up.wait(); err != nil {
+			t.Error(err)
+		}
+	}()
+	if r := w.run("deploy", "shop", "--build", project); r.code != 2 || !strings.Contains(r.stderr, "add a Dockerfile, or one of package.json") {
+		t.Errorf("an empty directory: exit %d\n%s", r.code, r.all())
+	}
+
+	write("package.json", `{"scripts": {"start": "node server.js"}}`)
+	write("server.js", `require("http").createServer((_, r) => r.end(require("fs").readdirSync(".").join(" "))).listen(process.env.PORT)`)
+	write("worker.js", `console.log("working for", process.env.SHOP, process.env.OLD); setInterval(() => {}, 1000)`)
+	write("Procfile", "release: node -p '\"migrated\".toUpperCase()'\nmailer: node worker.js\n")
+	write(".gitignore", ".env\n")
+	write(".env", "PASSWORD=plum\n")
+	works := func(line string) {
+		t.Helper()
+		eventually(t, "the worker prints "+line, func() bool { return strings.Contains(w.must("logs", "shop-mailer").stdout, line) })
+		if _, files, _ := w.get("shop", "/"); !strings.Contains(files, "server.js") || strings.Contains(files, ".env") {
+			t.Errorf("the image has the files %s", files)
+		}
+	}
+	if out := w.must("deploy", "shop", "--build", project, "--env", "SHOP=rope", "--env", "OLD=yes").all(); !strings.Contains(out, "MIGRATED") {
+		t.Errorf("the release command did not run:\n%s", out)
+	}
+	works("working for rope yes")
+
+	t.Log("the recipe that init writes has the same effect")
+	w.must("init", project)
+	if r := w.run("init", project); r.code != 2 {
+		t.Errorf("a second init: exit %d\n%s", r.code, r.all())
+	}
+	if out := w.must("deploy", "shop", "--build", project, "--env", "SHOP=sails", "--env", "OLD-").all(); strings.Contains(out, "no Dockerfile") {
+		t.Errorf("the written Dockerfile was not used:\n%s", out)
+	}
+	works("working for sails undefined")
+}

@@ -1,0 +1,3 @@
+{{template "nginx"}}
+COPY {{.}} /srv/site
+{{template "serve"}}
