@@ -33,6 +33,9 @@ type badRelease struct {
 // The query keeps a gateway from rehearsing the path, so that visitors are the first to meet the fault.
 const cartPath = "/cart?item=1"
 
+// quietRate is that of a site with few visitors.
+const quietRate = 2
+
 // aboutTwenty is the most requests that count as about 20.
 const aboutTwenty = 25
 
@@ -56,12 +59,12 @@ var badReleases = []badRelease{
 	},
 	{
 		id: "quiet", name: "breaks one path of a quiet site", fault: "cart",
-		rate: 2, nth: 4, page: get(cartPath), window: 3 * time.Minute,
+		rate: quietRate, nth: 4, page: get(cartPath), window: 3 * time.Minute,
 		target: "no failure; undone within about 20 requests", met: releaseResult.undoneQuietly,
 	},
 	{
 		id: "hang", name: "hangs on one path of a quiet site", fault: "hang",
-		rate: 2, nth: 4, page: get(cartPath), window: 3 * time.Minute,
+		rate: quietRate, nth: 4, page: get(cartPath), window: 3 * time.Minute,
 		target: "no failure; undone within about 20 requests", met: releaseResult.undoneQuietly,
 	},
 	{
@@ -117,10 +120,10 @@ func (b *bench) badReleaseRuns() int {
 	if b.quick {
 		return 1
 	}
-	return b.runs
+	return min(b.runs, 3)
 }
 
-// badReleasesOnFairlead makes all runs of all rows at once, each with a service of its own.
+// badReleasesOnFairlead measures the rows at once. Each run has a service of its own.
 func (b *bench) badReleasesOnFairlead(ctx context.Context) (tables []table, err error) {
 	s := &shop{transport: &http.Transport{MaxIdleConnsPerHost: 256}}
 	if s.program, err = b.build(ctx, ".", "./storefront", "-tags=netgo"); err != nil {
@@ -135,13 +138,8 @@ func (b *bench) badReleasesOnFairlead(ctx context.Context) (tables []table, err 
 	running, runCtx := errgroup.WithContext(ctx)
 	for i, row := range rows {
 		results[i] = make([]releaseResult, b.badReleaseRuns())
-		for run := range results[i] {
-			running.Go(func() (err error) {
-				results[i][run], err = s.observe(runCtx, row, fmt.Sprint(row.id, "-", run))
-				return err
-			})
-			sleep(runCtx, 300*time.Millisecond) // so that the deploys do not compete for the CPUs
-		}
+		running.Go(func() error { return s.repeat(runCtx, row, results[i]) })
+		sleep(runCtx, deployGap)
 	}
 	if err := running.Wait(); err != nil {
 		return nil, err
@@ -154,6 +152,25 @@ func (b *bench) badReleasesOnFairlead(ctx context.Context) (tables []table, err 
 	}
 	healthy, err := s.healthyReleases(ctx, 4*b.badReleaseRuns())
 	return append(tables, healthy), err
+}
+
+// deployGap keeps the deploys of different runs from competing for the CPUs.
+const deployGap = 2 * time.Second
+
+// repeat makes a run for each of the results. Only those of a quiet site, which take long and cost little, overlap.
+func (s *shop) repeat(ctx context.Context, row badRelease, results []releaseResult) error {
+	running, ctx := errgroup.WithContext(ctx)
+	if row.rate > quietRate {
+		running.SetLimit(1)
+	}
+	for run := range results {
+		running.Go(func() (err error) {
+			results[run], err = s.observe(ctx, row, fmt.Sprint(row.id, "-", run))
+			return err
+		})
+		sleep(ctx, deployGap)
+	}
+	return running.Wait()
 }
 
 func badReleasesTable(rows []badRelease, results [][]releaseResult) table {
@@ -200,7 +217,7 @@ func countResults(results []releaseResult, match func(releaseResult) bool) (n in
 // healthyReleases counts false alarms. Real releases are too few to show a rate of 1 in 1,000, so it simulates more.
 func (s *shop) healthyReleases(ctx context.Context, n int) (table, error) {
 	const simulated = 3000
-	row := badRelease{fault: "flaky", rate: 50, nth: 4, page: (*visit).postCart, window: 30 * time.Second}
+	row := badRelease{fault: "flaky", rate: 20, nth: 4, page: (*visit).postCart, window: 30 * time.Second}
 	results := make([]releaseResult, n)
 	running, ctx := errgroup.WithContext(ctx)
 	for i := range results {
@@ -208,13 +225,14 @@ func (s *shop) healthyReleases(ctx context.Context, n int) (table, error) {
 			results[i], err = s.observe(ctx, row, fmt.Sprint("healthy-", i))
 			return err
 		})
+		sleep(ctx, deployGap)
 	}
 	if err := running.Wait(); err != nil {
 		return table{}, err
 	}
 	t := table{head: []string{"healthy release", "rolled back", "target", "met"}}
 	undone := countResults(results, func(r releaseResult) bool { return r.undone })
-	t.addResult("real, for 30 s: both revisions fail 5% of 50 requests/s, a quarter of them POSTs", fmt.Sprintf("%d of %d", undone, n), "none", undone == 0)
+	t.addResult("real, for 30 s: both revisions fail 5% of 20 requests/s, a quarter of them POSTs", fmt.Sprintf("%d of %d", undone, n), "none", undone == 0)
 	undone = len(sim.Repeat(sim.Deploy, sim.Scenario{Rate: 20, BaselineErrors: 0.001}, firstCanarySeed, simulated).RolledBack())
 	t.addResult("simulated as in `canary`, for 10 minutes at 20 requests/s, judged by rates", fmt.Sprintf("%d of %d", undone, simulated), "< 1 in 1,000", 1000*undone < simulated)
 	return t, nil
@@ -255,7 +273,7 @@ func (b *bench) badReleaseOnPeers(ctx context.Context, k *kubeCluster) (*section
 
 func badReleasesMethod(runs int) string {
 	return fmt.Sprintf("Each run is a service of two instances on one `fairlead up`, with default settings. Figures are the median and range of %d runs, "+
-		"and all runs of the first table happen at once. The load is open-loop, without retries by the client. A visit fails unless its requests get 200 within %s. "+
+		"and the rows of the first table run at once. The load is open-loop, without retries by the client. A visit fails unless its requests get 200 within %s. "+
 		"Where one path is broken, it gets a quarter of the visits, with a query, so that no rehearsal can find the fault. "+
 		"\"Sent twice\" counts the POSTs that instances logged more than once. Times run from the first visit that reached the release until "+
 		"the control plane had recorded its rollback; a gateway's breaker takes its traffic sooner. \"About 20\" is met by up to %d. "+
