@@ -91,7 +91,7 @@ func (k *kubeCluster) watchPods(ctx context.Context, changed func(*corev1.Pod)) 
 	if err := pods.List(ctx, func(kuberuntime.Object) {}); err != nil {
 		return err
 	}
-	go pods.Watch(ctx, func() {}, func(object kuberuntime.Object, _ bool) { changed(object.(*corev1.Pod)) }) // if it ends, the caller times out
+	go pods.Watch(ctx, func(error) {}, func(object kuberuntime.Object, _ bool) { changed(object.(*corev1.Pod)) }) // if it ends, the caller times out
 	return nil
 }
 
