@@ -160,11 +160,15 @@ type attempt struct {
 
 func (c *Course) finishFirst(a attempt) (again bool) {
 	t := c.trial
-	if c.chance > 0 {
+	divided := c.chance > 0
+	if divided {
 		t.observeDivided(c.judgeLateness(a), c.chance)
 		c.chance = 0
 	}
 	switch {
+	case divided && a.side == Baseline && a.result != Succeeded && c.request.Repeat():
+		c.SkipBaseline() // the client would not have met the baseline without the trial
+		return true
 	case a.side != Revision:
 		return false
 	case !a.result.isFailure():
@@ -212,8 +216,21 @@ func (c *Course) finishRescue(a attempt) (again bool) {
 	if next == over || !c.request.Repeat() {
 		c.stage = over
 		c.trial.settle(a, c.deposit)
+		c.updateStreak(a)
 		return false
 	}
 	c.stage, c.side = next, a.side.opposite()
 	return true
+}
+
+// updateStreak takes the last attempt of a rescue. A path that only the baseline serves is divided like one with unsafe
+// requests, because each request is then evidence, whereas only half of the rescues complete a pair.
+func (c *Course) updateStreak(a attempt) {
+	switch {
+	case c.rehearsed:
+	case a.side == Baseline && a.result == Succeeded:
+		c.trial.extendStreak(a)
+	default:
+		c.trial.endStreak(a.path)
+	}
 }

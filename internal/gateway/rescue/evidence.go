@@ -68,7 +68,7 @@ func (t *Trial) count(a attempt) {
 	}
 }
 
-// extendStreak takes a failure of the revision that no pair can follow, because the request is unsafe or has been answered.
+// extendStreak takes a request that the revision has failed, and that is unsafe or has been answered by the baseline.
 func (t *Trial) extendStreak(a attempt) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -77,7 +77,7 @@ func (t *Trial) extendStreak(a attempt) {
 	t.setStreakLocked(r, r.streak+1)
 }
 
-// endStreak takes any other answer of the revision.
+// endStreak takes any other request.
 func (t *Trial) endStreak(p Path) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

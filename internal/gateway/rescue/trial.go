@@ -1,8 +1,8 @@
 // Package rescue keeps a bad release from its users, and finds out whether it is one.
 //
 // While a revision is on [Trial], its baseline still runs. A request that the revision fails, and that is safe to
-// repeat, is tried on both in random order, and the client gets the first success. Requests that cannot be repeated
-// are divided between the two at random once they keep failing. In both cases chance alone decides which side sees
+// repeat, is tried on both in random order, and the client gets the first success. The requests for a path that keeps
+// failing, safe or not, are divided between the two at random. In both cases chance alone decides which side sees
 // a request, so the results show whether the revision is the cause. Once they convict it, the breaker sends its
 // traffic to the baseline.
 //
@@ -28,7 +28,7 @@ const (
 	// A path may have budgetBurst rescues in a row that help nobody, and after that one for every failuresPerRescue
 	// failures. An outage of both sides therefore adds at most three attempts for that many failures.
 	budgetBurst, failuresPerRescue = 10, 20
-	// streakToDivide is how many failures in a row, which could not be repeated, divide a path's requests.
+	// streakToDivide is how many failures in a row divide a path's requests.
 	streakToDivide = 3
 	// revisionShare is the part of a divided path's requests that stays with the revision. It is small so that few
 	// fail, and each of those that do is strong evidence.
@@ -71,7 +71,7 @@ type pathRecord struct {
 	budget float64 // in rescues
 	// unhelpful is set if the latest rescue has helped nobody.
 	unhelpful bool
-	// streak counts the revision's latest failures in a row that could not be repeated.
+	// streak counts the revision's latest failures in a row that could not be repeated, or that the baseline answered.
 	streak int
 	// onlyInRevision is set once the baseline has shown that it lacks the path, whose requests are then never divided.
 	onlyInRevision bool

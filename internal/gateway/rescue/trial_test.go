@@ -85,7 +85,7 @@ func TestTrial_ConvictsABadReleaseThatFewUsersSee(t *testing.T) {
 		noise                     float64 // the failure rate of another path, on both sides
 		meanRequests, maxFailures int
 	}{
-		"GET":                     {"GET", 0, 26, 0},
+		"GET":                     {"GET", 0, 18, 0},
 		"GET beside a flaky path": {"GET", 0.2, 40, 0},
 		"POST":                    {"POST", 0, 22, 10},
 	} {
@@ -268,5 +268,21 @@ func TestTrial_KeepsABoundedNumberOfPaths(t *testing.T) {
 	}
 	if n := len(w.trial.paths); n > maxPaths+1 || w.attempts > w.requests*12/10 {
 		t.Errorf("%d paths, and %d attempts for %d requests", n, w.attempts, w.requests)
+	}
+}
+
+func TestTrial_DividedPathHidesTheBaselinesRefusals(t *testing.T) {
+	for seed := range 50 {
+		onRevision, onBaseline := Failed, Succeeded
+		w := newWorld(seed, func(_ *world, side Side, _, _ string, _ int) Result {
+			return map[Side]Result{Revision: onRevision, Baseline: onBaseline}[side]
+		})
+		for range streakToDivide {
+			w.send("GET", "/orders/1")
+		}
+		onRevision, onBaseline = Succeeded, Missing
+		if result, sides := w.send("GET", "/orders/2"); result != Succeeded {
+			t.Fatalf("seed %d: the client got %v from %v", seed, result, sides)
+		}
 	}
 }
