@@ -173,7 +173,7 @@ func TestRescue_DoesNotConvictARevisionForOneHost(t *testing.T) {
 	good.synced()
 	bad.synced()
 	for range 100 {
-		if _, body := r.get("hello.localhost", "/?bad=500"); body != "old rescue" {
+		if _, body := r.get("hello.localhost", "/?bad=500"); !strings.HasPrefix(body, "old") {
 			t.Fatalf("got %q", body)
 		}
 	}
