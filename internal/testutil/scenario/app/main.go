@@ -76,7 +76,8 @@ func main() {
 	case "slow":
 		time.Sleep(slowStart)
 	case "erroring":
-		s.erroring = true
+		number, _ := strconv.Atoi(os.Getenv("RELEASE"))
+		s.erroring, s.passesRehearsal = true, number%2 == 0
 	}
 	s.serve(tester)
 }
@@ -85,7 +86,9 @@ type server struct {
 	id       string // assigned by the tester
 	features int    // it serves /app/feature-1 up to this number
 	erroring bool
-	mode     atomic.Value // healthy, grey, hung or failing-route
+	// passesRehearsal is set for every other erroring release, so that clients meet it.
+	passesRehearsal bool
+	mode            atomic.Value // healthy, grey, hung or failing-route
 }
 
 func (s *server) readMode(lines *bufio.Scanner) {
@@ -123,6 +126,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	httpStatus, grpcStatus := http.StatusOK, "0"
 	switch mode := s.mode.Load(); {
 	case r.URL.Path == "/healthz":
+	case s.passesRehearsal && r.Header.Get("Fairlead-Attempt") == "rehearsal":
 	case mode == "hung":
 		<-r.Context().Done()
 		panic(http.ErrAbortHandler)
