@@ -62,8 +62,8 @@ func (m *timelineMeter) measure() timeline.Records {
 	return all
 }
 
-// unsentReasons are those of the errors for requests that reached no instance, and so are in no instance's outcomes.
-var unsentReasons = []string{"no-instances", "no-traffic", "full"}
+// unsentReasons are those of the errors that are in no instance's outcomes.
+var unsentReasons = []string{"no-instances", "no-traffic", "full", "abandoned"}
 
 func (m *timelineMeter) addRequests(all timeline.Records) {
 	for name, s := range m.TakeTraffic() {

@@ -64,6 +64,7 @@ type result struct {
 	errorCode  string // set if the gateway failed the request
 	unroutable bool   // no route or instance was available
 	stalled    bool   // it was canceled in a queue, or while its response was overdue
+	unanswered bool   // its client gave up on an instance that is charged with that
 	refused    bool   // by a rule's protection, which says nothing about the service
 	aborted    bool   // the response is incomplete
 }

@@ -77,3 +77,6 @@ func (g *Gateway) FlushUnserved() []*pb.UnsentCalls { return g.unserved.flush() 
 
 // UpdatePenaltiesNow counts the requests that are overdue.
 func (g *Gateway) UpdatePenaltiesNow() { g.router.updatePenalties(time.Now()) }
+
+// FlushRequests returns and resets the summaries of requests.
+func (g *Gateway) FlushRequests() []*pb.RequestReport { return g.flushRequests() }

@@ -112,6 +112,7 @@ func (a *attempt) recordAbandoned() {
 	if a.abandonedDuringStall(now) {
 		a.exchange.g.metrics.unanswered.Inc()
 		b.outcomes.unanswered.Add(1)
+		a.exchange.result.unanswered = true
 		a.countInstanceFailure()
 		return
 	}

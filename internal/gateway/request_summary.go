@@ -28,6 +28,12 @@ func (x *exchange) summarize(elapsed time.Duration) {
 	r := &x.result
 	cutOff := r.aborted && r.grpcCode != codes.Canceled // and not by the client
 	q.Status, q.Reason, q.Failed = uint16(r.status), r.errorCode, r.failed() || cutOff
+	switch clientLeft := r.status == statusClientClosed; {
+	case clientLeft && r.unanswered:
+		q.Failed, q.Reason = true, "unanswered"
+	case clientLeft && r.abandoned(elapsed):
+		q.Failed, q.Reason = true, "abandoned"
+	}
 	if x.info.grpc {
 		q.GRPCCode = uint8(r.grpcCode)
 	}

@@ -8,9 +8,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/gateway"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -69,4 +71,24 @@ func TestSummary_DescribesHowEachRequestEnded(t *testing.T) {
 	if slices.Sort(got); !slices.Equal(got, want) || observed != 8 {
 		t.Errorf("%d latencies and the rows\n%s\nwant 8 and\n%s", observed, strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
+}
+
+// awaitSummarizedFailure waits until a summary has a failed request with the reason.
+func (r *fixture) awaitSummarizedFailure(reason string) {
+	r.t.Helper()
+	until(r.t, "the failure is in a summary", func() bool {
+		return slices.ContainsFunc(r.g.FlushRequests(), func(report *pb.RequestReport) bool {
+			return slices.ContainsFunc(report.GetRows(), func(row *pb.RequestRow) bool { return row.GetFailed() && row.GetReason() == reason })
+		})
+	})
+}
+
+func TestSummary_FailsARequestToAStalledInstance(t *testing.T) {
+	t.Parallel()
+	r := newFixture(t, func(c *gateway.Config) { c.AbandonedAfter = abandonAfter })
+	client := r.sendHanging(r.serveHanging(), hangRequest)
+	r.addHealthyPeer()
+	time.Sleep(2 * abandonAfter)
+	client.Close()
+	r.awaitSummarizedFailure("unanswered")
 }

@@ -57,7 +57,12 @@ func (x *exchange) countIfUnserved(elapsed time.Duration) {
 	case x.purpose != forClient:
 	case x.result.unroutable:
 		x.g.unserved.addUnroutable(x.svc)
-	case x.result.stalled && x.result.errorCode != "" && elapsed >= minAbandonedWait: // a hedge may have answered it
+	case x.result.abandoned(elapsed):
 		x.g.unserved.addAbandoned(x.svc)
 	}
+}
+
+// abandoned reports whether a request was canceled after a long wait, for which no instance is charged.
+func (r *result) abandoned(elapsed time.Duration) bool {
+	return r.stalled && r.errorCode != "" && elapsed >= minAbandonedWait // a hedge may have answered it
 }

@@ -52,4 +52,5 @@ func TestUnserved_CountsRequestsThatHang(t *testing.T) {
 	r.g.UpdatePenaltiesNow() // as it does every second
 	leave()
 	r.awaitUnserved(0, 2)
+	r.awaitSummarizedFailure("abandoned")
 }
