@@ -69,7 +69,7 @@ func (h *history) query(subject Subject, m *pb.TimelineRange) (*Range, error) {
 
 	usesMinutes := func(at int64) bool {
 		start := coarse.startOf(at)
-		return !summed[start] || finest == fine && start >= fine.cutoff(now)
+		return !summed[start] || start >= fine.cutoff(now)
 	}
 	out.retained = slices.Concat(stored[coarse].decode(func(at int64) bool { return !usesMinutes(at) }), stored[fine].decode(usesMinutes))
 	if open.TimelineRecord != nil {
@@ -136,7 +136,7 @@ func (r *Range) Failures(revision string) (out []*pb.FailingPath) {
 		for _, row := range p.GetFailures() {
 			if r.includes(p.start) && (revision == "" || revision == cmp.Or(row.GetRescuedFrom(), row.GetRevision())) {
 				kind := requests.RowOf(row).Kind
-				rows, firstSeen[kind] = append(rows, row), cmp.Or(firstSeen[kind], r.stepOf(p.start))
+				rows, firstSeen[kind] = append(rows, row), cmp.Or(firstSeen[kind], p.start)
 			}
 		}
 	}

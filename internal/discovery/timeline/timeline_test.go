@@ -184,6 +184,9 @@ func TestTimeline_TellsTheNextDayWhatFailedJustBeforeAStop(t *testing.T) {
 		r.pass(85 * time.Second)
 		r.report(&pb.TimelineRecord{Changes: change("failed"), Failures: []*pb.RequestRow{failure("/pay", "web-2", 4)}})
 		ended := time.Now()
+		if f := r.last(Retention).Failures("web-2"); len(f) != 1 || !f[0].GetSince().AsTime().Equal(began) {
+			t.Errorf("a week's failures are %v, want one since %s", f, began)
+		}
 		r.stop() // before the next sample
 		time.Sleep(20 * time.Hour)
 		for range 2 { // the first leader deletes the minutes
