@@ -129,7 +129,7 @@ func (b *bench) badReleasesOnFairlead(ctx context.Context) (tables []table, err 
 	if s.program, err = b.build(ctx, ".", "./storefront", "-tags=netgo"); err != nil {
 		return nil, err
 	}
-	if s.cluster, err = b.startCluster(ctx); err != nil {
+	if s.cluster, err = b.startCluster(ctx, "--drain", "1s"); err != nil { // or requests that hang would delay its exit
 		return nil, err
 	}
 	defer s.close()
