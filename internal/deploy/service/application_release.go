@@ -41,6 +41,17 @@ func (a Application) reachable(m *Member, edges func(*Member) []string) map[stri
 	return seen
 }
 
+// leadingTo returns the names from which one or more edges lead to m.
+func (a Application) leadingTo(m *Member, edges func(*Member) []string) map[string]bool {
+	sources := map[string][]string{}
+	for _, from := range a {
+		for _, to := range edges(from) {
+			sources[to] = append(sources[to], from.Name)
+		}
+	}
+	return a.reachable(m, func(to *Member) []string { return sources[to.Name] })
+}
+
 func declaredDependencies(m *Member) []string { return m.DependsOn }
 
 func awaitedDependencies(m *Member) []string {
@@ -133,12 +144,13 @@ func (a Application) stillUndoing(before Application, failed *Member) string {
 
 // checkDependencies rejects a cycle, and a dependency that old, which may be nil, lacks and that does not exist.
 func (a Application) checkDependencies(m, old *Member) error {
+	dependents := a.leadingTo(m, declaredDependencies)
 	for _, name := range m.DependsOn {
 		switch d := a.Find(name); {
 		case d == nil && (old == nil || !slices.Contains(old.DependsOn, name)):
 			return naming.Invalidf("deploy it first or in the same apply, or remove the dependency",
 				"%s depends on %s, which is not a workload of application %s", m.Name, name, m.Template.Application)
-		case d != nil && a.reachable(d, declaredDependencies)[m.Name]:
+		case dependents[name]:
 			return naming.Invalidf("remove one of the dependencies", "%s cannot depend on %s, which depends on it", m.Name, name)
 		}
 	}
@@ -149,11 +161,12 @@ func (a Application) checkDependencies(m, old *Member) error {
 // waits for one that waits for it.
 func (a Application) order(members []*Member) {
 	wait := func(m *Member, list *[]string, match func(*Member) bool) {
+		awaited, waitingForM := m.Release.Dependencies(), a.leadingTo(m, awaitedDependencies)
 		for _, d := range a {
 			// An earlier failure matters only if m would run its program without its migration.
 			unfinished := d.pending() || d.State == MemberFailed && !d.CommandDone && d.sharesProgram(m)
 			if d != m && unfinished && !d.Passive && !d.Release.withdrawn() && match(d) &&
-				!slices.Contains(m.Release.Dependencies(), d.Name) && !a.reachable(d, awaitedDependencies)[m.Name] {
+				!slices.Contains(awaited, d.Name) && !waitingForM[d.Name] {
 				*list = append(*list, d.Name)
 			}
 		}
@@ -167,8 +180,9 @@ func (a Application) order(members []*Member) {
 		})
 	}
 	for _, m := range members {
+		dependents := a.leadingTo(m, declaredDependencies)
 		wait(m, &m.Release.AfterCommand, func(d *Member) bool {
-			return len(d.Template.ReleaseCommand) > 0 && d.sharesProgram(m) && !a.reachable(d, declaredDependencies)[m.Name]
+			return len(d.Template.ReleaseCommand) > 0 && d.sharesProgram(m) && !dependents[d.Name]
 		})
 	}
 }
