@@ -24,13 +24,14 @@ func (l *launcher) network(r instanceRecord) (n instancenet.Config, err error) {
 	t := r.Assignment.Template
 	a := fleet.Attachment{
 		Instance: r.ID, Workload: r.Assignment.Service, Revision: r.Assignment.Revision, Identity: l.certs.CacheDir(certHolder(r.Assignment)),
-		Application: t.Application, Aliases: t.ServiceAliases, Container: t.IsContainer(),
+		Application: t.Application, Aliases: t.ServiceAliases, BlockOutbound: t.BlockOutbound, Container: t.IsContainer(),
 		NetworkSocket: process.NetworkSocket(l.ref(r).StateDir),
 	}
 	n = instancenet.Config{
 		Advertised: l.cfg.Advertise, Agent: l.cfg.AgentSocket, Names: l.cfg.AgentSocket != "" && !l.cfg.NoIntercept,
 		Access: instancenet.Access{Loopback: t.HasHostAccess(workload.AccessLoopback), Metadata: t.HasHostAccess(workload.AccessMetadata)},
 	}
+	n.Access.Blocked = t.BlockOutbound
 	if t.IsContainer() {
 		n.Access.Ports = l.fairleadPorts(r)
 	} else {
@@ -52,7 +53,11 @@ func (l *launcher) network(r instanceRecord) (n instancenet.Config, err error) {
 // fairleadPorts returns the ports on the machine's loopback address that an instance needs: those in its variables, and
 // those through which a resolver wakes a service. All of them authenticate their clients.
 func (l *launcher) fairleadPorts(r instanceRecord) (ports []uint16) {
-	for _, server := range slices.Concat([]string{l.instanceAPI.Addr()}, l.relays.viewServers(r.ID), l.gateways()) {
+	servers := []string{l.instanceAPI.Addr()}
+	if !r.Assignment.Template.BlockOutbound { // the others lead to any service
+		servers = slices.Concat(servers, l.relays.viewServers(r.ID), l.gateways())
+	}
+	for _, server := range servers {
 		host, text, _ := net.SplitHostPort(server)
 		port, err := strconv.ParseUint(text, 10, 16)
 		if err == nil && (host == "127.0.0.1" || host == "localhost") {

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/host/cgroup"
+	"github.com/fairlead-platform/fairlead/internal/host/container/pid1"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
 	"github.com/fairlead-platform/fairlead/internal/host/probes"
 	"github.com/fairlead-platform/fairlead/internal/host/shim"
@@ -56,6 +57,9 @@ func (r *instanceRecord) limits() iter.Seq2[string, workload.Resources] {
 		t := r.Assignment.Template
 		for name, c := range t.Containers() {
 			c.Resources.MaxProcesses = cmp.Or(c.Resources.MaxProcesses, t.Resources.MaxProcesses)
+			if c.Container.Init && c.Resources.MaxProcesses > 0 {
+				c.Resources.MaxProcesses += pid1.Threads
+			}
 			if r.Cgroup == nil || !yield(name, c.Resources) {
 				return
 			}

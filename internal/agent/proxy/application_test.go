@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"net/netip"
 	"testing"
 	"time"
 
@@ -83,5 +84,27 @@ func TestShortNames_NeedNoView(t *testing.T) {
 		if got := c.qualify(name); got != want {
 			t.Errorf("%s stands for %s, want %s", name, got, want)
 		}
+	}
+}
+
+func TestBlockOutbound_LeavesOnlyTheApplication(t *testing.T) {
+	tcp := func(name, application string) view.Service {
+		return service(name, view.Attributes{Protocol: view.TCP, Application: application}, tcpInstance(t, name+".1"))
+	}
+	b := newTestbed(t, tcp("shop-db", "shop"), tcp("blog-db", "blog"), tcp("mail", ""))
+	c := b.caller("shop-worker")
+	c.cfg.Application, c.cfg.BlockOutbound = "shop", true
+	if got, _ := c.greeting("db:5432"); got != "shop-db.1" {
+		t.Errorf("db reaches %s", got)
+	}
+	for _, name := range []string{"blog-db", "mail.fairlead.internal", "example.com", "printer"} {
+		if got := c.lookUp(name, dns.TypeA); got != "NXDOMAIN" {
+			t.Errorf("%s = %s, want NXDOMAIN", name, got)
+		}
+	}
+	conn, err := c.dialAddress(netip.AddrPortFrom(b.addresses.assign("mail"), 25))
+	b.check(err)
+	if got := readWord(conn); got != "error" {
+		t.Errorf("the address of another service reaches %s", got)
 	}
 }

@@ -37,6 +37,8 @@ type CallerConfig struct {
 	Application string
 	// Aliases maps host names to services. They take precedence over all other names.
 	Aliases map[string]string
+	// BlockOutbound conceals the services outside Application, and forwards no lookups.
+	BlockOutbound bool
 	// KubernetesDomain is NAMESPACE.svc.DOMAIN for a pod that searches that domain, and otherwise empty.
 	KubernetesDomain string
 	// MTLS presents the workload's certificate. If it is nil, calls to instances with mutual TLS fail.
@@ -183,7 +185,8 @@ func (c *Caller) revoked() bool { return c.cfg.Revoked != nil && c.cfg.Revoked()
 
 // conceals reports whether the workload must not learn that a service exists.
 func (c *Caller) conceals(e view.DirectoryEntry) bool {
-	return authz.IsConcealed(e.Callers) && !c.cfg.Identity.MayCall(e) || c.revoked()
+	blocked := c.cfg.BlockOutbound && e.Application != c.cfg.Application
+	return blocked || authz.IsConcealed(e.Callers) && !c.cfg.Identity.MayCall(e) || c.revoked()
 }
 
 // callee returns the entry of a service, and subscribes to it if necessary.

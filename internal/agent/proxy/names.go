@@ -301,6 +301,9 @@ func (p *Proxy) awaitDirectory() bool {
 
 // forward returns the first definite response of the machine's servers, or else SERVFAIL.
 func (c *Caller) forward(q *dns.Msg, transport string, timeout time.Duration) *dns.Msg {
+	if c.cfg.BlockOutbound { // a name can carry data
+		return reply(q, dns.RcodeNameError)
+	}
 	for _, server := range c.p.cfg.NameServers() {
 		client := dns.Client{Timeout: timeout, UDPSize: maxQuerySize}
 		r, _, err := client.Exchange(q, server)

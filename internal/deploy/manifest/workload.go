@@ -17,6 +17,7 @@ type workloadSpec struct {
 
 	Hostname   string `yaml:"hostname" doc:"The container's own host name. Default: the instance's ID."`
 	StopSignal string `yaml:"stopSignal" doc:"Replaces the image's STOPSIGNAL."`
+	Init       bool   `yaml:"init" doc:"Runs the program under an init process, which reaps orphans and forwards signals."`
 
 	IgnoreImageVolumes []string `yaml:"ignoreImageVolumes" doc:"Paths at or below which an image's VOLUME needs no mount. Its files are lost when an instance exits."`
 
@@ -24,6 +25,8 @@ type workloadSpec struct {
 	Namespace string `yaml:"kubernetesNamespace" doc:"The namespace of the pods on a Kubernetes runtime. Default: the runtime's first."`
 
 	HostAccess []string `yaml:"hostAccess" doc:"What the instances may reach on a host: loopback, for the servers on its loopback addresses, and metadata, for a cloud's metadata service."`
+
+	BlockOutbound bool `yaml:"blockOutbound" doc:"Limits a container to calling the services of its application."`
 }
 
 // workloadSettings converts the fields of workloadSpec that depend on no other part of the manifest.
@@ -38,8 +41,10 @@ func (c converter) workloadSettings() {
 	}
 	set("hostname", func(t *workload.Template) { t.Container.Hostname = in.Hostname })
 	set("stopSignal", func(t *workload.Template) { t.Container.StopSignal = in.StopSignal })
+	set("init", func(t *workload.Template) { t.Container.Init = in.Init })
 	set("ignoreImageVolumes", func(t *workload.Template) { t.Container.IgnoredVolumes = in.IgnoreImageVolumes })
 	set("hostAccess", func(t *workload.Template) { t.HostAccess = workload.NormalizeHostAccess(in.HostAccess) })
+	c.t.BlockOutbound = in.BlockOutbound // it is valid only with other fields
 }
 
 func exportWorkload(t workload.Template, dependsOn []string) workloadSpec {
@@ -53,6 +58,8 @@ func exportWorkload(t workload.Template, dependsOn []string) workloadSpec {
 		applicationSpec:    applicationSpec{t.Application, dependsOn, t.ServiceAliases},
 		Hostname:           t.Container.Hostname,
 		StopSignal:         t.Container.StopSignal,
+		Init:               t.Container.Init,
+		BlockOutbound:      t.BlockOutbound,
 		IgnoreImageVolumes: t.Container.IgnoredVolumes,
 		Runtime:            t.KubernetesRuntime(),
 		Namespace:          t.Kubernetes.Namespace,

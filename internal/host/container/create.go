@@ -52,6 +52,7 @@ type bundle struct {
 	ManagedDir   ManagedVolumes
 	Network      network
 	StopSignal   syscall.Signal
+	Init         string // the path of the executable that serves as init, if the container has one
 	IDs          userns.Mapping
 	Block        userns.Block
 	Attachment   attachment // zero unless a user is attached to the container
@@ -117,6 +118,7 @@ func (b *bundle) create() error {
 	if err := cmp.Or(writeJSON(fileProcess, forExec), writeJSON(fileOwner, owner), b.exposeRoot()); err != nil {
 		return err
 	}
+	b.addInit()
 	if err := b.withStandIn(b.runcCreate); err != nil {
 		return err
 	}

@@ -138,6 +138,12 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 	if err != nil {
 		return bundle{}, err
 	}
+	var init string
+	if c.Init {
+		if init, err = initExecutable(); err != nil {
+			return bundle{}, err
+		}
+	}
 	main, err := newProcess(spec, img.Config, net)
 	return bundle{
 		ID: runtimeID(spec.Ref), Runc: runcCommand(spec.Ref), IDs: d.IDs, Block: block, Network: net,
@@ -145,7 +151,7 @@ func (d *Driver) newBundle(spec driver.Spec, img imagecache.Image) (bundle, erro
 		EmptyDirs: len(c.EmptyDirs), Tmpfs: tmpfsByIndex(c), Mounts: spec.Mounts,
 		Volumes: spec.Template.Volumes, VolumeDirs: d.Volumes, ManagedDir: d.ManagedDir,
 		User: cmp.Or(spec.Template.User, img.Config.User), RunAsNonRoot: c.RunAsNonRoot,
-		StopSignal: stopSignal(cmp.Or(c.StopSignal, img.Config.StopSignal)),
+		StopSignal: stopSignal(cmp.Or(c.StopSignal, img.Config.StopSignal)), Init: init,
 		Spec: specs.Spec{
 			Version: specs.Version, Hostname: hostname(spec), Process: main,
 			Root:   &specs.Root{Path: dirRoot, Readonly: c.ReadOnlyRoot},

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
@@ -107,7 +109,26 @@ func (inst *instance) Exec(ctx context.Context, c driver.Command) (_ driver.Exec
 		killOnceStarted(runcCtx, pidFile)
 	})()
 	result, err := inst.Run(runcCtx, cmd)
+	if _, notStarted := os.Stat(pidFile); err == nil && result.Code != 0 && notStarted != nil {
+		if failure := process.RuncFailure(result.Output); errors.Is(failure, errcode.Exhausted) {
+			result, err = driver.ExecResult{}, failure
+		}
+	}
 	return result, cmp.Or(ctx.Err(), err)
+}
+
+// PortNotOnLocalhost implements [probes.Container].
+func (inst *instance) PortNotOnLocalhost() uint16 {
+	listeners := inst.NamespaceListeners()
+	for _, l := range listeners {
+		onLocalhost := func(o netip.AddrPort) bool {
+			return o.Port() == l.Port() && (o.Addr().IsLoopback() || o.Addr().IsUnspecified())
+		}
+		if !slices.ContainsFunc(listeners, onLocalhost) {
+			return l.Port()
+		}
+	}
+	return 0
 }
 
 // execCommand returns a `runc exec` that reads the process's settings from its input.

@@ -20,6 +20,7 @@ import (
 var (
 	errNowhere  = errors.New("the address leads nowhere")
 	errMetadata = errors.New("a cloud serves the machine's credentials at such addresses; to allow that, deploy with --host-access metadata")
+	errBlocked  = errors.New("the workload may call only its application, because it has blockOutbound or only internal networks")
 	errLoopback = errors.New("the port belongs to the host; to allow that, deploy with --host-access loopback")
 )
 
@@ -47,7 +48,10 @@ type border struct {
 // route returns the address in the machine's network that stands for one in the instance's.
 func (b *border) route(to netip.AddrPort) (netip.AddrPort, error) {
 	ip, port := to.Addr().Unmap(), to.Port()
+	isFairlead := ip == HostLoopback && b.cfg.Access.opensPort(port)
 	switch {
+	case b.cfg.Access.Blocked && !isFairlead:
+		return netip.AddrPort{}, errBlocked
 	case ip == HostLoopback:
 		return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), port), nil
 	case ip == HostNameServer && port == dnsPort:

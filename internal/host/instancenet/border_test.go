@@ -89,3 +89,20 @@ func TestBorder_ReportsEachRefusalOnceUpToALimit(t *testing.T) {
 		t.Errorf("the log has %d lines, want one for each of the first %d ports:\n%s", lines, maxReported, &log)
 	}
 }
+
+// The test only asks for decisions, and sends nothing.
+func TestBorder_BlockedReachesOnlyItsOwnPorts(t *testing.T) {
+	b := newTestBorder(Config{Container: true, Access: Access{Blocked: true, Ports: []uint16{7700}}}, nil)
+	for to, want := range map[string]error{
+		"198.19.255.2:7700":      nil,
+		"192.0.2.1:7700":         errBlocked,
+		"[::ffff:192.0.2.1]:443": errBlocked,
+		"[2001:db8::1]:443":      errBlocked,
+		"198.19.255.2:20002":     errBlocked,
+		"198.19.255.3:53":        errBlocked,
+	} {
+		if _, err := b.route(netip.MustParseAddrPort(to)); !errors.Is(err, want) {
+			t.Errorf("to %s: %v, want %v", to, err, want)
+		}
+	}
+}

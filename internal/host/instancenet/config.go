@@ -64,7 +64,7 @@ func Without(ranges []PortRange, excluded PortRange) (rest []PortRange) {
 	return rest
 }
 
-// Access lists what an instance may reach although it belongs to the machine.
+// Access says what an instance may reach besides the network, or that it may not reach that either.
 type Access struct {
 	// Loopback opens every server on the machine's loopback addresses, except instances that the workload may not call.
 	Loopback bool
@@ -72,6 +72,8 @@ type Access struct {
 	Metadata bool
 	// Ports are the ports on the machine's 127.0.0.1 that a container may reach in any case.
 	Ports []uint16
+	// Blocked closes everything but Ports. The agent decides which services the instance can call by name.
+	Blocked bool
 }
 
 func (a Access) opensPort(port uint16) bool { return slices.Contains(a.Ports, port) }

@@ -97,6 +97,9 @@ func (d *Driver) objects(ctx context.Context, spec driver.Spec) (*corev1.Secret,
 			},
 		}},
 	}
+	if t.Container.Init { // the pod's pause process then reaps orphans
+		b.pod.Spec.ShareProcessNamespace = new(true)
+	}
 	b.secret.Annotations = map[string]string{annotationSignature: d.signature(b.secret, spec.ID, spec.Record)}
 	// kubectl drain and node autoscalers refuse to evict a pod that nothing controls.
 	b.pod.OwnerReferences = []metav1.OwnerReference{{APIVersion: "v1", Kind: "Secret", Name: meta.Name, Controller: new(true)}}

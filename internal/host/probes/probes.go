@@ -29,6 +29,12 @@ type Instance interface {
 	Exec(ctx context.Context, cmd driver.Command) (driver.ExecResult, error)
 }
 
+// Container is an [Instance] whose host name leads to an address of its own.
+type Container interface {
+	// PortNotOnLocalhost returns a port on which it listens only at that address, or zero.
+	PortNotOnLocalhost() uint16
+}
+
 // Config describes the checks of one instance.
 type Config struct {
 	Instance Instance
@@ -173,9 +179,23 @@ func (m *monitor) probe(ctx context.Context, p fleet.Probe, socket driver.Socket
 func (m *monitor) exec(ctx context.Context, command []string) error {
 	r, err := m.Instance.Exec(ctx, driver.Command{Args: command, Container: m.container})
 	if err == nil && r.Code != 0 {
-		return fmt.Errorf("%s exited with status %d", command[0], r.Code)
+		return fmt.Errorf("%s exited with status %d%s", command[0], r.Code, m.localhostAdvice())
 	}
 	return err
+}
+
+// localhostAdvice returns a likely cause of a failed command, beginning with a semicolon, or "". Such commands call
+// localhost, often from a script.
+func (m *monitor) localhostAdvice() string {
+	container, ok := m.Instance.(Container)
+	if !ok {
+		return ""
+	}
+	port := container.PortNotOnLocalhost()
+	if port == 0 {
+		return ""
+	}
+	return fmt.Sprintf("; port %d is not open on localhost: if the program listens on $HOSTNAME, set HOSTNAME=0.0.0.0", port)
 }
 
 // Metrics counts a host's probes and the restarts that they cause.

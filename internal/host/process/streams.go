@@ -296,7 +296,7 @@ func (inst *Instance) RunAttached(ctx context.Context, cmd shim.Command, pidFile
 			return driver.ExecResult{}, errcode.Wrap(errcode.Invalid, "", failure)
 		}
 		reason, _ := io.ReadAll(io.LimitReader(buffered{p.fifos[2]}, 1<<10))
-		return driver.ExecResult{}, errcode.New(errcode.Invalid, "", "cannot start the command: %s", bytes.TrimSpace(reason))
+		return driver.ExecResult{}, RuncFailure(reason)
 	}
 	if err := p.begin(conn, false); err != nil {
 		return driver.ExecResult{}, err

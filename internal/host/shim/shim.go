@@ -15,6 +15,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/host/container/pid1"
 )
 
 // The file descriptors that a shim inherits.
@@ -280,8 +282,10 @@ func (s *shim) sendStopSignal() {
 // responsible for its descendants. Wrappers are skipped, because they would exit before the
 // application and end the PID namespace.
 func stopTargets(pid int, sig syscall.Signal) (targets []int) {
-	// npm handles signals, but only passes them to the shell that runs its script.
-	if !HandlesSignal(pid, sig) || strings.HasPrefix(readProc(pid, "comm"), "npm ") {
+	// These handle signals, but only pass them to their child, which may be a shell.
+	name := strings.TrimSpace(readProc(pid, "comm"))
+	passesOn := name == pid1.Name || strings.HasPrefix(name, "npm ")
+	if passesOn || !HandlesSignal(pid, sig) {
 		for _, child := range Children(pid) {
 			targets = append(targets, stopTargets(child, sig)...)
 		}
