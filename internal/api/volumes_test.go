@@ -22,7 +22,8 @@ func TestVolumes_RefusesASecondWriter(t *testing.T) {
 	template := func(v mount) workload.Template {
 		v.Path = "/data"
 		digest := "sha256:0000000000000000000000000000000000000000000000000000000000000000"
-		return workload.Template{Container: workload.Container{Image: "db", Digest: digest}, Volumes: []mount{v}}
+		unread := workload.Container{Image: "db", Digest: digest, IgnoredVolumes: []string{"/"}} // no registry has it
+		return workload.Template{Container: unread, Volumes: []mount{v}}
 	}
 	deploy := func(name string, v mount, edit func(*fairleadv1.DeployRequest)) func(*fixture) error {
 		return func(w *fixture) error {

@@ -134,7 +134,7 @@ func withProgram(t, before, after *pb.Template) *pb.Template {
 
 // withSiblings returns a request that has req, and gives its program to the application's other workloads that run
 // the same one now. It also returns a note on them.
-func (inv *invocation) withSiblings(cl *client, req *pb.DeployRequest) (_ *pb.ApplyResourcesRequest, note string, _ error) {
+func (inv *invocation) withSiblings(cl *client, req *pb.DeployRequest, dryRun bool) (_ *pb.ApplyResourcesRequest, note string, _ error) {
 	apply := &pb.ApplyResourcesRequest{Deploys: []*pb.DeployRequest{req}}
 	all, err := inv.members(cl, req.GetTemplate().GetApplication())
 	i := slices.IndexFunc(all, func(m member) bool { return m.name == req.GetService() })
@@ -169,7 +169,7 @@ func (inv *invocation) withSiblings(cl *client, req *pb.DeployRequest) (_ *pb.Ap
 	if len(moved) > 0 {
 		note += "Also deploying what runs the same program: " + strings.Join(moved, ", ") + ". To leave that out, use --only.\n"
 	}
-	return apply, note, inv.useImages(cl, nil, users...)
+	return apply, note, inv.useImages(cl, nil, dryRun, users...)
 }
 
 // deployTogether submits req with the workloads that share its program, and waits for all of them. handled is false
@@ -178,7 +178,7 @@ func (cmd *deployCmd) deployTogether(c *invocation, cl *client, req *pb.DeployRe
 	if !cmd.includesSiblings(req) {
 		return false, nil
 	}
-	apply, note, err := c.withSiblings(cl, req)
+	apply, note, err := c.withSiblings(cl, req, false)
 	if err == nil {
 		err = cmd.addWorkers(c, cl, apply, before)
 	}

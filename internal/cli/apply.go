@@ -148,11 +148,10 @@ func (cmd *applyCmd) Run(c *invocation) error {
 		return err
 	}
 	set.noTraffic, set.runRelease = cmd.NoTraffic, cmd.RunRelease
-	if cmd.DryRun && set.compose != nil {
-		if _, err := c.env.Stdout.Write(set.compose.Printable); err != nil {
+	if cmd.DryRun {
+		if err := set.printTranslation(c); err != nil {
 			return err
 		}
-		fmt.Fprintln(c.env.Stderr, "note: these manifests lack what apply takes from the images' VOLUME, HEALTHCHECK and EXPOSE")
 	}
 	cl, err := c.dial()
 	if err == nil {
@@ -161,6 +160,7 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	}
 	switch {
 	case cmd.DryRun && isUnreachable(err) && !c.hasCluster():
+		set.printDeclaredPlan(c)
 		fmt.Fprintln(c.env.Stderr, "Dry run: the manifests are valid. No control plane is available to compare them with.")
 		return nil
 	case err != nil:
@@ -176,6 +176,8 @@ func (cmd *applyCmd) Run(c *invocation) error {
 	switch {
 	case err != nil:
 		return err
+	case cmd.DryRun && set.compose != nil:
+		return cmd.dryRunCompose(c, cl, set, complete)
 	case cmd.DryRun:
 		return cmd.printDryRun(c, cl, set, complete)
 	case !complete:
@@ -205,9 +207,8 @@ func (cmd *applyCmd) checkNoTraffic(set manifestSet) error {
 
 // printDryRun shows the changes, and returns the error with which apply would refuse them.
 func (cmd *applyCmd) printDryRun(c *invocation, cl *client, set manifestSet, complete bool) error {
-	force := cmd.acceptsUnsafe()
-	others, denied, err := set.dryRun(c, cl, complete, force)
-	if err == nil && set.compose == nil { // otherwise the output is the manifests
+	others, denied, err := set.dryRun(c, cl, complete, cmd.acceptsUnsafe())
+	if err == nil {
 		_, err = set.printDifferences(c, cl, false, others)
 	}
 	switch {
@@ -219,13 +220,8 @@ func (cmd *applyCmd) printDryRun(c *invocation, cl *client, set manifestSet, com
 		return errcode.New(errcode.Forbidden, "to compare them without that permission, use `fairlead diff`",
 			"the manifests are well formed, but you do not have the permission to apply them")
 	}
-	if err := set.withoutUploadedImages().useImages(c, cl); err != nil {
+	if err := set.withoutUploadedImages().useImages(c, cl, true); err != nil {
 		return err
-	}
-	if set.compose != nil { // its images have completed the requests
-		if err := cmd.preview(c, cl, set, set.request(force)); err != nil {
-			return err
-		}
 	}
 	fmt.Fprintln(c.env.Stderr, "Dry run: the manifests are valid. Nothing was changed.")
 	return nil
@@ -242,18 +238,18 @@ func (set manifestSet) withoutUploadedImages() manifestSet {
 func (cmd *applyCmd) guardsCompose(set manifestSet) bool { return set.compose != nil && !cmd.Yes }
 
 // preview has the control plane check req without storing it.
-func (cmd *applyCmd) preview(c *invocation, cl *client, set manifestSet, req *fairleadv1.ApplyResourcesRequest) error {
+func (cmd *applyCmd) preview(c *invocation, cl *client, set manifestSet, req *fairleadv1.ApplyResourcesRequest) (*fairleadv1.ApplyResourcesResponse, error) {
 	req.DryRun = true
 	preview, err := cl.ApplyResources(c.ctx, req)
 	if err != nil || !cmd.guardsCompose(set) {
-		return applyError(err)
+		return preview, applyError(err)
 	}
 	if name := set.changedSecret(preview); name != "" && len(set.compose.UnsetVariables) > 0 {
-		return errcode.New(errcode.Invalid, "set the variables, write ${NAME:-} for one that may be empty, or add --yes",
+		return nil, errcode.New(errcode.Invalid, "set the variables, write ${NAME:-} for one that may be empty, or add --yes",
 			"%s is not set, so the change to secret %s may empty a credential; nothing was changed",
 			strings.Join(set.compose.UnsetVariables, " or "), name)
 	}
-	return set.checkTakeover(c, cl, preview)
+	return preview, set.checkTakeover(c, cl, preview)
 }
 
 // apply uploads the programs, stores everything and then waits for the rollouts.
@@ -263,7 +259,7 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	pruneLater := req.Prune && len(set.services) > 0
 	uploadsAny := slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" || s.image != nil })
 	if pruneLater || uploadsAny || cmd.guardsCompose(set) {
-		if err := cmd.preview(c, cl, set, req); err != nil { // an invalid set must not even upload
+		if _, err := cmd.preview(c, cl, set, req); err != nil { // an invalid set must not even upload
 			return err
 		}
 	}
@@ -272,7 +268,10 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	if uploads.close(); err != nil {
 		return err
 	}
-	if err := set.useImages(c, cl); err != nil {
+	if err := set.useImages(c, cl, false); err != nil {
+		return err
+	}
+	if err := set.restartDependents(c, cl, req.GetForce()); err != nil {
 		return err
 	}
 	req = set.request(req.GetForce())
@@ -281,25 +280,9 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	if err != nil {
 		return applyError(err)
 	}
-	var failed error
-	written := false
-	for _, r := range resp.GetResults() {
-		changed := r.GetAction() != fairleadv1.ResourceResult_ACTION_UNCHANGED
-		if written = written || changed; changed || !set.deploys(r) {
-			failed = cmp.Or(failed, changeFlags{}.print(c, r))
-		}
-	}
-	for _, j := range resp.GetJobs() {
-		written, failed = written || !j.GetUnchanged(), cmp.Or(failed, printDeployedJob(c, j))
-	}
-	for i, d := range resp.GetDeploys() {
-		if written = written || !d.GetUnchanged(); d.GetMessage() != "" {
-			fmt.Fprintf(c.env.Stderr, "%s: %s\n", set.services[i].Name, sanitize(d.GetMessage()))
-		}
-	}
-	set.printAccess(c, cl, resp)
+	failed := set.printResults(c, cl, resp)
 	op := cmd.operation("", "deploy", 0)
-	op.follow = !cmd.watching
+	op.follow, op.brief = !cmd.watching, set.isBrief(c)
 	members := appliedMembers(req, resp)
 	for i, s := range set.services {
 		members[i].verification = s.verification()
@@ -315,7 +298,49 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	} else if pruneLater {
 		failed = cmd.pruneRest(c, cl, req, resp)
 	}
-	return c.applyExitError(written, failed)
+	if op.brief {
+		cmd.printOutcome(c, cl, set, resp, failed)
+	}
+	return c.applyExitError(hasChanges(resp), failed)
+}
+
+func hasChanges(resp *fairleadv1.ApplyResourcesResponse) bool {
+	isChange := func(r *fairleadv1.ResourceResult) bool {
+		return r.GetAction() != fairleadv1.ResourceResult_ACTION_UNCHANGED
+	}
+	return slices.ContainsFunc(resp.GetResults(), isChange) ||
+		slices.ContainsFunc(resp.GetJobs(), func(j *fairleadv1.DeployJobResponse) bool { return !j.GetUnchanged() }) ||
+		slices.ContainsFunc(resp.GetDeploys(), func(d *fairleadv1.DeployResponse) bool { return !d.GetUnchanged() })
+}
+
+// printResults prints what a request has stored.
+func (set manifestSet) printResults(c *invocation, cl *client, resp *fairleadv1.ApplyResourcesResponse) (failed error) {
+	if set.isBrief(c) {
+		set.printBriefResults(c, resp, false)
+		return nil
+	}
+	isNew := map[string]bool{}
+	for _, s := range set.services {
+		isNew[s.Name] = s.isNew()
+	}
+	for _, r := range resp.GetResults() {
+		if r.GetAction() == fairleadv1.ResourceResult_ACTION_UPDATED && set.deploys(r) && isNew[r.GetName()] {
+			r.Action = fairleadv1.ResourceResult_ACTION_CREATED // the same request has deployed it just before
+		}
+		if r.GetAction() != fairleadv1.ResourceResult_ACTION_UNCHANGED || !set.deploys(r) {
+			failed = cmp.Or(failed, changeFlags{}.print(c, r))
+		}
+	}
+	for _, j := range resp.GetJobs() {
+		failed = cmp.Or(failed, printDeployedJob(c, j))
+	}
+	for i, d := range resp.GetDeploys() {
+		if d.GetMessage() != "" {
+			fmt.Fprintf(c.env.Stderr, "%s: %s\n", set.services[i].Name, sanitize(d.GetMessage()))
+		}
+	}
+	set.printAccess(c, cl, resp)
+	return failed
 }
 
 // applyError is like apiError. What other commands confirm with --force, apply does with --yes.

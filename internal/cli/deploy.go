@@ -115,7 +115,7 @@ func (cmd *deployCmd) Run(c *invocation) error {
 		return err
 	}
 	c.warnOfRuntime(cmd.Name, req.GetTemplate(), liveTemplate(base))
-	if err := c.useImages(cl, nil, serviceImageUser(req, base)); err != nil {
+	if err := c.useImages(cl, nil, cmd.DryRun, serviceImageUser(req, base)); err != nil {
 		return err
 	}
 	if cmd.DryRun {

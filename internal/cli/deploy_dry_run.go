@@ -33,7 +33,7 @@ func (inv *invocation) buildOnly(_ *client, f *programFlags, build func(source s
 func (cmd *deployCmd) preview(c *invocation, cl *client, req *pb.DeployRequest, notice string) (err error) {
 	apply, note := &pb.ApplyResourcesRequest{Deploys: []*pb.DeployRequest{req}}, ""
 	if cmd.includesSiblings(req) {
-		if apply, note, err = c.withSiblings(cl, req); err != nil {
+		if apply, note, err = c.withSiblings(cl, req, true); err != nil {
 			return err
 		}
 	}

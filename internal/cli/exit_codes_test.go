@@ -75,7 +75,7 @@ var immediateChanges = map[string]string{
 // otherCommands store nothing through the API.
 var otherCommands = map[string][]string{
 	"only read": {
-		"rollout status", "rollout history", "volume list", "volume export", "job runs", "queue tasks", "get", "status", "logs", "events",
+		"rollout status", "rollout history", "volume list", "secret list", "volume export", "job runs", "queue tasks", "get", "status", "logs", "events",
 		"top", "tap",
 		"explain", "alerts list", "instances", "resolve", "diff", "cluster info", "cluster doctor", "cluster drill list", "cluster audit list",
 		"cluster ca status", "cluster ca bundle", "auth whoami", "auth context list", "auth token list", "identity show", "discovery history",

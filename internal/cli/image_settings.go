@@ -5,14 +5,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"maps"
-	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -60,7 +56,7 @@ func jobImageUser(req *pb.DeployJobRequest, base *pb.Job) imageUser {
 }
 
 // useImages completes the requests of a set whose programs have been uploaded.
-func (set manifestSet) useImages(c *invocation, cl *client) error {
+func (set manifestSet) useImages(c *invocation, cl *client, dryRun bool) error {
 	var users []imageUser
 	for _, s := range set.services {
 		users = append(users, serviceImageUser(s.request, s.base))
@@ -68,16 +64,16 @@ func (set manifestSet) useImages(c *invocation, cl *client) error {
 	for _, j := range set.jobs {
 		users = append(users, jobImageUser(j.request, j.base))
 	}
-	return c.useImages(cl, &set, users...)
+	return c.useImages(cl, &set, dryRun, users...)
 }
 
-// useImages gives the workloads that come from a Compose file what their images declare. For others, it checks
-// that the images' volumes are mounted. set is nil unless they come from manifests. Their images must have been uploaded.
-func (inv *invocation) useImages(cl *client, set *manifestSet, users ...imageUser) error {
+// useImages gives the workloads that come from a Compose file what their images declare. For others, a dry run
+// checks that the images' volumes are mounted. set is nil unless they come from manifests. Their images must have been uploaded.
+func (inv *invocation) useImages(cl *client, set *manifestSet, dryRun bool, users ...imageUser) error {
 	reader := imageReader{cl: cl, known: map[[2]string]*pb.InspectedImage{}}
 	for _, u := range users {
 		t, deployed := templatepb.TemplateFromProto(*u.template), templatepb.TemplateFromProto(u.deployed)
-		same, fromCompose := sameImage(t, deployed), set != nil && set.compose != nil
+		same, fromCompose := compose.SameImage(t, deployed), set != nil && set.compose != nil
 		switch {
 		case !t.IsContainer():
 		case compose.Made(t) && (fromCompose || !same):
@@ -101,12 +97,12 @@ func (inv *invocation) useImages(cl *client, set *manifestSet, users ...imageUse
 			for _, note := range notes {
 				fmt.Fprintf(inv.env.Stderr, "%s: %s\n", u.name, sanitize(note))
 			}
-		default:
+		case dryRun:
 			if set != nil && t.Container.PullSecret != "" && set.secrets[t.Container.PullSecret].Values != nil {
 				secret := set.secrets[t.Container.PullSecret]
 				u.alone.Secrets = []*pb.SetSecretRequest{{Name: t.Container.PullSecret, Namespace: secret.Namespace, Values: secret.Values}}
 			}
-			if err := reader.checkVolumes(inv.ctx, u, set != nil); err != nil {
+			if err := reader.checkVolumes(inv.ctx, u); err != nil {
 				return err
 			}
 		}
@@ -114,54 +110,13 @@ func (inv *invocation) useImages(cl *client, set *manifestSet, users ...imageUse
 	return nil
 }
 
-// checkVolumes refuses a deploy whose instances would lose the files in an image's VOLUME.
-func (r imageReader) checkVolumes(ctx context.Context, u imageUser, fromManifest bool) error {
-	t := templatepb.TemplateFromProto(*u.template)
-	deployed := maps.Collect(templatepb.TemplateFromProto(u.deployed).Containers())
-	accepted := u.deployed.GetContainer().GetIgnoredVolumes()
-	for name, c := range t.Containers() {
-		before := deployed[name]
-		c.Container.IgnoredVolumes, before.Container.IgnoredVolumes = t.Container.IgnoredVolumes, accepted
-		if slices.Contains(c.Container.IgnoredVolumes, "/") || sameImage(c, before) && keepsMounts(c, before) {
-			continue
-		}
+// checkVolumes makes the check of a deploy that the control plane omits in a dry run, where it reads no images.
+func (r imageReader) checkVolumes(ctx context.Context, u imageUser) error {
+	t, deployed := templatepb.TemplateFromProto(*u.template), templatepb.TemplateFromProto(u.deployed)
+	return compose.CheckVolumes(u.name, t, deployed, func(c workload.Template) (image.Settings, error) {
 		_, settings, err := r.read(ctx, u, c.Container)
-		if err != nil && t.KubernetesRuntime() != "" && strings.Contains(c.Container.Image, "@") {
-			continue // perhaps only the nodes can read it; otherwise the deploy reports the error
-		}
-		if err != nil {
-			return err
-		}
-		dirs := compose.UnmountedVolumes(c, settings)
-		if len(dirs) == 0 {
-			continue
-		}
-		hint := "to keep them, add --volume " + u.name + "-data:" + dirs[0] + "; if they may be lost, add --ignore-image-volume " + dirs[0]
-		if fromManifest {
-			hint = "to keep them, mount a persistentVolumeClaim there; if they may be lost, list the path in fairlead.ignoreImageVolumes"
-		}
-		return errcode.New(errcode.Invalid, hint, "the image %s of %s declares the VOLUME %s, whose files would be lost whenever an instance exits; "+
-			"nothing was changed", c.Container.Image, u.name, strings.Join(dirs, " and "))
-	}
-	return nil
-}
-
-// sameImage reports whether t is certain to run the deployed image.
-func sameImage(t, deployed workload.Template) bool {
-	pinned := t.Container.PinnedImage()
-	return strings.Contains(pinned, "@") && pinned == deployed.Container.PinnedImage()
-}
-
-// keepsMounts reports whether t provides for every path that the deployed template does.
-func keepsMounts(t, deployed workload.Template) bool {
-	paths := map[string]struct{}{}
-	for _, v := range deployed.Volumes {
-		paths[v.Path] = struct{}{}
-	}
-	for _, dir := range slices.Concat(deployed.Container.EmptyDirs, deployed.Container.IgnoredVolumes) {
-		paths[dir] = struct{}{}
-	}
-	return len(compose.UnmountedVolumes(t, image.Settings{Volumes: paths})) == 0
+		return settings, err
+	})
 }
 
 // imageReader has the control plane read images, each once, so that workloads with one tag get one digest.

@@ -86,7 +86,7 @@ func (cmd *jobDeployCmd) Run(c *invocation) error {
 		return err
 	}
 	c.warnOfRuntime(cmd.Name, req.GetSpec().GetTemplate(), base.GetSpec().GetTemplate())
-	if err := c.useImages(cl, nil, jobImageUser(req, base)); err != nil {
+	if err := c.useImages(cl, nil, false, jobImageUser(req, base)); err != nil {
 		return err
 	}
 	resp, err := cl.jobs.DeployJob(c.ctx, req)

@@ -39,6 +39,7 @@ type operation struct {
 	move       bool // the rollout is a move between sources
 	verify     bool // follow it until the rollback window ends
 	hasOutput  bool // it runs a release command
+	brief      bool // it is one of many, so omit the steps that succeed, and how to reach the service
 }
 
 // sagaKind returns the kind of saga to wait for, such as "scale". An empty result means all the work for
@@ -62,6 +63,9 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 	}
 	follower := newRolloutFollower(inv, cl, op) // the default timeout does not apply to it
 	p, template := inv.newProgressPrinter(), requestedTemplate(inv, cl, op.service)
+	if op.brief {
+		p.briefName = op.service
+	}
 	mayRelease := op.sagaKind() == "" && op.verb != "delete" || op.verb == "traffic"
 	op.hasOutput = mayRelease && len(template.GetReleaseCommand()) > 0
 	isDefault := op.wait.Wait.limit == 0
@@ -230,6 +234,7 @@ type progressPrinter struct {
 	lineOpen    bool            // the last line is temporary and must be cleared
 	currentStep string          // the running step and its message
 	outputLines int             // of the release command, printed so far
+	briefName   string          // the service, if the operation is brief
 	clock       *waitClock      // if set, it is held during openEndedSteps
 }
 
@@ -257,15 +262,15 @@ func (p *progressPrinter) printStep(s *fairleadv1.StepProgress) {
 		if key += s.GetText(); openEnded && s.GetText() != "" && !p.shown[key] { // say why nothing happens, also in a CI log
 			p.shown[key] = true
 			p.clearLine()
-			p.out.line("%-10s %s  %s", s.GetStep(), p.out.colorize(faint, ".."), s.GetText())
+			p.out.line("%-10s %s  %s", cmp.Or(p.briefName, s.GetStep()), p.out.colorize(faint, ".."), s.GetText())
 		} else if p.out.terminal {
 			p.clearLine()
-			fmt.Fprintf(p.out, "%-10s %s  %s", s.GetStep(), p.out.colorize(faint, ".."), s.GetText())
+			fmt.Fprintf(p.out, "%-10s %s  %s", cmp.Or(p.briefName, s.GetStep()), p.out.colorize(faint, ".."), s.GetText())
 			p.lineOpen = true
 		}
 		return
 	}
-	if p.shown[key] {
+	if p.shown[key] || p.briefName != "" && s.GetState() == "done" {
 		return
 	}
 	p.shown[key] = true
@@ -380,7 +385,7 @@ func (inv *invocation) reportUnchanged(cl *client, op operation, resp *fairleadv
 // resolve. For a service that is not public, it prints the reason instead.
 func (inv *invocation) printURL(cl *client, op operation, s serviceAccess) {
 	defer warnOfListeners(inv, cl, op.service)
-	if s.GetAccess().GetReason() == string(exposure.ReasonPool) {
+	if op.brief || s.GetAccess().GetReason() == string(exposure.ReasonPool) {
 		return
 	}
 	url := s.GetUrl()

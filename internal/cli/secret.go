@@ -15,9 +15,14 @@ import (
 )
 
 type secretCmd struct {
+	List        secretListCmd        `cmd:"" help:"List the secrets, without their values."`
 	Set         secretSetCmd         `cmd:"" help:"Create a secret, or add a version that replaces all of its values."`
 	SetRegistry secretSetRegistryCmd `cmd:"" name:"set-registry" help:"Store image registry credentials, for use with deploy --pull-secret."`
 }
+
+type secretListCmd struct{}
+
+func (*secretListCmd) Run(c *invocation, cl *client) error { return listSecrets(c, cl) }
 
 type secretSetCmd struct {
 	Name        string   `arg:"" help:"Name of the secret."`

@@ -2,6 +2,7 @@ package compose
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"net/netip"
 	"regexp"
@@ -27,6 +28,9 @@ func (t *translator) publishes(w *draft, web []types.ServicePortConfig) bool {
 	switch {
 	case len(w.Ports) == 0:
 		return false
+	case w.server.port != 0 && slices.ContainsFunc(w.Ports, looksLikeHTTP):
+		port := w.Ports[slices.IndexFunc(w.Ports, looksLikeHTTP)].Target
+		cause = fmt.Sprintf("a well-known back end stays private unless x-fairlead has public: true and port: %d", port)
 	case len(web) == 0:
 		cause = "stays private, because it is not a plain HTTP front end"
 	case hasWord(adminImages, imageName(w.Image)):
@@ -86,9 +90,8 @@ func (t *translator) networksOf(w *draft) (names []string) {
 
 // peersOf returns the names of the workloads that share a network with w, including its own.
 func (t *translator) peersOf(w *draft) (names []string) {
-	own := t.networksOf(w)
 	for _, other := range t.workloads {
-		if slices.ContainsFunc(t.networksOf(other), func(name string) bool { return slices.Contains(own, name) }) {
+		if slices.ContainsFunc(other.networks, func(name string) bool { return slices.Contains(w.networks, name) }) {
 			names = append(names, other.name)
 		}
 	}
@@ -114,11 +117,17 @@ func (t *translator) checkNetworks(w *draft) {
 		if network.External {
 			t.add(manifest.Differs, at+".external", "other applications' services are called as APP-NAME, if they allow it")
 		}
-		if t.isOnlyInternal(w) && fieldOf(network.Extensions["x-fairlead"], "allowOutbound") != true {
-			t.add(manifest.Unsupported, at+".internal", "keeps its services private, but cannot stop their outbound connections; "+
-				"to accept that, set %s.x-fairlead.allowOutbound to true", at)
+	}
+}
+
+// blocksOutbound reports whether w has only internal networks, of which none lifts that restriction.
+func (t *translator) blocksOutbound(w *draft) bool {
+	for name := range w.Networks {
+		if fieldOf(t.project.Networks[name].Extensions["x-fairlead"], "allowOutbound") == true {
+			return false
 		}
 	}
+	return t.isOnlyInternal(w)
 }
 
 // restrictingLabel matches the labels with which Traefik and Caddy can admit only some requests.

@@ -54,13 +54,34 @@ func TestTranslate_PublishesOnlyThePortThatIsOnAllAddresses(t *testing.T) {
 func TestTranslate_RefusesRestrictionsThatItCannotHonor(t *testing.T) {
 	const web = "services: {web: {image: a, ports: ['80:80']}}\n"
 	for text, field := range map[string]string{
-		web + "networks: {default: {internal: true}}":                                                                         "networks.default.internal",
 		web + "networks: {default: {driver_opts: {com.docker.network.bridge.enable_icc: 'false'}}}":                           "networks.default.driver_opts",
 		"services: {web: {image: a, labels: [traefik.http.routers.a.middlewares=sso], x-fairlead: {hostNames: [a.example]}}}": "services.web.labels",
 	} {
 		app, problems := Translate(t.Context(), []File{writeProject(t, text)}, Options{})
 		if app != nil || !slices.ContainsFunc(problems, func(p manifest.Problem) bool { return p.IsError() && p.Path == field }) {
 			t.Errorf("%s: problems = %v, want %s refused", text, problems, field)
+		}
+	}
+}
+
+func TestTranslate_BlocksOutboundWithOnlyInternalNetworks(t *testing.T) {
+	app, problems := Translate(t.Context(), []File{writeProject(t, `
+services:
+  web: {image: a, ports: ["80:80"], networks: [front, back]}
+  db: {image: postgres, networks: [back]}
+  mail: {image: postfix, networks: [back, lifted]}
+  migrate: {image: a, command: migrate, networks: [back]}
+networks:
+  front:
+  back: {internal: true}
+  lifted: {internal: true, x-fairlead: {allowOutbound: true}}`)}, Options{})
+	if app == nil {
+		t.Fatal(problems)
+	}
+	facts := describe(t, parse(t, app.Manifests))
+	for name, want := range map[string]bool{"web": false, "db": true, "mail": false, "migrate": true} {
+		if got := facts["shop-"+name+" block outbound"] != ""; got != want {
+			t.Errorf("%s: blocked = %t, want %t", name, got, want)
 		}
 	}
 }

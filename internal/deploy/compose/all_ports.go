@@ -43,7 +43,7 @@ func (t *translator) furtherPorts(w *draft) (ports []int) {
 	if w.protocol != view.TCP && slices.Contains(w.declaredPorts(), httpPort) {
 		ports = append(ports, httpPort)
 	}
-	for _, c := range t.callsTo(w) {
+	for _, c := range callsTo(w) {
 		if c.certain && w.ext.Port == 0 {
 			ports = append(ports, c.port)
 		}

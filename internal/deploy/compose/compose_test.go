@@ -293,7 +293,7 @@ shop-backup port =
 shop-worker kind = pool
 shop-metrics visibility = cluster-local
 shop-adminer visibility = cluster-local`,
-		problems: "Differs services.adminer.ports\nDiffers services.metrics.ports\nDiffers services.proxy.ports",
+		problems: "Differs services.adminer.ports\nDiffers services.metrics.ports\nDiffers services.proxy\nDiffers services.proxy.ports",
 	}, {
 		name: "several ports, and none",
 		archive: `
@@ -311,6 +311,13 @@ shop-silent port =
 shop-silent protocol = tcp
 shop-silent all ports = open to the application
 shop-web all ports = shop-silent, shop-two, shop-web`,
+	}, {
+		name: "a back end with two protocols",
+		archive: `
+services:
+  web: {image: a, ports: [80], environment: {A_URL: "clickhouse://olap:9000", B_URL: "http://user:secret@olap:8123/x", TAG: "olap:2"}}
+  olap: {image: clickhouse}`,
+		want: "shop-olap port = 8123\nshop-olap further ports = 9000",
 	}, {
 		name:     "a loopback port for a reverse proxy",
 		archive:  `services: {base: &b {image: a}, web: {<<: *b, ports: ["127.0.0.1:80:3000"]}, off: {image: a, scale: 0}}`,

@@ -21,10 +21,10 @@ type fieldRules struct {
 var (
 	serviceFields = fieldRules{
 		accepted: "annotations attach build cap_add cap_drop command configs container_name cpus depends_on deploy develop " +
-			"entrypoint env_file environment expose extends healthcheck hostname image label_file labels links log_driver " +
+			"entrypoint env_file environment expose extends healthcheck hostname image init label_file labels links log_driver " +
 			"log_opt logging mem_limit mem_reservation name network_mode networks pids_limit ports profiles pull_policy " +
 			"read_only restart scale secrets security_opt shm_size stop_grace_period stop_signal tmpfs user volumes working_dir",
-		ignored: "blkio_config cpu_shares cpuset domainname init mem_swappiness memswap_limit oom_kill_disable oom_score_adj " +
+		ignored: "blkio_config cpu_shares cpuset domainname mem_swappiness memswap_limit oom_kill_disable oom_score_adj " +
 			"platform pull_refresh_after stdin_open storage_opt tty ulimits",
 	}
 	deployFields = fieldRules{
@@ -44,7 +44,7 @@ var (
 	volumeOptionFields = fieldRules{accepted: "labels nocopy subpath"}
 	tmpfsFields        = fieldRules{accepted: "mode size"}
 	healthCheckFields  = fieldRules{accepted: "disable interval retries start_interval start_period test timeout"}
-	dependencyFields   = fieldRules{accepted: "condition required"}
+	dependencyFields   = fieldRules{accepted: "condition required restart"}
 	restartFields      = fieldRules{accepted: "condition max_attempts", ignored: "delay window"}
 )
 
@@ -54,11 +54,9 @@ var advice = map[string]string{
 	"driver_opts":       externalVolumeAdvice,
 	"external_links":    "call the other service by its name, or use x-fairlead.serviceAliases",
 	"extra_hosts":       "with x-fairlead.hostAccess: [loopback], a container reaches its host as host.containers.internal",
-	"init":              "stop signals reach the program anyway, but it must reap its own orphans",
 	"ipv4_address":      "call the service by its name",
 	"placement":         "use x-fairlead.nodeSelector",
 	"platform":          "hosts run the image for their own platform",
-	"restart":           "remove it: calls by name reach the new instances, so the service only has to reconnect",
 	"update_config":     "use x-fairlead.rollout",
 	"volumes_from":      "mount the same named volume in both services",
 }
@@ -100,9 +98,7 @@ func (t *translator) checkFields(w *draft) {
 	t.check(w.at("build"), w.Build, buildFields)
 	t.check(w.at("healthcheck"), w.HealthCheck, healthCheckFields)
 	for name, dependency := range w.DependsOn {
-		if !slices.ContainsFunc(w.Links, func(link string) bool { return strings.HasPrefix(link+":", name+":") }) { // a link implies restart
-			t.check(w.at("depends_on."+name), dependency, dependencyFields)
-		}
+		t.check(w.at("depends_on."+name), dependency, dependencyFields)
 	}
 	t.checkLogging(w)
 	if d := w.Deploy; d != nil {

@@ -29,7 +29,7 @@ func webTemplate(t *testing.T, manifests []byte) (workload.Template, *pb.DeployR
 }
 
 func TestTranslate_AppliesOptions(t *testing.T) {
-	app, problems := translateWeb(t, `hostname: node1, stop_signal: SIGINT, tmpfs: ["/scratch:size=1m,noexec", /run],
+	app, problems := translateWeb(t, `hostname: node1, init: true, stop_signal: SIGINT, tmpfs: ["/scratch:size=1m,noexec", /run],
     volumes: [{type: tmpfs, target: /long, tmpfs: {size: 2m, mode: 0700}}, "data:/data:nocopy",
       {type: volume, source: data, target: /again, x-fairlead: {backupCommand: dump}}], env_file: [{path: raw.env, format: raw}],
     secrets: [{source: key, uid: "103", gid: "104", mode: 0440}], healthcheck: {test: check, start_interval: 7s}`)
@@ -37,9 +37,9 @@ func TestTranslate_AppliesOptions(t *testing.T) {
 		t.Fatal(problems)
 	}
 	web, req := webTemplate(t, app.Manifests)
-	got := fmt.Sprintln(web.Container.Hostname, web.Container.StopSignal, web.Container.Tmpfs, web.Volumes[0].NoCopy,
+	got := fmt.Sprintln(web.Container.Hostname, web.Container.Init, web.Container.StopSignal, web.Container.Tmpfs, web.Volumes[0].NoCopy,
 		web.FileAccess("/run/secrets/key"), web.Probes.Readiness.StartInterval, web.Env["A"])
-	const want = "node1 SIGINT map[/long:rw,size=2097152,mode=0700 /run:rw /scratch:size=1m,noexec] true {103:104 -r--r-----} 7s \"$B\"\n"
+	const want = "node1 true SIGINT map[/long:rw,size=2097152,mode=0700 /run:rw /scratch:size=1m,noexec] true {103:104 -r--r-----} 7s \"$B\"\n"
 	if got != want {
 		t.Errorf("got  %swant %s", got, want)
 	}
@@ -59,22 +59,37 @@ func TestTranslate_AppliesOptions(t *testing.T) {
 
 func TestTranslate_RefusesOptions(t *testing.T) {
 	for settings, field := range map[string]string{
-		`tmpfs: ["/scratch:suid"]`:                                      "tmpfs",
-		`volumes: ["./conf:/conf:ro,rshared"]`:                          "volumes[0].bind.propagation",
-		`volumes: [/data], scale: 2`:                                    "volumes[0]",
-		`secrets: [{source: key, mode: 04755}]`:                         "secrets",
-		`logging: {driver: none}`:                                       "logging.driver",
-		`restart: "on-failure:3"`:                                       "restart",
-		`deploy: {restart_policy: {condition: none}}`:                   "deploy.restart_policy",
-		`deploy: {endpoint_mode: dnsrr}`:                                "deploy.endpoint_mode",
-		`security_opt: ["no-new-privileges:false"]`:                     "security_opt",
-		`depends_on: {db: {condition: service_started, restart: true}}`: "depends_on.db.restart",
+		`tmpfs: ["/scratch:suid"]`:                    "tmpfs",
+		`volumes: ["./conf:/conf:ro,rshared"]`:        "volumes[0].bind.propagation",
+		`volumes: [/data], scale: 2`:                  "volumes[0]",
+		`secrets: [{source: key, mode: 04755}]`:       "secrets",
+		`logging: {driver: none}`:                     "logging.driver",
+		`restart: "on-failure:3"`:                     "restart",
+		`deploy: {restart_policy: {condition: none}}`: "deploy.restart_policy",
+		`deploy: {endpoint_mode: dnsrr}`:              "deploy.endpoint_mode",
+		`security_opt: ["no-new-privileges:false"]`:   "security_opt",
+		`volumes: ["./conf:/conf"]`:                   "volumes[0]",
 
 		`volumes: [{type: bind, source: ./absent, target: /a, bind: {create_host_path: false}}]`: "volumes[0]",
 	} {
 		app, problems := translateWeb(t, settings)
 		if app != nil || !strings.Contains(fmt.Sprint(problems), "services.web."+field) {
 			t.Errorf("%s: translated = %t with %v, want an error at %s", settings, app != nil, problems, field)
+		}
+	}
+}
+
+func TestTranslate_CopiesOnlyTheScriptsOfADatabase(t *testing.T) {
+	const files = "\n-- sql/a.sql --\nSELECT 1;\n-- mixed/a.sql --\nSELECT 1;\n-- mixed/rows.csv --\n1\n"
+	for service, copied := range map[string]bool{
+		`{image: postgres, volumes: ["./sql:/config/sql"]}`:   true,
+		`{image: postgres, volumes: ["./sql:/backups"]}`:      false,
+		`{image: postgres, volumes: ["./mixed:/config/sql"]}`: false,
+		`{image: app, volumes: ["./sql:/config/sql"]}`:        false,
+	} {
+		app, problems := Translate(t.Context(), []File{writeProject(t, "services: {a: "+service+"}"+files)}, Options{})
+		if (app != nil) != copied {
+			t.Errorf("%s: problems = %v, want copied = %t", service, problems, copied)
 		}
 	}
 }

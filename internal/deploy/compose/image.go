@@ -33,6 +33,8 @@ type imageUse struct {
 	Check    *types.HealthCheckConfig `json:"check,omitempty"`    // if set, HEALTHCHECK applies, with these overrides
 	// DefaultPort, if set, stands in for EXPOSE if the image has none.
 	DefaultPort int `json:"defaultPort,omitempty"`
+	// AnyPort lets a web server listen anywhere if the image has no EXPOSE. It is then a TCP service without a main port.
+	AnyPort bool `json:"anyPort,omitempty"`
 
 	// These come from the image.
 	Image   *image.Settings `json:"image,omitempty"` // nil until it has been read
@@ -43,6 +45,7 @@ type imageUse struct {
 func (t *translator) imageUseOf(w *draft) imageUse {
 	serves := w.serves()
 	u := imageUse{DataDir: w.server.undeclaredDataDir(w.Image), UsesPort: serves && w.port == 0, DefaultPort: w.defaultPort}
+	u.AnyPort = w.mayListenAnywhere
 	for _, dir := range w.ext.IgnoreImageVolumes {
 		u.Ignored = append(u.Ignored, path.Join("/", dir))
 	}
@@ -91,6 +94,9 @@ func (u imageUse) addTo(name string, t workload.Template) workload.Template {
 		t.Volumes = append(slices.Clip(t.Volumes), workload.VolumeMount{Name: volumeFor(name, dir), Path: dir, Shared: u.Shared})
 	}
 	t.Container.Port = cmp.Or(t.Container.Port, u.port(t))
+	if u.listensAnywhere(t) && t.Protocol == "" {
+		t.Protocol = view.TCP
+	}
 	if probe, patience := u.probe(t); probe.Type != "" && t.Probes.Readiness.Type == "" {
 		if t.Probes.Readiness = probe; t.ReadyTimeout == minReadyTimeout {
 			t.ReadyTimeout = patience
@@ -113,13 +119,21 @@ func (u imageUse) removeFrom(name string, t workload.Template) workload.Template
 			t.ReadyTimeout = minReadyTimeout
 		}
 	}
+	if u.listensAnywhere(t) && t.Protocol == view.TCP {
+		t.Protocol = ""
+	}
 	if t.Container.Port == u.port(t) {
 		t.Container.Port = 0
 	}
 	return t
 }
 
-// port returns the exposed port to use, or zero. Of several, it is the lowest that suits the protocol.
+func (u imageUse) listensAnywhere(t workload.Template) bool {
+	return u.AnyPort && u.Image != nil && len(u.Image.ExposedPorts) == 0 && t.AllPorts && t.Container.Port == 0
+}
+
+// port returns the exposed port to use, or zero. Of several, it is the lowest that suits the protocol. One for TLS comes
+// last, because a program opens that only once it has a certificate.
 func (u imageUse) port(t workload.Template) int {
 	if u.Image == nil || !u.UsesPort {
 		return 0
@@ -132,7 +146,9 @@ func (u imageUse) port(t workload.Template) int {
 		}
 	}
 	slices.Sort(ports)
-	return cmp.Or(append(ports, u.DefaultPort)...)
+	isForTLS := func(port int) bool { return port%1000 == 443 }
+	plain := slices.DeleteFunc(slices.Clone(ports), isForTLS)
+	return cmp.Or(slices.Concat(plain, ports, []int{u.DefaultPort})...)
 }
 
 // probe returns the readiness probe for the image's HEALTHCHECK and its ready timeout, or zero values.
@@ -160,8 +176,8 @@ func isIgnored(dir string, ignored []string) bool {
 	return slices.ContainsFunc(ignored, func(above string) bool { return fsutil.IsWithin(dir, path.Join("/", above)) })
 }
 
-// UnmountedVolumes returns the VOLUME paths of an image whose files an instance of t would lose, unless t accepts that.
-func UnmountedVolumes(t workload.Template, s image.Settings) (dirs []string) {
+// unmountedVolumes returns the VOLUME paths of an image whose files an instance of t would lose, unless t accepts that.
+func unmountedVolumes(t workload.Template, s image.Settings) (dirs []string) {
 	for dir := range s.Volumes {
 		dir = path.Join("/", dir)
 		within := func(mount string) bool { return fsutil.IsWithin(dir, mount) }
@@ -186,7 +202,7 @@ func (u imageUse) wanted(t workload.Template) []string {
 	if len(s.Volumes) == 0 && u.DataDir != "" && !slices.ContainsFunc(t.Volumes, below) {
 		s.Volumes = map[string]struct{}{u.DataDir: {}}
 	}
-	return slices.DeleteFunc(UnmountedVolumes(t, s), func(dir string) bool { return isIgnored(dir, u.Ignored) })
+	return slices.DeleteFunc(unmountedVolumes(t, s), func(dir string) bool { return isIgnored(dir, u.Ignored) })
 }
 
 // keepImage returns t with what the deployed template took from its image, as far as the file still allows that.
@@ -244,7 +260,7 @@ func UseImage(c ImageChange) (_ workload.Template, notes []string, _ error) {
 		if !slices.Contains(c.Deployed.VolumeNames(), volume) || slices.Contains(t.VolumeNames(), volume) {
 			continue
 		}
-		if !isIgnored(dir, u.Ignored) && len(UnmountedVolumes(bare, image.Settings{Volumes: map[string]struct{}{dir: {}}})) > 0 {
+		if !isIgnored(dir, u.Ignored) && len(unmountedVolumes(bare, image.Settings{Volumes: map[string]struct{}{dir: {}}})) > 0 {
 			return bare, nil, naming.Invalidf("to keep it mounted, list "+dir+" under volumes; to start without it, in x-fairlead.ignoreImageVolumes",
 				"the new image has no VOLUME %s, so it would start without the data in the volume %s; nothing was changed", dir, volume)
 		}

@@ -55,6 +55,9 @@ func summarize(t workload.Template) string {
 	if t.Container.Port != 0 {
 		facts = append(facts, fmt.Sprint("port ", t.Container.Port))
 	}
+	if t.OnlyTunnel() && len(t.Container.Args) == 0 {
+		facts = append(facts, "any port")
+	}
 	if p := t.Probes.Readiness; p.Type != "" {
 		facts = append(facts, fmt.Sprint(p.Command, p.Period, t.ReadyTimeout))
 	}
@@ -90,16 +93,20 @@ func TestUseImage(t *testing.T) {
 		"without a database": {`a: {build: ., ports: [80]}`, "", data, "/data=shop-a-data; port 80"},
 		"others' web server": {`a: {image: a, ports: [80], depends_on: [db]}` + db, "", data, "/data=shop-a-data; port 80"},
 
-		"HEALTHCHECK":        {`a: {image: a, ports: [80]}`, "", check, "port 80; [/bin/sh -c get localhost:80] 30s 12m0s"},
-		"the file's timing":  {`a: {image: a, ports: [80], healthcheck: {interval: 10s}}`, "", check, "port 80; [/bin/sh -c get localhost:80] 10s 11m0s"},
-		"the file's check":   {`a: {image: a, ports: [80], healthcheck: {test: [CMD, ok]}}`, "", check, "port 80; [ok] 30s 5m0s"},
-		"disabled":           {`a: {image: a, ports: [80], healthcheck: {disable: true}}`, "", check, "port 80"},
-		"a dropped check":    {`a: {image: a, ports: [80]}`, check, "{}", "port 80"},
-		"a worker's check":   {worker + `}`, "", check, ""},
-		"another program's":  {worker + `, ports: [81]}`, "", check, "port 81"},
-		"EXPOSE":             {`a: {image: a}`, "", ports, "port 3000"},
-		"a different EXPOSE": {`a: {image: a}`, ports, `{"ExposedPorts": {"80/tcp": {}}}`, "port 80"},
-		"the file's port":    {`a: {image: a, expose: [9000]}`, "", ports, "port 9000"},
+		"HEALTHCHECK":           {`a: {image: a, ports: [80]}`, "", check, "port 80; [/bin/sh -c get localhost:80] 30s 12m0s"},
+		"the file's timing":     {`a: {image: a, ports: [80], healthcheck: {interval: 10s}}`, "", check, "port 80; [/bin/sh -c get localhost:80] 10s 11m0s"},
+		"the file's check":      {`a: {image: a, ports: [80], healthcheck: {test: [CMD, ok]}}`, "", check, "port 80; [ok] 30s 5m0s"},
+		"disabled":              {`a: {image: a, ports: [80], healthcheck: {disable: true}}`, "", check, "port 80"},
+		"a dropped check":       {`a: {image: a, ports: [80]}`, check, "{}", "port 80"},
+		"a worker's check":      {worker + `}`, "", check, ""},
+		"another program's":     {worker + `, ports: [81]}`, "", check, "port 81"},
+		"EXPOSE":                {`a: {image: a}`, "", ports, "port 3000"},
+		"a different EXPOSE":    {`a: {image: a}`, ports, `{"ExposedPorts": {"80/tcp": {}}}`, "port 80"},
+		"a port for TLS":        {`a: {image: a}`, "", `{"ExposedPorts": {"4443/tcp": {}, "8080/tcp": {}}}`, "port 8080"},
+		"no EXPOSE":             {`a: {image: a}`, "", "{}", "any port"},
+		"a later EXPOSE":        {`a: {image: a}`, "{}", ports, "port 3000"},
+		"public without EXPOSE": {`a: {image: a, x-fairlead: {public: true}}`, "", "{}", ""},
+		"the file's port":       {`a: {image: a, expose: [9000]}`, "", ports, "port 9000"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			text := "services: {" + c.services + "}"

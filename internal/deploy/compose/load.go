@@ -103,20 +103,20 @@ func projectName(dir string, files []File, env types.Mapping) (string, error) {
 	return loader.NormalizeProjectName(cmp.Or(name, filepath.Base(dir))), err
 }
 
-// load merges the files. It also returns the variables that they interpolate.
-func load(ctx context.Context, files []File, o Options) (_ *types.Project, interpolated types.Mapping, _ error) {
+// load merges the files into t.project.
+func (t *translator) load(ctx context.Context, files []File, o Options) error {
 	dir, err := filepath.Abs(filepath.Dir(files[0].Name))
 	if err != nil {
-		return nil, nil, err
+		return err
 	}
 	env, err := o.environment(dir)
 	if err != nil {
-		return nil, nil, err
+		return err
 	}
 	name := o.Application
 	if name == "" {
 		if name, err = projectName(dir, files, env); err != nil {
-			return nil, nil, err
+			return err
 		}
 	}
 	details := types.ConfigDetails{WorkingDir: dir, Environment: env}
@@ -126,8 +126,8 @@ func load(ctx context.Context, files []File, o Options) (_ *types.Project, inter
 				types.ConfigFile{Filename: absolute(f.Name), Content: f.Text})
 		}
 	}
-	interpolated = types.Mapping{}
-	project, err := loader.LoadWithContext(ctx, details, func(l *loader.Options) {
+	interpolated := types.Mapping{}
+	configure := func(l *loader.Options) {
 		l.SetProjectName(name, true)
 		l.SkipResolveEnvironment, l.SkipResolveLabels = true, true // see readServiceFiles
 		if l.Profiles = o.Profiles; len(l.Profiles) == 0 {
@@ -135,14 +135,26 @@ func load(ctx context.Context, files []File, o Options) (_ *types.Project, inter
 		}
 		// Included files have their own variables, but share this function.
 		l.Interpolate.Substitute = func(text string, lookup template.Mapping) (string, error) {
-			return template.Substitute(text, func(name string) (string, bool) {
+			return t.size.substitute(text, func(name string) (string, bool) {
 				value, ok := lookup(name)
 				interpolated[name] = value
 				return value, ok
 			})
 		}
-	})
-	return project, interpolated, err
+	}
+	model, err := loader.LoadModelWithContext(ctx, details, configure)
+	if err != nil {
+		return err
+	}
+	t.credentials = credentialsAmong(interpolated)
+	dependencies, err := detachDependencies(model)
+	if err != nil {
+		return err
+	}
+	if t.project, err = loader.ModelToProject(model, loader.ToOptions(&details, []func(*loader.Options){configure}), details); err != nil {
+		return err
+	}
+	return attachDependencies(t.project, dependencies)
 }
 
 func absolute(name string) string {

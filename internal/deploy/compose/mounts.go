@@ -250,7 +250,7 @@ func (t *translator) bind(w *draft, m *mount, source string, create bool) bool {
 	case isFile && !m.readOnly && err == nil && (len(content) == 0 || bytes.IndexByte(content, 0) >= 0):
 		t.add(manifest.Unsupported, at, "%s appears to hold data, but a mounted file is read-only; "+
 			"mount a named volume on its directory, or add :ro", rel)
-	case err == nil && (m.readOnly || isFile || configDirs().MatchString(m.target)):
+	case err == nil && (m.readOnly || isFile || configDirs().MatchString(m.target) || w.server.database && areScripts(m.target, files)):
 		if m.files = files; !m.readOnly {
 			t.add(manifest.Differs, at, "%s is copied, and is read-only; to confirm that, add :ro", rel)
 		}
@@ -262,6 +262,29 @@ func (t *translator) bind(w *draft, m *mount, source string, create bool) bool {
 		t.refuseDirectory(w, at, source, err == nil)
 	}
 	return false
+}
+
+// outputWords name the directories to which a database's tools write.
+const outputWords = "archive backup backups data dump dumps export exports"
+
+// areScripts reports whether the files that a database mounts at target are only for it to run.
+func areScripts(target string, files map[string][]byte) bool {
+	for name := range files {
+		if !hasWord(".sql .sh .js .cql", path.Ext(name)) {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(words(target), func(word string) bool { return hasWord(outputWords, word) })
+}
+
+// mountedBytes returns the size of the project's files that w mounts.
+func (w *draft) mountedBytes() (n int) {
+	for _, m := range w.mounts {
+		for _, content := range m.files {
+			n += len(content)
+		}
+	}
+	return n
 }
 
 func (t *translator) refuseDirectory(w *draft, at, source string, small bool) {

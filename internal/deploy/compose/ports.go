@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"maps"
 	"path"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -92,116 +91,24 @@ const (
 var (
 	// clientCommand matches the commands that use a server's image only for its tools.
 	clientCommand = naming.LazyRegexp(`\b(psql|pg_dump|pg_dumpall|mysqldump|mariadb-dump|mongodump|mongosh|\w+-cli|mc|sleep)\b`)
-	// hostVariable matches the end of the name of a variable that holds a host, and may have a sibling for the port.
-	hostVariable    = naming.LazyRegexp(`(?i)(HOSTS?|HOSTNAME|SERVER|ADDR|ADDRESS)$`)
-	addressVariable = naming.LazyRegexp(`(?i)HOST|SERVER|ADDR|ENDPOINT|URL|URI|BROKER|UPSTREAM`)
-	localPort       = naming.LazyRegexp(`(?:localhost|127\.0\.0\.1):(\d+)`)
+	localPort     = naming.LazyRegexp(`(?:localhost|127\.0\.0\.1):(\d+)`)
 )
 
-// call is a place where a service's settings name another as a host.
-type call struct {
-	to           *draft
-	host, scheme string
-	port         int    // zero if not given
-	path         string // of the field
-	certain      bool   // the text can hardly be anything but an address
-}
-
-// hostNames returns the names under which all services reach w in Compose, beginning with its own.
-func (w *draft) hostNames() (names []string) {
-	all := []string{w.Name, w.ContainerName}
-	if !strings.Contains(w.Hostname, ".") { // a domain is usually the application's public name
-		all = append(all, w.Hostname)
+func looksLikeHTTP(p types.ServicePortConfig) bool {
+	switch {
+	case p.Protocol == "udp":
+		return false
+	case p.AppProtocol != "":
+		return hasWord("http http2 h2c grpc", p.AppProtocol)
 	}
-	for _, network := range slices.Sorted(maps.Keys(w.Networks)) {
-		all = append(all, cmp.Or(w.Networks[network], &types.ServiceNetworkConfig{}).Aliases...)
-	}
-	for _, name := range all {
-		if name = strings.ToLower(name); name != "" && !slices.Contains(names, name) {
-			names = append(names, name)
-		}
-	}
-	return names
-}
-
-// hosts returns the services that w can name, by host name.
-func (t *translator) hosts(w *draft) map[string]*draft {
-	hosts := map[string]*draft{}
-	for _, other := range t.workloads {
-		for i, name := range other.hostNames() {
-			if i == 0 || hosts[name] == nil {
-				hosts[name] = other
-			}
-		}
-	}
-	for _, link := range w.Links {
-		if name, alias, ok := strings.Cut(link, ":"); ok && t.find(name) != nil {
-			hosts[strings.ToLower(alias)] = t.find(name)
-		}
-	}
-	return hosts
-}
-
-// findCalls searches w's variables, command and files for the addresses of other services.
-func (t *translator) findCalls(w *draft) {
-	hosts, env := t.hosts(w), w.Environment.ToMapping()
-	for _, host := range slices.Sorted(maps.Keys(hosts)) {
-		if hosts[host] == w {
-			continue
-		}
-		address := regexp.MustCompile(`(?i)(?:([a-z][a-z0-9+]*)://(?:[^\s/]*@)?|^|[^\w./-])` + regexp.QuoteMeta(host) +
-			`(?::(\d{1,5}))?(?:$|[^\w.@:-])`)
-		search := func(field, text string, inVariable, isAddress bool) {
-			for _, m := range address.FindAllStringSubmatch(text, -1) {
-				port, _ := strconv.Atoi(m[2])
-				// A small number is more likely an image's tag.
-				if isURL := m[1] != ""; isURL || port >= 80 || isAddress && port > 0 {
-					w.calls = append(w.calls, call{hosts[host], host, strings.ToLower(m[1]), port, w.at(field), isAddress || inVariable && isURL})
-				}
-			}
-		}
-		for _, name := range slices.Sorted(maps.Keys(env)) {
-			isAddress := addressVariable().MatchString(name)
-			if search("environment."+name, env[name], true, isAddress); !isAddress || !strings.EqualFold(env[name], host) {
-				continue
-			}
-			c := call{to: hosts[host], host: host, path: w.at("environment." + name), certain: true}
-			for sibling, value := range env {
-				if strings.EqualFold(sibling, hostVariable().ReplaceAllString(name, "PORT")) && sibling != "PORT" {
-					c.port, _ = strconv.Atoi(value)
-				}
-			}
-			w.calls = append(w.calls, c)
-		}
-		search("command", strings.Join(w.commandLine(), " "), false, false)
-		for _, m := range w.mounts {
-			for _, name := range slices.Sorted(maps.Keys(m.files)) {
-				search(m.field, string(m.files[name]), false, false)
-			}
-		}
-	}
-}
-
-// callsTo returns the calls to w, beginning with the certain ones.
-func (t *translator) callsTo(w *draft) (calls []call) {
-	for _, certain := range []bool{true, false} {
-		for _, other := range t.workloads {
-			for _, c := range other.calls {
-				if c.to == w && c.certain == certain {
-					calls = append(calls, c)
-				}
-			}
-		}
-	}
-	return calls
+	return !hasWord(otherPorts, strconv.Itoa(int(p.Target))) && !hasWord(otherPorts, p.Published)
 }
 
 // webPorts returns the published ports of w that appear to carry plain HTTP, beginning with the likeliest.
 func (w *draft) webPorts() (ports []types.ServicePortConfig) {
 	for _, p := range w.Ports {
-		byNumber := !hasWord(otherPorts, strconv.Itoa(int(p.Target))) && !hasWord(otherPorts, p.Published)
-		switch isWeb := hasWord("http http2 h2c grpc", p.AppProtocol) || p.AppProtocol == "" && byNumber; {
-		case p.Protocol == "udp" || !isWeb || w.server.port != 0 || w.kind == workload.JobWorkload:
+		switch {
+		case !looksLikeHTTP(p) || w.server.port != 0 || w.kind == workload.JobWorkload:
 		case p.Published == "80":
 			ports = slices.Insert(ports, 0, p)
 		default:
@@ -261,13 +168,14 @@ func (t *translator) expectsProxy(w *draft) bool {
 
 // choosePort decides whether w is a service or a pool, and a service's main port, protocol and visibility.
 func (t *translator) choosePort(w *draft) {
-	calls, web, declared := t.callsTo(w), t.preferOpenPorts(w, w.webPorts()), w.declaredPorts()
+	calls, web, declared := callsTo(w), t.preferOpenPorts(w, w.webPorts()), w.declaredPorts()
 	var called, surelyCalled int
 	var calledByHTTP bool
 	for _, c := range calls {
 		called, calledByHTTP = cmp.Or(called, c.port), calledByHTTP || c.scheme == "http"
-		if c.certain {
-			surelyCalled = cmp.Or(surelyCalled, c.port)
+		isUsualPort := c.port != 0 && c.port == w.server.port
+		if c.certain && (surelyCalled == 0 || isUsualPort) {
+			surelyCalled = c.port
 		}
 	}
 	hostNames, _ := w.ext.Settings["hostNames"].([]any)
@@ -315,8 +223,9 @@ func (t *translator) choosePort(w *draft) {
 	if w.port == 0 && calledByHTTP {
 		w.defaultPort = httpPort
 	}
-	if w.port == 0 && w.defaultPort == 0 && w.protocol != view.TCP {
-		t.add(manifest.Differs, w.at(""), "declares no port, so it must listen on the lowest that its image exposes, or else on $PORT; "+
+	w.mayListenAnywhere = w.port == 0 && w.protocol == view.HTTP && !w.public && len(calls) == 0 && !w.asksForPods()
+	if w.port == 0 && w.defaultPort == 0 && w.protocol != view.TCP && !w.mayListenAnywhere {
+		t.add(manifest.Differs, w.at(""), "declares no port, so it must listen on one that its image exposes, or else on $PORT; "+
 			"otherwise add expose")
 	}
 	if expectsProxy && len(calls) == 0 && !w.public && w.ext.Public == nil {
@@ -349,22 +258,4 @@ func (t *translator) reportUnserved(w *draft) {
 		t.add(manifest.Differs, w.at("ports"), "only the application can call %s: gateways serve one port, here %d, and terminate TLS; "+
 			"x-fairlead.port selects another", strings.Join(slices.Compact(further), ", "), w.port)
 	}
-}
-
-// aliases returns the host names that w needs besides those that its application gives it. It also lists w and the
-// services that it is known to call, so that their names never reach another service, even before they are deployed.
-// It lists no more than that, because a change restarts w.
-func (t *translator) aliases(w *draft) object {
-	aliases := object{}
-	for host, to := range t.hosts(w) {
-		_, depends := w.DependsOn[to.Name]
-		calls := slices.ContainsFunc(w.calls, func(c call) bool { return c.host == host })
-		implied := t.application+"-"+strings.ReplaceAll(host, "_", "-") == to.name || host == to.name
-		needed := to == w || depends || calls
-		mayBeNeeded := !implied && w.server.port == 0
-		if to.kind == workload.ServiceWorkload && (needed || mayBeNeeded) {
-			aliases[host] = to.name
-		}
-	}
-	return aliases
 }

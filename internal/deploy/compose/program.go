@@ -17,15 +17,21 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
-// buildOf returns how w's image is built, by w or by a service that gives its image the same name, or nil.
-func (t *translator) buildOf(w *draft) *types.BuildConfig {
-	build := w.Build
-	for _, name := range t.project.ServiceNames() {
-		if s := t.project.Services[name]; w.Image != "" && strings.TrimSuffix(s.Image, ":latest") == strings.TrimSuffix(w.Image, ":latest") {
-			build = cmp.Or(build, s.Build)
+// buildsByImage returns how the project builds each image to which it gives a name.
+func buildsByImage(project *types.Project) map[string]*types.BuildConfig {
+	builds := map[string]*types.BuildConfig{}
+	for _, name := range project.ServiceNames() {
+		s := project.Services[name]
+		if image := strings.TrimSuffix(s.Image, ":latest"); image != "" && builds[image] == nil {
+			builds[image] = s.Build
 		}
 	}
-	return build
+	return builds
+}
+
+// buildOf returns how w's image is built, by w or by a service that gives its image the same name, or nil.
+func (t *translator) buildOf(w *draft) *types.BuildConfig {
+	return cmp.Or(w.Build, t.builds[strings.TrimSuffix(w.Image, ":latest")])
 }
 
 func (t *translator) addImage(w *draft, container, settings object) {
@@ -50,20 +56,25 @@ func (t *translator) addImage(w *draft, container, settings object) {
 		build["dockerfile"] = t.relative(filepath.Join(b.Context, name))
 	}
 	for name, value := range b.Args.ToMapping() {
-		args[name] = t.text(value, workload.IsCredential(name, value) || t.credentialIn(value) != "")
+		args[name] = t.text(value, workload.IsCredential(name, value) || t.hasCredential(value))
 	}
 	settings["build"] = build.set("target", b.Target).set("args", args)
 }
 
-// credentialIn returns the name of an interpolated credential that text contains, or "".
-func (t *translator) credentialIn(text string) string {
+// credentialsAmong returns the values of the variables that look like credentials.
+func credentialsAmong(variables types.Mapping) (values []string) {
 	const minLength = 4 // a shorter value is more likely a coincidence
-	for _, name := range slices.Sorted(maps.Keys(t.interpolated)) {
-		if value := t.interpolated[name]; len(value) >= minLength && strings.Contains(text, value) && workload.IsCredential(name, value) {
-			return name
+	for name, value := range variables {
+		if len(value) >= minLength && workload.IsCredential(name, value) {
+			values = append(values, value)
 		}
 	}
-	return ""
+	return values
+}
+
+// hasCredential reports whether text contains an interpolated credential.
+func (t *translator) hasCredential(text string) bool {
+	return slices.ContainsFunc(t.credentials, func(value string) bool { return strings.Contains(text, value) })
 }
 
 // escape keeps Fairlead from expanding $(NAME) and $$ in text.
@@ -89,7 +100,7 @@ func (t *translator) addCommandAndVariables(w *draft, container object) {
 			t.add(manifest.NoEffect, at, "has no effect: the name is reserved")
 		case workload.CheckEnvName(name) != nil:
 			t.add(manifest.Invalid, at, "invalid name; use letters, digits, '_', '.' and '-'")
-		case workload.IsCredential(name, value) || t.credentialIn(value) != "":
+		case workload.IsCredential(name, value) || t.hasCredential(value):
 			secret[name] = []byte(value)
 		default:
 			plain = append(plain, object{"name": name, "value": t.text(escape(value), false)})
@@ -102,7 +113,7 @@ func (t *translator) addCommandAndVariables(w *draft, container object) {
 	}
 	var line []text
 	for i, word := range slices.Concat(entrypoint, args) {
-		if i > 0 && t.credentialIn(word) != "" {
+		if i > 0 && t.hasCredential(word) {
 			name := fmt.Sprint("COMPOSE_ARG_", i)
 			secret[name], word = []byte(word), "$("+name+")"
 		} else if i > 0 || len(entrypoint) == 0 { // hosts do not expand the program's name
@@ -130,7 +141,7 @@ func (t *translator) addHealthCheck(w *draft, container, settings object) {
 	probe, patience := readinessProbe(*h, nil)
 	var command []text
 	for _, word := range probe.Command {
-		command = append(command, t.text(word, t.credentialIn(word) != ""))
+		command = append(command, t.text(word, t.hasCredential(word)))
 	}
 	container["readinessProbe"] = object{
 		"exec": object{"command": command}, "periodSeconds": probe.Period.Seconds(), "timeoutSeconds": probe.Timeout.Seconds(),
@@ -170,7 +181,7 @@ func (t *translator) addLimits(w *draft, container, settings object) {
 		set("limits", object{}.set("cpu", cores(cmp.Or(float32(limits.NanoCPUs), w.CPUS))).set("memory", size(cmp.Or(limits.MemoryBytes, w.MemLimit)))).
 		set("requests", object{}.set("cpu", cores(float32(reserved.NanoCPUs))).set("memory", size(cmp.Or(reserved.MemoryBytes, w.MemReservation)))))
 	settings.set("maxProcesses", max(cmp.Or(limits.Pids, w.PidsLimit), 0)).set("shmSize", size(w.ShmSize)).set("user", w.User)
-	settings.set("hostname", w.Hostname).set("stopSignal", w.StopSignal)
+	settings.set("hostname", w.Hostname).set("stopSignal", w.StopSignal).set("init", w.Init)
 	container.set("securityContext", object{}.set("readOnlyRootFilesystem", w.ReadOnly).
 		set("capabilities", object{}.set("drop", t.droppedCapabilities(w))))
 }

@@ -82,12 +82,13 @@ func (t *translator) encode(documents ...document) []byte {
 
 func (t *translator) render() *Application {
 	app := &Application{Name: t.application, UnsetVariables: t.unset, extensions: map[string]extension{}, imageUses: map[string]imageUse{}}
-	app.workers = map[string]bool{}
+	app.workers, app.RestartsWith = map[string]bool{}, map[string][]string{}
 	var workloads, secrets, hidden []document
 	for _, w := range t.workloads {
 		if w.mayBeWorker {
 			app.workers[w.name] = t.hasDependent(w, "")
 		}
+		app.RestartsWith[w.name] = t.restartsWith(w)
 		d := t.document(w)
 		t.validate(w, d)
 		app.extensions[w.name], app.imageUses[w.name], workloads = w.ext, t.imageUseOf(w), append(workloads, d)
@@ -133,6 +134,7 @@ func (t *translator) document(w *draft) document {
 	t.addCommandAndVariables(w, container)
 	t.addMounts(w, pod, container, d.Fairlead)
 	t.addLimits(w, container, d.Fairlead)
+	d.Fairlead.set("blockOutbound", t.blocksOutbound(w))
 	if period := w.StopGracePeriod; period != nil {
 		pod["terminationGracePeriodSeconds"] = max(time.Duration(*period), time.Millisecond).Seconds()
 	}
@@ -171,15 +173,6 @@ func (t *translator) document(w *draft) document {
 		}
 	}
 	return d
-}
-
-func (t *translator) dependencies(w *draft) (names []string) {
-	for _, name := range slices.Sorted(maps.Keys(w.DependsOn)) {
-		if other := t.find(name); other != nil {
-			names = append(names, other.name)
-		}
-	}
-	return names
 }
 
 func (t *translator) completeService(w *draft, d *document, container object) {

@@ -1,20 +1,18 @@
 package compose
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
-	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"github.com/compose-spec/compose-go/v2/template"
 	"github.com/compose-spec/compose-go/v2/types"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 )
 
@@ -67,33 +65,35 @@ func (t *translator) checkLoadedFiles(files []File, o Options) {
 		if name := absolute(f.Name); filepath.Dir(name) == dir && !strings.HasPrefix(name, "/dev/") {
 			t.mayRead(filepath.Base(name), name)
 		}
-		t.checkReferences(f.Text, dir, env)
+		t.checkReferences(f, dir, env)
 	}
 }
 
-// checkReferences checks the files that text includes or extends, whose paths are relative to dir. Below the top,
+// checkReferences checks the size of f, and the files that it includes or extends, whose paths are relative to dir. Below the top,
 // env is nil, and it refuses the forms for which it might find other files than compose-go does.
-func (t *translator) checkReferences(text []byte, dir string, env types.Mapping) {
+func (t *translator) checkReferences(f File, dir string, env types.Mapping) {
 	top := env != nil
 	resolve := func(field string, value any) string {
 		name, _ := value.(string)
 		if !top && strings.Contains(name, "$") {
 			t.refuse(field, "a variable in the path "+name+" of an included or extended file", "write the path out")
 		}
-		if name, _ = template.Substitute(name, env.Resolve); name == "" || filepath.IsAbs(name) {
+		if name, _ = t.size.substitute(name, env.Resolve); name == "" || filepath.IsAbs(name) {
 			return name
 		}
 		return filepath.Join(dir, name)
 	}
-	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
+	roots, err := userfile.YAML(f.Name, f.Text)
+	if t.givesUp(cmp.Or(err, t.size.addBytes(len(f.Text)))) {
+		return
+	}
+	for _, root := range roots {
 		var document map[string]any
-		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
-			return
-		} else if err != nil {
-			t.add(manifest.Invalid, "", "%v", err)
+		err := root.Decode(&document)
+		services, _ := document["services"].(map[string]any)
+		if t.givesUp(cmp.Or(err, t.size.addDocument(services, env.Resolve))) {
 			return
 		}
-		services, _ := document["services"].(map[string]any)
 		for name, s := range services {
 			field := "services." + name + ".extends.file"
 			if file := resolve(field, fieldOf(fieldOf(s, "extends"), "file")); file != "" {
@@ -111,7 +111,7 @@ func (t *translator) checkReferences(text []byte, dir string, env types.Mapping)
 			for _, path := range listOf(fieldOf(entry, "path")) {
 				file := resolve("include", path)
 				base = cmp.Or(base, filepath.Dir(file))
-				t.follow("include", file, base)
+				t.include(file, base)
 			}
 			if len(envFiles) == 0 {
 				t.mayRead("include", filepath.Join(base, ".env"))
@@ -125,16 +125,38 @@ func (t *translator) checkReferences(text []byte, dir string, env types.Mapping)
 	}
 }
 
+// givesUp reports err, which may be nil. After the first, it returns true, and nothing more may be loaded.
+func (t *translator) givesUp(err error) bool {
+	if err != nil {
+		t.add(manifest.Invalid, "", "%v", err)
+		t.gaveUp = true
+	}
+	return t.gaveUp
+}
+
+// follow checks a file that is extended or included, unless t.followed has it with that directory.
 func (t *translator) follow(field, file, dir string) {
-	if key := [2]string{file, dir}; t.mayRead(field, file) && !t.followed[key] {
-		t.followed[key] = true
-		text, _ := os.ReadFile(file) // compose-go reports one that it needs
-		t.checkReferences(text, dir, nil)
+	key := [2]string{file, dir}
+	if t.gaveUp || t.followed[key] || !t.mayRead(field, file) {
+		return
+	}
+	t.followed[key] = true
+	text, err := userfile.Read(file, userfile.MaxManifestBytes)
+	if !errors.Is(err, fs.ErrNotExist) && !t.givesUp(err) { // compose-go reports a missing one that it needs
+		t.checkReferences(File{file, text}, dir, nil)
+	}
+}
+
+// include is like follow, but counts a file each time, because its services are merged each time.
+func (t *translator) include(file, dir string) {
+	if key := [2]string{file, dir}; !t.followed[key] { // otherwise it is extended, or compose-go reports a cycle
+		t.follow("include", file, dir)
+		delete(t.followed, key)
 	}
 }
 
 // readServiceFiles reads the files of variables and labels that the project's services name.
-func (t *translator) readServiceFiles() (err error) {
+func (t *translator) readServiceFiles() error {
 	for name, s := range t.project.Services {
 		for i, f := range s.EnvFiles {
 			s.EnvFiles[i].Format = cmp.Or(f.Format, checkedFormat)
@@ -144,16 +166,26 @@ func (t *translator) readServiceFiles() (err error) {
 			t.mayRead("services."+name+".label_file", file)
 		}
 	}
-	if t.failed() {
+	if t.hasErrors {
 		return nil
 	}
-	if t.project, err = t.project.WithServicesEnvironmentResolved(false); err == nil {
-		t.project, err = t.project.WithServicesLabelsResolved(false)
+	for _, name := range t.project.ServiceNames() { // one at a time, to stop at the limit
+		alone := &types.Project{Environment: t.project.Environment, Services: types.Services{name: t.project.Services[name]}}
+		alone, err := alone.WithServicesEnvironmentResolved(false)
+		if err == nil {
+			alone, err = alone.WithServicesLabelsResolved(false)
+		}
+		if err != nil {
+			return err
+		}
+		s := alone.Services[name]
+		t.project.Services[name] = s
+		if err := t.size.addBytes(bytesIn(s.Environment.ToMapping()) + bytesIn(s.Labels)); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
-
-func (t *translator) failed() bool { return slices.ContainsFunc(t.problems, manifest.Problem.IsError) }
 
 func fieldOf(mapping any, name string) any {
 	fields, _ := mapping.(map[string]any)

@@ -26,6 +26,8 @@ type Application struct {
 	Printable []byte
 	// UnsetVariables are those that the files use without a default, and that were taken to be empty.
 	UnsetVariables []string
+	// RestartsWith lists, by workload, the dependencies whose change must restart it.
+	RestartsWith map[string][]string
 
 	extensions map[string]extension // by workload
 	imageUses  map[string]imageUse  // by workload
@@ -52,12 +54,14 @@ type extension struct {
 // draft is a Compose service, and what the translator has decided about it.
 type draft struct {
 	types.ServiceConfig
-	name   string // APP-NAME
-	ext    extension
-	kind   workload.WorkloadKind
-	server knownServer // zero unless it runs a well-known one
-	mounts []mount
-	calls  []call
+	name     string // APP-NAME
+	ext      extension
+	kind     workload.WorkloadKind
+	server   knownServer // zero unless it runs a well-known one
+	mounts   []mount
+	networks []string // see [translator.networksOf]
+
+	calls, incoming []call // from it and to it
 
 	port     int // zero selects the one that the image exposes
 	protocol view.Protocol
@@ -66,6 +70,8 @@ type draft struct {
 	defaultPort int
 	// mayBeWorker is set for a service of which nothing shows that it listens.
 	mayBeWorker bool
+	// mayListenAnywhere is set for a private web server that nothing is seen to call, and whose port is unknown.
+	mayListenAnywhere bool
 }
 
 // at returns the path of one of the service's fields.
@@ -75,33 +81,44 @@ func (w *draft) at(field string) string {
 
 // translator holds the state of one translation.
 type translator struct {
-	project      *types.Project
-	root         string             // see [projectRoot]
-	followed     map[[2]string]bool // the included and extended files that have been checked, with their directories
-	application  string
-	interpolated types.Mapping
-	workloads    []*draft                         // ordered by name
-	secrets      map[string]workload.SecretValues // by name
-	owners       map[[2]string]string             // what in the file has each kind and name
-	problems     []manifest.Problem
-	unset        []string // see [Application.UnsetVariables]
-	hiding       bool     // makes each sensitive text print as hidden
+	project     *types.Project
+	root        string             // see [projectRoot]
+	followed    map[[2]string]bool // see [translator.follow]
+	size        projectSize
+	gaveUp      bool // see [translator.givesUp]
+	application string
+	credentials []string                         // the values of the interpolated variables that look like credentials
+	workloads   []*draft                         // ordered by name
+	byName      map[string]*draft                // by their names in the file
+	hosts       map[string]*draft                // see [sharedHosts]
+	awaited     map[string][]string              // see [conditionsByDependency]
+	builds      map[string]*types.BuildConfig    // see [buildsByImage]
+	secrets     map[string]workload.SecretValues // by name
+	owners      map[[2]string]string             // what in the file has each kind and name
+	problems    []manifest.Problem
+	reported    map[manifest.Problem]bool
+	hasErrors   bool
+	unset       []string // see [Application.UnsetVariables]
+	hiding      bool     // makes each sensitive text print as hidden
 }
 
 // Translate loads a project from files, of which later ones override earlier ones. It returns all
 // problems, with the paths of Compose's fields. If any is an error, the Application is nil.
 func Translate(ctx context.Context, files []File, o Options) (*Application, []manifest.Problem) {
-	t := &translator{secrets: map[string]workload.SecretValues{}, owners: map[[2]string]string{}}
+	t := &translator{
+		size: projectSize{services: map[string]bool{}}, byName: map[string]*draft{}, reported: map[manifest.Problem]bool{},
+		secrets: map[string]workload.SecretValues{}, owners: map[[2]string]string{},
+	}
 	if o.Application != "" && naming.CheckServiceName(o.Application) != nil {
 		t.add(manifest.Invalid, "", "invalid application name %q; use lower-case letters, digits and hyphens", o.Application)
 		return nil, t.problems
 	}
 	var err error
 	for _, message := range collectWarnings(func() {
-		if t.checkLoadedFiles(files, o); t.failed() {
+		if t.checkLoadedFiles(files, o); t.hasErrors {
 			return
 		}
-		if t.project, t.interpolated, err = load(ctx, files, o); err == nil {
+		if err = t.load(ctx, files, o); err == nil {
 			err = t.readServiceFiles()
 		}
 	}) {
@@ -114,15 +131,22 @@ func Translate(ctx context.Context, files []File, o Options) (*Application, []ma
 	if err != nil {
 		t.add(manifest.Invalid, "", "%v", err)
 	}
-	if t.failed() {
+	if t.hasErrors {
 		return nil, t.problems
 	}
 	t.application = cmp.Or(o.Application, dnsLabel(t.project.Name))
+	t.awaited, t.builds = conditionsByDependency(t.project.Services), buildsByImage(t.project)
 	t.addWorkloads()
+	t.hosts = sharedHosts(t.workloads)
 	for _, w := range t.workloads {
 		t.checkFields(w)
 		t.findMounts(w)
 		t.findCalls(w)
+		t.checkTLSProxy(w)
+		if err := t.size.addBytes(w.mountedBytes()); err != nil {
+			t.add(manifest.Invalid, w.at(""), "%v", err)
+			return nil, t.problems
+		}
 	}
 	t.nameVolumes()
 	for _, w := range t.workloads {
@@ -130,15 +154,17 @@ func Translate(ctx context.Context, files []File, o Options) (*Application, []ma
 	}
 	app := t.render()
 	slices.SortStableFunc(t.problems, func(a, b manifest.Problem) int { return cmp.Compare(a.Path, b.Path) })
-	if t.failed() {
+	if t.hasErrors {
 		app = nil
 	}
 	return app, t.problems
 }
 
 func (t *translator) add(reason manifest.Reason, path, format string, args ...any) {
-	if p := (manifest.Problem{Path: path, Reason: reason, Message: fmt.Sprintf(format, args...)}); !slices.Contains(t.problems, p) {
-		t.problems = append(t.problems, p)
+	p := manifest.Problem{Path: path, Reason: reason, Message: fmt.Sprintf(format, args...)}
+	if !t.reported[p] {
+		t.reported[p], t.problems = true, append(t.problems, p)
+		t.hasErrors = t.hasErrors || p.IsError()
 	}
 }
 
@@ -156,10 +182,7 @@ func (t *translator) claim(kind, short, owner, path string) string {
 
 // find returns the workload of a Compose service, or nil if it is not deployed.
 func (t *translator) find(name string) *draft {
-	if i := slices.IndexFunc(t.workloads, func(w *draft) bool { return w.Name == name }); i >= 0 {
-		return t.workloads[i]
-	}
-	return nil
+	return t.byName[name]
 }
 
 func (t *translator) addWorkloads() {
@@ -187,8 +210,9 @@ func (t *translator) addWorkloads() {
 		case !clientCommand().MatchString(strings.Join(w.commandLine(), " ")) || t.hasDependent(w, ""):
 			w.server = findServer(w.Image)
 		}
+		w.networks = t.networksOf(w)
 		w.name = t.claim("workload", name, w.at(""), w.at(""))
-		t.workloads = append(t.workloads, w)
+		t.workloads, t.byName[name] = append(t.workloads, w), w
 	}
 	if len(t.workloads) == 0 {
 		t.add(manifest.Invalid, "services", "has nothing to deploy; select a profile with --profile")
@@ -196,14 +220,6 @@ func (t *translator) addWorkloads() {
 }
 
 func (w *draft) commandLine() []string { return slices.Concat(w.Entrypoint, w.Command) }
-
-// hasDependent reports whether a service waits for w with the condition, or with any if that is empty.
-func (t *translator) hasDependent(w *draft, condition string) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(t.project.Services)), func(s types.ServiceConfig) bool {
-		d, ok := s.DependsOn[w.Name]
-		return ok && (condition == "" || d.Condition == condition)
-	})
-}
 
 // mayExit reports whether nothing in the file says that w keeps running.
 func (w *draft) mayExit() bool {

@@ -14,10 +14,14 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
-// pinImages applies pinImage to each container of t.
+// pinImages applies pinImage to each container of t, and then checks their volumes.
 func (w *Writer) pinImages(ctx context.Context, r Request, t *workload.Template) error {
 	pods := t.KubernetesRuntime() != ""
-	return t.EditContainers(func(_ string, c *workload.Template) error { return w.pinImage(ctx, r, &c.Container, pods) })
+	err := t.EditContainers(func(_ string, c *workload.Template) error { return w.pinImage(ctx, r, &c.Container, pods) })
+	if err != nil {
+		return err
+	}
+	return w.checkImageVolumes(ctx, r, *t)
 }
 
 // pinImage sets the digest of c's image, unless it has one, so that every host and every later rollback
