@@ -286,7 +286,7 @@ func stopTargets(pid int, sig syscall.Signal) (targets []int) {
 	name := strings.TrimSpace(readProc(pid, "comm"))
 	passesOn := name == pid1.Name || strings.HasPrefix(name, "npm ")
 	if passesOn || !HandlesSignal(pid, sig) {
-		for _, child := range Children(pid) {
+		for _, child := range liveChildren(pid) {
 			targets = append(targets, stopTargets(child, sig)...)
 		}
 	}
@@ -294,6 +294,15 @@ func stopTargets(pid int, sig syscall.Signal) (targets []int) {
 		return []int{pid}
 	}
 	return targets
+}
+
+// liveChildren omits zombies, which can no longer pass a signal on by exiting.
+func liveChildren(pid int) []int {
+	return slices.DeleteFunc(Children(pid), func(child int) bool {
+		status := readProc(child, "status")
+		// A process whose first thread has exited looks like a zombie, but still has others.
+		return strings.Contains(status, "\nState:\tZ") && strings.Contains(status, "\nThreads:\t1\n")
+	})
 }
 
 // HandlesSignal reports whether a process catches, blocks or may be waiting for sig.

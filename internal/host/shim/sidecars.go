@@ -181,7 +181,7 @@ func (s *shim) stopContainer(pid int, sig syscall.Signal, started bool) (killed 
 // discardsSignal reports whether the first process of a PID namespace is alone, and has no handler for sig. The
 // kernel then discards the signal, which would end the process elsewhere.
 func discardsSignal(pid int, sig syscall.Signal) bool {
-	return !HandlesSignal(pid, sig) && !IgnoresSignal(pid, sig) && len(Children(pid)) == 0
+	return !HandlesSignal(pid, sig) && !IgnoresSignal(pid, sig) && len(liveChildren(pid)) == 0
 }
 
 // signalChild signals a child, unless it has been reaped.
