@@ -7,6 +7,7 @@ import (
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/testutil/requesttest"
 )
 
 func TestExport_KeepsSmokeTestsAndGates(t *testing.T) {
@@ -28,7 +29,7 @@ func TestExport_KeepsSmokeTestsAndGates(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			deployed := applyRequest(nil, req)
+			deployed := requesttest.Stated(nil, req)
 			deployed.Service = "web"
 			template := deployed.GetTemplate()
 			if !slices.Equal(template.GetSmokeTest(), []string{"sh", "-c", "curl http://127.0.0.1:$PORT/"}) ||
