@@ -144,7 +144,7 @@ func (t *teardownSaga) deleteRecords(ctx context.Context, r *saga.Run) error {
 			return err
 		}
 	}
-	r.SetText("deleted the %s's revisions and history (%s)", t.op.snapshot().Desired.Value.Template.Kind.Noun(), plural(n, "record"))
+	r.SetText("deleted the %s's revisions and changes (%s)", t.op.snapshot().Desired.Value.Template.Kind.Noun(), plural(n, "record"))
 	return nil
 }
 
