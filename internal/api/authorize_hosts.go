@@ -173,14 +173,17 @@ func (p *permissions) deploysAnything() bool {
 // keep those that it has, so an administrator can give it any name once.
 func (p *permissions) checkHostNames(ctx context.Context, name string, hosts []string) error {
 	hosts, err := service.NormalizeHostNames(name, hosts)
-	if err != nil || len(hosts) == 0 {
+	added := slices.DeleteFunc(slices.Clone(hosts), func(host string) bool {
+		claim, _, _, _ := records.Get(ctx, p.store, service.KindHostName, host) // an unreadable one is checked as new
+		return claim.Service == name
+	})
+	if err != nil || len(added) == 0 {
 		return err
 	}
 	uses, err := p.hostUses(ctx)
-	for _, text := range hosts {
+	for _, text := range added {
 		host, path := naming.CutPath(text)
-		u := hostUse{host: host, path: path, name: name}
-		if err == nil && !slices.ContainsFunc(uses, func(other hostUse) bool { other.tenant, other.version = "", 0; return other == u }) {
+		if u := (hostUse{host: host, path: path, name: name}); err == nil {
 			err = cmp.Or(p.checkNewHost(ctx, u, uses), p.checkHeldAddress(ctx, u, uses))
 		}
 	}

@@ -59,8 +59,12 @@ type batch struct {
 
 // transact commits what stage adds to a batch, and repeats it after a conflict with another writer.
 func (a *resourceAPI) transact(ctx context.Context, dryRun bool, stage func(*batch) error) (err error) {
+	begin := a.Store.Begin
+	if dryRun {
+		begin = a.Store.BeginDryRun
+	}
 	for attempt := 1; ; attempt++ {
-		staging, txn := a.Store.Begin(ctx)
+		staging, txn := begin(ctx)
 		b := &batch{resourceAPI: a, dryRun: dryRun, user: a.authorizer.permissions(ctx)}
 		b.ctx = context.WithValue(staging, hostNameWatchKey{}, &b.names)
 		_, b.names.since, _, _ = records.Get(staging, a.Store, kindHostNameChange, apikind.Singleton) // zero is safe

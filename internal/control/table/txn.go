@@ -23,12 +23,13 @@ const firstStagedVersion = 1 << 62
 // itself can take part in it unchanged. A Txn that is never committed is a dry run. It is safe for
 // concurrent use.
 type Txn struct {
-	db *DB
+	db       *DB
+	snapshot *Snapshot // nil unless it is from BeginDryRun
 
 	mu        sync.Mutex
 	tx        records.Tx
 	staged    map[store.Key]stagedWrite
-	names     map[string]*btree.Set[string] // of staged, by kind
+	byKind    map[string]*btree.Map[string, *entry] // the same entries, in order of name
 	checked   map[store.Check]bool
 	commits   uint64 // staged so far
 	committed []func()
@@ -41,9 +42,26 @@ type stagedWrite struct {
 
 // Begin returns a context in which the writes to db are staged in a new Txn.
 func (db *DB) Begin(ctx context.Context) (context.Context, *Txn) {
-	t := &Txn{db: db, staged: map[store.Key]stagedWrite{}, names: map[string]*btree.Set[string]{}, checked: map[store.Check]bool{}}
+	t := &Txn{db: db, staged: map[store.Key]stagedWrite{}, byKind: map[string]*btree.Map[string, *entry]{}, checked: map[store.Check]bool{}}
 	t.tx.Essential = true // until a transaction that is not essential joins
 	return context.WithValue(ctx, db, scope{txn: t}), t
+}
+
+// BeginDryRun is like [DB.Begin] for a Txn that will not be committed. It reads the cached kinds from memory, as the store has them now.
+func (db *DB) BeginDryRun(ctx context.Context) (context.Context, *Txn) {
+	staging, t := db.Begin(ctx)
+	if _, sequence, err := db.Store.List(ctx, store.Query{Kind: "none", Limit: 1}); err == nil { // otherwise its reads report the error
+		t.snapshot = db.scope(db.ReadOnly(ctx, sequence)).snapshot
+	}
+	return staging, t
+}
+
+// stored returns the source of the records that t has not written.
+func (t *Txn) stored(kind string) store.Reader {
+	if t.snapshot != nil && isCached(kind) {
+		return t.snapshot
+	}
+	return t.db.Store
 }
 
 // InTxn reports whether ctx has a [Txn].
@@ -94,17 +112,9 @@ func (t *Txn) Finish() {
 // ctx's [Txn], if any. Corrupt ones are included. The rows are shared, and must not be modified.
 // The records come from the tables, already decoded. If the tables lag behind the store for two seconds, they come from the store.
 func Latest[T any](ctx context.Context, db *DB, k kind.Of[T]) ([]*Row[T], error) {
-	_, sequence, err := db.Store.List(ctx, store.Query{Kind: k.Name, Limit: 1})
+	s, err := db.latest(ctx, k.Name)
 	if err != nil {
 		return nil, err
-	}
-	s := db.scope(db.ReadOnly(ctx, sequence)).snapshot
-	if s == nil {
-		docs, _, err := db.Store.List(ctx, store.Query{Kind: k.Name})
-		if err != nil {
-			return nil, err
-		}
-		s = db.Snapshot().reloaded(docs, sequence)
 	}
 	var rows []*Row[T]
 	s.ascend(k.Name, "", func(e *entry) bool {
@@ -117,23 +127,42 @@ func Latest[T any](ctx context.Context, db *DB, k kind.Of[T]) ([]*Row[T], error)
 	return rows, nil
 }
 
+// latest returns a snapshot that is current for a kind.
+func (db *DB) latest(ctx context.Context, kind string) (*Snapshot, error) {
+	if t := db.scope(ctx).txn; t != nil && t.snapshot != nil {
+		return t.snapshot, nil
+	}
+	_, sequence, err := db.Store.List(ctx, store.Query{Kind: kind, Limit: 1})
+	if err != nil {
+		return nil, err
+	}
+	if s := db.scope(db.ReadOnly(ctx, sequence)).snapshot; s != nil {
+		return s, nil
+	}
+	docs, _, err := db.Store.List(ctx, store.Query{Kind: kind})
+	if err != nil {
+		return nil, err
+	}
+	return db.Snapshot().reloaded(docs, sequence), nil
+}
+
 // withStaged applies t's writes of a kind to rows, which are in order of name.
 func withStaged[T any](t *Txn, k kind.Of[T], rows []*Row[T]) []*Row[T] {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	names := t.names[k.Name]
-	if names == nil {
+	entries := t.byKind[k.Name]
+	if entries == nil {
 		return rows
 	}
-	merged := make([]*Row[T], 0, len(rows)+names.Len())
-	for name := range names.Scan {
+	merged := make([]*Row[T], 0, len(rows)+entries.Len())
+	for name, e := range entries.Scan {
 		for ; len(rows) > 0 && rows[0].Name <= name; rows = rows[1:] {
 			if rows[0].Name != name {
 				merged = append(merged, rows[0])
 			}
 		}
-		if w := t.staged[store.Key{Kind: k.Name, Name: name}]; w.Version != 0 {
-			merged = append(merged, decode(k, w.entry))
+		if e.Version != 0 {
+			merged = append(merged, decode(k, e))
 		}
 	}
 	return append(merged, rows...)
@@ -150,7 +179,7 @@ func (t *Txn) getLocked(ctx context.Context, key store.Key) (store.Document, err
 	w, found := t.staged[key]
 	switch {
 	case !found:
-		return t.db.Store.Get(ctx, key)
+		return t.stored(key.Kind).Get(ctx, key)
 	case w.Version == 0:
 		return store.Document{}, fmt.Errorf("%s: %w", key, store.ErrNotFound)
 	}
@@ -166,7 +195,7 @@ func (t *Txn) List(ctx context.Context, q store.Query) ([]store.Document, uint64
 	if q.Limit > 0 {
 		wider.Limit += deletions // each may hide a stored document
 	}
-	docs, sequence, err := t.db.Store.List(ctx, wider)
+	docs, sequence, err := t.stored(q.Kind).List(ctx, wider)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -179,12 +208,12 @@ func (t *Txn) List(ctx context.Context, q store.Query) ([]store.Document, uint64
 // stagedIn returns the staged documents that q selects, and the number of deletions among them. Its cost does not depend on
 // the other writes, so that a transaction for many services takes linear time.
 func (t *Txn) stagedIn(q store.Query) (written []store.Document, deletions int) {
-	names := t.names[q.Kind]
-	if names == nil {
+	entries := t.byKind[q.Kind]
+	if entries == nil {
 		return nil, 0
 	}
-	names.Ascend(max(q.Prefix, q.After), func(name string) bool {
-		switch w := t.staged[store.Key{Kind: q.Kind, Name: name}]; {
+	entries.Ascend(max(q.Prefix, q.After), func(name string, w *entry) bool {
+		switch {
 		case !strings.HasPrefix(name, q.Prefix):
 			return false
 		case name == q.After:
@@ -227,16 +256,16 @@ func (t *Txn) stage(ctx context.Context, txn store.Transaction) (store.Result, e
 		s, found := t.staged[w.Key]
 		if !found {
 			s.index, t.tx.Writes = len(t.tx.Writes), append(t.tx.Writes, store.Write{})
-			if t.names[w.Kind] == nil {
-				t.names[w.Kind] = &btree.Set[string]{}
-			}
-			t.names[w.Kind].Insert(w.Name)
 		}
 		t.tx.Writes[s.index] = store.Write{Key: w.Key, Unconditional: true, Delete: w.Delete, Body: w.Body}
 		if s.entry = (&entry{Document: store.Document{Key: w.Key, Version: version, Body: w.Body}}); w.Delete {
 			s.Version = 0
 		}
+		if t.byKind[w.Kind] == nil {
+			t.byKind[w.Kind] = &btree.Map[string, *entry]{}
+		}
 		t.staged[w.Key] = s
+		t.byKind[w.Kind].Set(w.Name, s.entry)
 	}
 	return store.Result{Sequence: version}, nil
 }
