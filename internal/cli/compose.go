@@ -12,6 +12,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -30,8 +31,13 @@ type composeFlags struct {
 // translateCompose translates the files that f has read and prints their problems. It returns nil if they are
 // manifests.
 func (f fileFlags) translateCompose(c *invocation, names []string, texts [][]byte) (*compose.Application, error) {
+	isUnreadable := func(text []byte) bool {
+		_, err := userfile.YAML("", text)
+		return err != nil
+	}
+	needsCompose := len(f.Files) > 1 || f.App != "" || len(f.Profile)+len(f.EnvFile) > 0
 	switch i := slices.IndexFunc(texts, compose.IsCompose); {
-	case i < 0 && (len(f.Files) > 1 || f.App != "" || len(f.Profile)+len(f.EnvFile) > 0):
+	case i < 0 && needsCompose && !slices.ContainsFunc(texts, isUnreadable): // the parser of manifests reports those
 		return nil, errcode.New(errcode.Invalid, "to apply several manifests, put them in a directory",
 			"--app, --profile, --env-file and a second --file need a Compose file")
 	case i < 0:

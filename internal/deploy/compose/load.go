@@ -18,6 +18,8 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/sirupsen/logrus"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 // File is the name and content of a Compose file.
@@ -39,7 +41,9 @@ var defaultNames = []string{"compose.yaml", "compose.yml", "docker-compose.yml",
 
 // topLevel returns the fields of the first document in text, or nil if it is not a mapping.
 func topLevel(text []byte) (fields map[string]yaml.Node) {
-	_ = yaml.Unmarshal(text, &fields) // whoever parses the whole file reports the error
+	if documents, _ := userfile.YAML("", text); len(documents) > 0 { // whoever parses the whole file reports the error
+		_ = documents[0].Decode(&fields)
+	}
 	return fields
 }
 
