@@ -136,7 +136,8 @@ func (db *DB) latest(ctx context.Context, kind string) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s := db.scope(db.ReadOnly(ctx, sequence)).snapshot; s != nil {
+	s := db.scope(db.ReadOnly(ctx, sequence)).snapshot
+	if s != nil {
 		return s, nil
 	}
 	docs, _, err := db.Store.List(ctx, store.Query{Kind: kind})
