@@ -341,7 +341,7 @@ func TestOutput_KeysAreStable(t *testing.T) {
 		{"get hello", "annotations autoscaling clusterLocal deleted dependsOn generation hostNames instances labels paused previousAutoscaling restartGeneration service strategy template traffic updatedAt updatedBy"},
 		{"status hello", "access alerts autoscaling certificates deleting denied deployment desiredTraffic failedRelease generation health hostNames instances kind missingCredits namedBy notes observedGeneration paused pinned queue regions revisions rollout routes scaling service sourceTraffic stops subscribers traffic url usage view warm warmUntil"},
 		{"rollout history hello", "changes revisions"},
-		{"explain hello", "callees callers health sections service summary"},
+		{"explain hello", "callees calleesHidden callers callersHidden health sections service summary"},
 		{"events hello", "events"},
 		{"discovery routes hello", "callers omitted plan routers routes service stops unreachableRelays view"},
 		{"instances hello", "guards health instances observing omitted routes service sourceTraffic traffic zones"},
