@@ -33,8 +33,8 @@ type hedge struct {
 
 	mu       sync.Mutex
 	stage    hedgeStage
-	timer    *time.Timer
-	refused  bool // by the budget, at least once
+	timer    *time.Timer // nil until it has had to wait longer
+	refused  bool        // by the budget, at least once
 	patience time.Duration
 	copy     *exchange     // nil while it is waiting
 	status   int           // of the response with which it has won
@@ -59,11 +59,8 @@ func (x *exchange) armHedge() {
 	if x.hedge != nil || !copyable || !x.isSafe() || x.svc.attributes().ProtocolOf(revision) != view.HTTP {
 		return
 	}
-	h := &hedge{request: x, svc: x.svc}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.timer = time.AfterFunc(rescue.MinPatience, h.run)
-	x.hedge = h
+	x.hedge = &hedge{request: x, svc: x.svc}
+	x.watchdog.startWhenStalled(x.hedge)
 }
 
 func (h *hedge) run() {
@@ -83,12 +80,12 @@ func (h *hedge) beginRace() bool {
 	x := h.request
 	h.patience = h.svc.memory.Patience(x.r.Method, x.r.URL.Path)
 	if left := h.patience - time.Since(x.start); left > 0 {
-		h.timer.Reset(left)
+		h.timer = time.AfterFunc(left, h.run)
 		return false
 	}
 	if !h.svc.baselineReady() || !h.svc.trial.MayHedge(rescue.PathOf(x.r.Method, x.r.URL.Path), h.refused) {
 		h.refused = true
-		h.timer.Reset(hedgeRetryInterval)
+		h.timer = time.AfterFunc(hedgeRetryInterval, h.run)
 		return false
 	}
 	c := x.g.newErrand(forHedge, h.svc, x.r.Clone(x.r.Context()), x.deadline)
@@ -114,7 +111,9 @@ func (x *exchange) overtaken() bool {
 	case hedgeRacing:
 		h.copy.watchdog.cancel(nil)
 	}
-	h.timer.Stop()
+	if h.timer != nil {
+		h.timer.Stop()
+	}
 	h.stage, x.hedge = hedgeWithdrawn, nil
 	return false
 }

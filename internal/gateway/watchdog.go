@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"sync"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
 )
 
 // A timeout is one of a request's time limits. As an error, it is why the request was canceled.
@@ -39,6 +41,7 @@ type watchdog struct {
 	disabled  [numTimeouts]bool
 	timer     *time.Timer // nil once stopped
 	nextCheck time.Time
+	hedge     *hedge // that has yet to be started; may be nil
 }
 
 // start returns the context that the watchdog cancels. Call stop before the handler returns.
@@ -72,6 +75,25 @@ func (d *watchdog) set(t timeout, deadline time.Time) {
 	if !deadline.IsZero() && deadline.Before(d.nextCheck) {
 		d.nextCheck = deadline
 		d.timer.Reset(time.Until(deadline))
+	}
+}
+
+// startWhenStalled runs h once the request is old enough to have stalled. Few get that old, and a timer of h's own would
+// be most of what a trial costs the others.
+func (d *watchdog) startWhenStalled(h *hedge) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.hedge = h
+}
+
+func (d *watchdog) checkStallLocked(now time.Time) {
+	switch due := d.began.Add(rescue.MinPatience); {
+	case d.hedge == nil:
+	case !due.After(now):
+		go d.hedge.run()
+		d.hedge = nil
+	case due.Before(d.nextCheck):
+		d.nextCheck = due
 	}
 }
 
@@ -121,6 +143,7 @@ func (d *watchdog) check() {
 			d.nextCheck = deadline
 		}
 	}
+	d.checkStallLocked(now)
 	d.timer.Reset(d.nextCheck.Sub(now))
 }
 
