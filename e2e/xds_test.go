@@ -68,8 +68,14 @@ func TestXDS_SplitAndSlowStart(t *testing.T) {
 		for _, service := range xdsServices {
 			eventually(t, fmt.Sprintf("%s has the weights %v", service, weights), func() bool {
 				var got []uint32
-				for _, e := range query[pb.ResolveResponse](c.fixture, "resolve", service).GetEndpoints() {
-					got = append(got, e.GetWeight())
+				resolved := query[pb.ResolveResponse](c.fixture, "resolve", service)
+				for _, e := range resolved.GetEndpoints() {
+					isStandby := func(s *pb.RouteShare) bool {
+						return s.GetSessionsOnly() && slices.Contains(s.GetRevisions(), e.GetRevision())
+					}
+					if !slices.ContainsFunc(resolved.GetShares(), isStandby) {
+						got = append(got, e.GetWeight())
+					}
 				}
 				slices.Sort(got)
 				return slices.Equal(got, weights)
