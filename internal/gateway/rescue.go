@@ -37,9 +37,8 @@ func newTrial(s, previous *service) *trial {
 		return nil
 	}
 	split := s.splits[revision]
-	baseline := slices.IndexFunc(s.splits, func(p routing.Split) bool {
-		return revisionOf(p) == split.Baseline && (p.Percent != 0 || p.SessionsOnly)
-	})
+	// The baseline needs no share. It lacks one whenever a route that gives it one arrives before the view does.
+	baseline := slices.IndexFunc(s.splits, func(p routing.Split) bool { return revisionOf(p) == split.Baseline })
 	if baseline < 0 {
 		return nil
 	}

@@ -117,6 +117,20 @@ func TestRescue_BreakerMovesAllTraffic(t *testing.T) {
 	}
 }
 
+func TestRescue_KeepsItsEvidenceWhileTheBaselineHasNoShare(t *testing.T) {
+	t.Parallel()
+	r, _, _ := startTrial(t, nil)
+	for sent := 0; len(r.g.Convictions()) == 0 && sent < 200; sent++ {
+		r.do(r.request("GET", "hello.localhost", "/cart?new=500", nil))
+	}
+	bypassed := trialRoute()
+	bypassed.Splits[0].SessionsOnly = false
+	r.tables.publish(2, bypassed)
+	if _, body := r.do(r.request("GET", "hello.localhost", "/other", nil)); body != "old" || len(r.g.Convictions()) != 1 {
+		t.Errorf("got %q, with the convictions %+v", body, r.g.Convictions())
+	}
+}
+
 func TestRescue_EndsWhenTheBaselineStops(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t)
