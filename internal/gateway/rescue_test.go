@@ -123,9 +123,10 @@ func TestRescue_KeepsItsEvidenceWhileTheBaselineHasNoShare(t *testing.T) {
 	for sent := 0; len(r.g.Convictions()) == 0 && sent < 200; sent++ {
 		r.do(r.request("GET", "hello.localhost", "/cart?new=500", nil))
 	}
-	bypassed := trialRoute()
-	bypassed.Splits[0].SessionsOnly = false
-	r.tables.publish(2, bypassed)
+	// A gateway does this to a route that gives the baseline a share before the view does.
+	check := canary("hello", 90)
+	check.Splits[1].Baseline = revision("hello", 1)
+	r.tables.publish(2, check.WithoutShares([]string{revision("hello", 1)}))
 	if _, body := r.do(r.request("GET", "hello.localhost", "/other", nil)); body != "old" || len(r.g.Convictions()) != 1 {
 		t.Errorf("got %q, with the convictions %+v", body, r.g.Convictions())
 	}
