@@ -458,7 +458,7 @@ func TestResources_PruneSparesWhatIsRunning(t *testing.T) {
 
 func TestResources_PruneRefusals(t *testing.T) {
 	t.Parallel()
-	volume := `{"container": {"image": "a", "digest": "sha256:` + strings.Repeat("a", 64) + `"}, "volumes": [{"name": "v", "path": "/v"}]}`
+	volume := `{"container": {"image": "a", "digest": "sha256:` + strings.Repeat("a", 64) + `", "ignoredVolumes": ["/"]}, "volumes": [{"name": "v", "path": "/v"}]}`
 	admin := rbac.Grant{Role: rbac.Admin}
 	for name, tc := range map[string]struct {
 		created, declared string

@@ -11,7 +11,7 @@ import (
 
 // TestRules_MatchDescriptors checks each rule against the definition of its RPC.
 func TestRules_MatchDescriptors(t *testing.T) {
-	readOnly := regexp.MustCompile(`^(Get|List|Watch|Stream|Explain|Has|Diff|Prepare|Verify|Resolve$|ResolvePeerService$|TestContract$|WhoAmI$|RenewLease$)`)
+	readOnly := regexp.MustCompile(`^(Get|List|Watch|Stream|Explain|Has|Diff|Compare|Tap|Prepare|Verify|Resolve$|ResolvePeerService$|TestContract$|WhoAmI$|RenewLease$)`)
 	for name, rule := range methodRules() {
 		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.Replace(name, "/", ".", 1)))
 		if err != nil {
