@@ -37,20 +37,25 @@ func TestUnserved_CountsRequestsThatHang(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t)
 	r.serve("hello", 1, http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) { <-q.Context().Done() }))
-	ctx, leave := context.WithCancel(t.Context())
-	for range 2 {
+	send := func() (leave func()) {
+		ctx, cancel := context.WithCancel(t.Context())
 		q := r.request("GET", "hello", "/", nil).WithContext(ctx)
 		go func() {
 			if resp, err := r.client.Do(q); err == nil {
 				resp.Body.Close()
 			}
 		}()
+		return cancel
 	}
+	leaveInstance := send()
 	r.awaitPermits(1)
+	leaveQueue := send()
 	r.awaitQueued(1)
 	time.Sleep(2 * time.Second)
 	r.g.UpdatePenaltiesNow() // as it does every second
-	leave()
-	r.awaitUnserved(0, 2)
+	leaveQueue() // first, or it could get the other's permit
+	r.awaitUnserved(0, 1)
+	leaveInstance()
+	r.awaitUnserved(0, 1)
 	r.awaitSummarizedFailure("abandoned")
 }
