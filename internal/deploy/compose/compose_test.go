@@ -365,7 +365,7 @@ Unsupported services.c-d.ports
 Invalid services.c_d
 Unsupported volumes.nfs.driver_opts`,
 	}, {
-		name: "a misspelling", archive: `services: {a: {image: a, comand: a}}`, problems: "Invalid",
+		name: "a misspelling", archive: `services: {a: {image: a, comand: a}}`, problems: "UnknownField services.a.comand",
 	}} {
 		t.Run(c.name, func(t *testing.T) {
 			app, problems := Translate(t.Context(), []File{writeProject(t, c.archive)}, c.options)

@@ -101,6 +101,10 @@ var (
 	nameError = naming.LazyRegexp(`: line \d+: (key cannot|unexpected character)`)
 	// openQuote captures the first line of a value whose quote is not closed.
 	openQuote = naming.LazyRegexp(`: line \d+: unterminated quoted value (.*)$`)
+	// quotedValue matches an assignment of a quoted value, and captures the rest of its last line.
+	quotedValue = naming.LazyRegexp(`(?m)^[^#=:\n]*[=:][\t\v\f \x{85}\x{a0}]*(?s:"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*')(.*)`)
+	// blankOrComment matches what may follow a quoted value.
+	blankOrComment = naming.LazyRegexp(`^(\s*$|\s+#)`)
 
 	errTooLarge = fmt.Errorf("references to variables add more than %d MiB; check for values that repeat one another", maxReferencedBytes>>20)
 )
@@ -114,6 +118,9 @@ func parseDotenv(r io.Reader, file string, values map[string]string, lookup func
 	lines := slices.Collect(strings.Lines(text))
 	if i := slices.IndexFunc(lines, func(line string) bool { return strings.Count(line, "${") > maxLineReferences }); i >= 0 {
 		return userfile.Errorf(file, i+1, "the line has more than %d references to variables; split it", maxLineReferences)
+	}
+	if err := checkQuotes(file, text); err != nil {
+		return err
 	}
 	earlier := maps.Clone(values)
 	if err = expandDotenv(text, values, lookup); err == nil {
@@ -129,6 +136,17 @@ func parseDotenv(r io.Reader, file string, values map[string]string, lookup func
 		return err != nil && !openQuote().MatchString(err.Error())
 	})
 	return userfile.Errorf(file, line, "%s", describeDotenvError(err))
+}
+
+// checkQuotes refuses text after a closing quote. compose-go takes that for another variable, so A="p"ssword would be p.
+func checkQuotes(file, text string) error {
+	for _, m := range quotedValue().FindAllStringSubmatchIndex(text, -1) {
+		if !blankOrComment().MatchString(text[m[2]:m[3]]) {
+			return userfile.Errorf(file, strings.Count(text[:m[0]], "\n")+1,
+				"text follows the value's closing quote; put the whole value in one pair of quotes, and write \\ before such a quote inside it")
+		}
+	}
+	return nil
 }
 
 // expandDotenv runs compose-go's parser, within the limit on what references may add.

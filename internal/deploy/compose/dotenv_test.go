@@ -18,6 +18,9 @@ func TestReadVariables_AgreesWithEnvFile(t *testing.T) {
 		"A=ab$$CD9x":                       "ab$CD9x",
 		" export A = x y # c":              "x y",
 		"\ufeffA=\"1\r\n2\"\r\n# c\r\n":    "1\n2",
+		"A=\"p\\\"s\" # \"c\"d":            "p\"s",
+		"# B=\"p\"s\nA=p\"s\"s":            "p\"s\"s",
+		"A='1\nB=\"p\"s'":                  "1\nB=\"p\"s",
 		"A=1\rB=2\r":                       "1",
 		"\xff\xfeA\x00=\x00\xe9\x00":       "é",
 	} {
@@ -41,7 +44,9 @@ func TestReadVariables_RefusesWithoutQuoting(t *testing.T) {
 	for line, want := range map[string]string{
 		"A=x$hunter2": "the value of A", "A=$FAIRLEAD_TOKEN": "the value of A", "A=${hunter2\nC=1": "env:2: the value has an invalid ${",
 		"A=\"hunter2\nC=1": "env:2: a quote", "C='1\n2'\nA=${NONE:?hunter2}\nD=1": "env:4: required variable NONE",
-		"hunter2!=1": "env:2: ", "=hunter2": "env:2: ", "A=hunter2\xff": "env:2: ", "A=hunter2\x00": "env:2: ",
+		`A="p"hunter2`: "env:2: text follows", `A='p' hunter2`: "env:2: text follows", `export A = "p"#hunter2`: "env:2: text follows",
+		"C='1\n2'\nA=\"p\nq\"hunter2=1": "env:4: text follows",
+		"hunter2!=1":                    "env:2: ", "=hunter2": "env:2: ", "A=hunter2\xff": "env:2: ", "A=hunter2\x00": "env:2: ",
 		"A=hunter2" + strings.Repeat("${B:-}", maxLineReferences+1): "env:2: the line has more than",
 		"A=hunter2\n" + strings.Repeat("A=$A$A\n", 40):              "env:21: references to variables add more than",
 	} {

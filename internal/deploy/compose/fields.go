@@ -70,9 +70,9 @@ func (t *translator) check(parent string, value any, rules fieldRules) {
 		return
 	}
 	for _, f := range reflect.VisibleFields(v.Type()) {
-		name, _, _ := strings.Cut(f.Tag.Get("yaml"), ",")
+		name := yamlName(f)
 		switch {
-		case name == "" || name == "-" || name[0] == '#' || hasWord(rules.accepted, name) || isEmpty(v.FieldByIndex(f.Index)):
+		case name == "" || hasWord(rules.accepted, name) || isEmpty(v.FieldByIndex(f.Index)):
 		case hasWord(rules.ignored, name):
 			t.add(manifest.NoEffect, parent+"."+name, "%s", strings.TrimSuffix("has no effect: "+advice[name], ": "))
 		default:
@@ -101,6 +101,7 @@ func (t *translator) checkFields(w *draft) {
 		t.check(w.at("depends_on."+name), dependency, dependencyFields)
 	}
 	t.checkLogging(w)
+	t.checkRestartNames(w)
 	if d := w.Deploy; d != nil {
 		t.check(w.at("deploy.restart_policy"), d.RestartPolicy, restartFields)
 		if d.EndpointMode == "dnsrr" {

@@ -7,6 +7,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // unlimitedRestarts is the limit of a policy that has none.
@@ -24,7 +25,7 @@ func (w *draft) restartPolicy() restartPolicy {
 	if w.Deploy != nil && w.Deploy.RestartPolicy != nil {
 		in := w.Deploy.RestartPolicy
 		p := restartPolicy{field: "deploy.restart_policy", onFailure: in.Condition == types.RestartPolicyOnFailure, limit: unlimitedRestarts}
-		if in.Condition == "none" {
+		if in.Condition == "none" || in.Condition == types.RestartPolicyNo {
 			p.limit = 0
 		} else if in.MaxAttempts != nil && *in.MaxAttempts > 0 {
 			p.limit = int(min(*in.MaxAttempts, 1<<20))
@@ -44,6 +45,21 @@ func (w *draft) restartPolicy() restartPolicy {
 		return restartPolicy{field: "restart", onFailure: true, limit: limit}
 	}
 	return restartPolicy{field: "restart", limit: unlimitedRestarts}
+}
+
+var (
+	restartName      = naming.LazyRegexp(`^(|no|always|unless-stopped|on-failure(:\d{1,9})?)$`)
+	restartCondition = naming.LazyRegexp(`^(|none|any|on-failure|no|always|unless-stopped)$`)
+)
+
+// checkRestartNames refuses a policy that does not exist, which would be taken for always.
+func (t *translator) checkRestartNames(w *draft) {
+	if !restartName().MatchString(w.Restart) {
+		t.add(manifest.Invalid, w.at("restart"), `unknown policy %q; use "no", always, unless-stopped, on-failure or on-failure:COUNT`, w.Restart)
+	}
+	if d := w.Deploy; d != nil && d.RestartPolicy != nil && !restartCondition().MatchString(d.RestartPolicy.Condition) {
+		t.add(manifest.Invalid, w.at("deploy.restart_policy.condition"), "unknown condition %q; use none, on-failure or any", d.RestartPolicy.Condition)
+	}
 }
 
 // addRetries gives a job its restart policy. Without a limit, one that is restarted on failure gets the default retries.

@@ -88,11 +88,17 @@ func (t *translator) checkReferences(f File, dir string, env types.Mapping) {
 		return
 	}
 	for _, root := range roots {
-		var document map[string]any
-		err := root.Decode(&document)
-		services, _ := document["services"].(map[string]any)
+		var fields map[string]any
+		err := root.Decode(&fields)
+		services, _ := fields["services"].(map[string]any)
 		if t.givesUp(cmp.Or(err, t.size.addDocument(services, env.Resolve))) {
 			return
+		}
+		t.checkWritten(f.Name, nil, root)
+		if top {
+			t.documents = append(t.documents, sourceDocument{f.Name, root})
+		} else {
+			t.documents = slices.Insert(t.documents, 0, sourceDocument{f.Name, root})
 		}
 		for name, s := range services {
 			field := "services." + name + ".extends.file"
@@ -100,7 +106,7 @@ func (t *translator) checkReferences(f File, dir string, env types.Mapping) {
 				t.follow(field, file, filepath.Dir(file))
 			}
 		}
-		for _, entry := range listOf(document["include"]) {
+		for _, entry := range listOf(fields["include"]) {
 			if path, ok := entry.(string); ok {
 				entry = map[string]any{"path": path}
 			}
@@ -114,14 +120,24 @@ func (t *translator) checkReferences(f File, dir string, env types.Mapping) {
 				t.include(file, base)
 			}
 			if len(envFiles) == 0 {
-				t.mayRead("include", filepath.Join(base, ".env"))
+				t.checkIncludedVariables("include", filepath.Join(base, ".env"))
 			}
 			for _, path := range envFiles {
 				if file := resolve("include.env_file", path); file != os.DevNull {
-					t.mayRead("include.env_file", file)
+					t.checkIncludedVariables("include.env_file", file)
 				}
 			}
 		}
+	}
+}
+
+// checkIncludedVariables checks a file of variables that compose-go will parse without [parseDotenv].
+func (t *translator) checkIncludedVariables(field, file string) {
+	if !t.mayRead(field, file) {
+		return
+	}
+	if text, err := userfile.ReadText(file); err == nil { // compose-go reports one that it needs and cannot read
+		t.givesUp(checkQuotes(file, text))
 	}
 }
 

@@ -84,6 +84,8 @@ type translator struct {
 	project     *types.Project
 	root        string             // see [projectRoot]
 	followed    map[[2]string]bool // see [translator.follow]
+	mainFile    string
+	documents   []sourceDocument // of all files, with those that take precedence last
 	size        projectSize
 	gaveUp      bool // see [translator.givesUp]
 	application string
@@ -107,7 +109,7 @@ type translator struct {
 func Translate(ctx context.Context, files []File, o Options) (*Application, []manifest.Problem) {
 	t := &translator{
 		size: projectSize{services: map[string]bool{}}, byName: map[string]*draft{}, reported: map[manifest.Problem]bool{},
-		secrets: map[string]workload.SecretValues{}, owners: map[[2]string]string{},
+		secrets: map[string]workload.SecretValues{}, owners: map[[2]string]string{}, mainFile: files[0].Name,
 	}
 	if o.Application != "" && naming.CheckServiceName(o.Application) != nil {
 		t.add(manifest.Invalid, "", "invalid application name %q; use lower-case letters, digits and hyphens", o.Application)
@@ -129,7 +131,7 @@ func Translate(ctx context.Context, files []File, o Options) (*Application, []ma
 		}
 	}
 	if err != nil {
-		t.add(manifest.Invalid, "", "%v", err)
+		t.addLoadError(err)
 	}
 	if t.hasErrors {
 		return nil, t.problems
@@ -160,8 +162,22 @@ func Translate(ctx context.Context, files []File, o Options) (*Application, []ma
 	return app, t.problems
 }
 
+// add reports a problem with the field at path. An error gets that field's line.
 func (t *translator) add(reason manifest.Reason, path, format string, args ...any) {
+	var at place
+	if (manifest.Problem{Reason: reason}).IsError() {
+		at = locate(t.documents, path)
+	}
+	t.addAt(at, reason, path, format, args...)
+}
+
+func (t *translator) addAt(at place, reason manifest.Reason, path, format string, args ...any) {
 	p := manifest.Problem{Path: path, Reason: reason, Message: fmt.Sprintf(format, args...)}
+	if at.file == t.mainFile { // which is the file that a problem is printed with
+		p.Line = at.line
+	} else if at.line > 0 {
+		p.Message = fmt.Sprintf("%s:%d: %s", at.file, at.line, p.Message)
+	}
 	if !t.reported[p] {
 		t.reported[p], t.problems = true, append(t.problems, p)
 		t.hasErrors = t.hasErrors || p.IsError()
