@@ -21,6 +21,7 @@ const (
 var (
 	yamlMessage      = regexp.MustCompile(`(?s)^yaml: (?:line (\d+): )?(.*)$`)
 	unknownAnchor    = regexp.MustCompile(`^unknown anchor '(.*)' referenced$`)
+	malformedTag     = regexp.MustCompile(`tag handle|tag URI|URI escaped|UTF-8 octet|expected '[!>]'|expected whitespace or line break`)
 	noBreakSeparator = regexp.MustCompile(`^([\w./-]+:|-)\x{a0}`)
 	jsonOnly         = regexp.MustCompile(`[\x7f-\x9f\x{2028}\x{2029}]|\\[\\/]|\\u[dD][89abAB][[:xdigit:]]{2}\\u[dD][c-fC-F][[:xdigit:]]{2}`)
 )
@@ -58,6 +59,10 @@ func syntaxError(file, text string, err error) error {
 	switch {
 	case strings.Contains(problem, "exceeded max depth"):
 		return tooDeep(file, line)
+	case strings.Contains(problem, "undefined tag handle") && parts[1] != "": // here the package counts lines from zero
+		return Errorf(file, line+1, tagAdvice)
+	case malformedTag.MatchString(problem):
+		return Errorf(file, line, tagAdvice)
 	case strings.Contains(problem, "control characters"):
 		line = lineAt(text, max(strings.IndexFunc(text, isControl), 0))
 		return Errorf(file, line, `the line has a control character; remove it, or write an escape such as "\e" in double quotes`)

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"go.yaml.in/yaml/v3"
 	"golang.org/x/text/encoding/unicode"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
@@ -190,5 +191,45 @@ func TestScalars(t *testing.T) {
 	checkScalars(t, Bool, map[string]bool{"true": true, "TRUE": true, "yes": true, "Off": false, "0": false}, "", "maybe")
 	if !regexp.MustCompile(DurationPattern).MatchString((26*time.Hour + time.Microsecond).String()) {
 		t.Error("the pattern refuses what Go prints")
+	}
+}
+
+func TestJSONValues_NeedWhiteSpaceBetweenThem(t *testing.T) {
+	for _, line := range []string{"2027-01-08", "007", "555-1234", "truefalse", `"a""b"`, "{}{}", "[1]2"} {
+		checkError(t, JSONValues("f", []byte("1 2\n"+line+"\n"), func([]byte) error { return nil }), 2, "double quotes")
+	}
+}
+
+func TestDocuments_RefusesTextThatWouldBeLeftOut(t *testing.T) {
+	for _, value := range []string{
+		"!Secret", "!Secret word", "!!Secret", "!Secret!x", "!Secret#1", "!Secret%zz", "!Secret%ff", "!<Secret", "!!", "!", "! Secret",
+		"[!Secret, b]", "{é: !Secret}", "{é: ! Secret}", "!Secret {a: b}", "!reset", "!override", "&Secret",
+	} {
+		t.Run(value, func(t *testing.T) {
+			_, err := Documents("f", []byte("a: é!\n---\nb:\n  c: "+value+"\nd: e\n"))
+			checkError(t, err, 4, "quote a value that begins with "+string(value[strings.IndexAny(value, "!&")]))
+			if strings.Contains(fmt.Sprint(err), "Secret") {
+				t.Errorf("the error has the value: %v", err)
+			}
+		})
+	}
+}
+
+func TestDocuments_AcceptsStandardTagsAndQuotedText(t *testing.T) {
+	const text = "a: !!str 1\nb: !!binary aGk=\nc: '!x'\nd: x !y # !z\ne: |\n  !x\nf:\n!!str g: !!map {}\nh: !<tag:yaml.org,2002:int> 1\ni: &i null\n"
+	if _, err := Documents("f", []byte(text)); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestYAML_AcceptsComposeTags(t *testing.T) {
+	const text = "x-none: &none\na: !reset\nb: !reset null\nc: !override [1]\n"
+	if _, err := YAML("f", []byte(text)); err != nil {
+		t.Error(err)
+	}
+	// A Compose file that cannot be read is taken for a manifest. The error must still be about its fault.
+	for _, read := range []func(string, []byte) ([]*yaml.Node, error){YAML, Documents} {
+		_, err := read("f", []byte(text+"d: !pw\n"))
+		checkError(t, err, 5, "begins with !")
 	}
 }

@@ -23,7 +23,8 @@ const (
 )
 
 // YAML returns the root of each document in a stream of YAML or JSON, except those that are empty. The documents are within
-// the limits, and have no cycle or duplicate key, so the caller may follow their aliases.
+// the limits, and have no cycle or duplicate key, so the caller may follow their aliases. Their tags are standard, or
+// Compose's; for any other kind of file, use [Documents].
 func YAML(file string, content []byte) (documents []*yaml.Node, _ error) {
 	text, err := Text(file, content)
 	if err != nil {
@@ -32,8 +33,9 @@ func YAML(file string, content []byte) (documents []*yaml.Node, _ error) {
 	if countPunctuation(text) > MaxValues {
 		return nil, Errorf(file, 0, "the file has more than %d values; split it", MaxValues)
 	}
-	m := meter{file: file, anchors: map[*yaml.Node]extent{}}
-	decoder := yaml.NewDecoder(strings.NewReader(respellJSON(text)))
+	source := respellJSON(text)
+	m := meter{file: file, source: cursor{rest: source}, anchors: map[*yaml.Node]extent{}}
+	decoder := yaml.NewDecoder(strings.NewReader(source))
 	for {
 		var document yaml.Node
 		err := decoder.Decode(&document)
@@ -53,9 +55,18 @@ func YAML(file string, content []byte) (documents []*yaml.Node, _ error) {
 	}
 }
 
-// Mapping is like [YAML] for a file that holds one mapping. An empty file gives an empty mapping.
-func Mapping(file string, content []byte) (*yaml.Node, error) {
+// Documents is like [YAML] for a file that is not Compose's.
+func Documents(file string, content []byte) ([]*yaml.Node, error) {
 	documents, err := YAML(file, content)
+	if err := cmp.Or(err, checkOutsideCompose(file, documents)); err != nil {
+		return nil, err
+	}
+	return documents, nil
+}
+
+// Mapping is like [Documents] for a file that holds one mapping. An empty file gives an empty mapping.
+func Mapping(file string, content []byte) (*yaml.Node, error) {
+	documents, err := Documents(file, content)
 	switch {
 	case err != nil:
 		return nil, err
@@ -130,6 +141,7 @@ type extent struct{ values, bytes, depth int }
 // meter checks the documents of one file, in time that is proportional to their text.
 type meter struct {
 	file    string
+	source  cursor
 	total   extent
 	anchors map[*yaml.Node]extent // of those that are complete
 }
@@ -171,6 +183,8 @@ func (m *meter) check(n *yaml.Node, deepest int) error {
 		return Errorf(m.file, n.Line, "with its aliases expanded, the file has more than %d values; split it, or use fewer aliases", MaxValues)
 	case m.total.bytes > MaxExpandedBytes:
 		return Errorf(m.file, n.Line, "with its aliases expanded, the file is larger than %d MiB; use fewer aliases", MaxExpandedBytes>>20)
+	case hasUnknownTag(n, &m.source):
+		return Errorf(m.file, n.Line, tagAdvice)
 	case n.Kind == yaml.MappingNode:
 		return checkKeys(m.file, n)
 	case n.Kind == yaml.ScalarNode && n.Style == 0 && hasNoBreakSeparator(n.Value):

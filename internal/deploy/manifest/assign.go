@@ -126,7 +126,7 @@ func (a Assignment) node(f protoreflect.FieldDescriptor) (*yaml.Node, error) {
 	switch {
 	case f.Kind() == protoreflect.StringKind && !f.IsList():
 	case structured:
-		documents, err := userfile.YAML(a.File, []byte(a.Value))
+		documents, err := userfile.Documents(a.File, []byte(a.Value))
 		if err != nil {
 			return nil, err
 		}

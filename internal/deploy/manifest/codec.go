@@ -65,6 +65,7 @@ func (r *report) decode(path string, n *yaml.Node, v reflect.Value) {
 		for key, value := range entries(n) {
 			element := reflect.New(v.Type().Elem()).Elem()
 			r.lines[elementPath(path, key)] = value.Line
+			r.checkKeyDomain(path, key)
 			r.decode(elementPath(path, key), &value, element)
 			v.SetMapIndex(reflect.ValueOf(key), element)
 		}
@@ -110,6 +111,7 @@ func (r *report) decodeStruct(parent string, n *yaml.Node, v reflect.Value) {
 			if f.Tag.Get("required") != "" {
 				r.add(Invalid, path, "is required")
 			}
+			r.refuseBlankRestriction(parent, name, &value)
 			continue
 		}
 		r.lines[path] = value.Line

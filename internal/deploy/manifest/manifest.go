@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
@@ -47,7 +48,7 @@ func ParseAll(texts [][]byte, added func(int, *File)) (*File, [][]Problem) {
 	f, reports := &File{Secrets: map[string]Secret{}}, make([][]*report, len(texts))
 	set := newSetState()
 	for i, text := range texts {
-		documents, err := userfile.YAML("", text)
+		documents, err := userfile.Documents("", text)
 		if err != nil {
 			reports[i] = []*report{{problems: []Problem{FileProblem(err)}}}
 		}
@@ -138,16 +139,25 @@ func (f *File) addDocument(n *yaml.Node, set *setState) (reports []*report) {
 	case hasWord("PersistentVolumeClaim PersistentVolume StorageClass", kind):
 		r.add(NoEffect, "kind", "%s is skipped: hosts provide storage with --volume CLAIM=DIR", kind)
 	default:
-		var kinds []string
-		for _, k := range apikind.All() {
-			if routeType(k) == nil {
-				kinds = append(kinds, k.GetName())
-			}
-		}
-		r.add(Unsupported, "kind", "%s %s is not supported; use a Service of Knative, a Job or WorkerPool of Cloud Run, a Secret, a ConfigMap, "+
-			"an HTTPRoute, a GRPCRoute, or one of these kinds of %s: %s", header.APIVersion, kind, nativeAPIVersion, strings.Join(kinds, ", "))
+		r.add(Unsupported, "kind", "%s %s is not supported; %s", header.APIVersion, kind, adviseOnKind(kind))
 	}
 	return append(reports, r)
+}
+
+// adviseOnKind says what to use in place of a kind that is not supported.
+func adviseOnKind(kind string) string {
+	var native []string
+	for _, k := range apikind.All() {
+		if routeType(k) == nil {
+			native = append(native, k.GetName())
+		}
+	}
+	all := slices.Concat(native, strings.Fields("Job WorkerPool Secret ConfigMap HTTPRoute GRPCRoute"))
+	if similar := naming.Closest(kind, all); similar != "" && similar != kind {
+		return "did you mean " + similar + "?"
+	}
+	return "use a Service of Knative, a Job or WorkerPool of Cloud Run, a Secret, a ConfigMap, an HTTPRoute, a GRPCRoute, " +
+		"or one of these kinds of " + nativeAPIVersion + ": " + strings.Join(native, ", ")
 }
 
 // checkConfigMaps warns about the ConfigMaps that a document uses and the file lacks.

@@ -47,6 +47,7 @@ func (r *report) decodeMessage(parent string, n *yaml.Node, m protoreflect.Messa
 		value, path := values[f.JSONName()], fieldPath(parent, f.JSONName())
 		known = append(known, f.JSONName())
 		if delete(values, f.JSONName()); userfile.IsNull(&value) {
+			r.refuseBlankRestriction(parent, f.JSONName(), &value)
 			continue
 		}
 		r.lines[path] = value.Line

@@ -112,7 +112,7 @@ func findRule(key string) (rule keyRule, similar string) {
 // IsSetting reports whether a manifest would interpret a label or refuse it, and not just store it.
 func IsSetting(key, value string) bool {
 	rule, similar := findRule(key)
-	return rule != nil || similar != "" || isReserved(key) || isRestriction(key, value)
+	return rule != nil || similar != "" || isReserved(key) || correctDomain(key) != "" || isRestriction(key, value)
 }
 
 func (c converter) metadata() {

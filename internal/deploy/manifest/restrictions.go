@@ -3,6 +3,8 @@ package manifest
 import (
 	"regexp"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
 // Any controller can define a label or annotation that restricts access, so those without a keyRule
@@ -38,6 +40,25 @@ func isUnknownReserved(key string) bool {
 	}
 	rule, _ := findRule(key)
 	return rule == nil
+}
+
+// correctDomain returns key in Fairlead's domain if its own domain is a near miss of that, or else "".
+func correctDomain(key string) string {
+	const own = "fairlead.dev"
+	domain, name, qualified := strings.Cut(key, "/")
+	isNear := naming.Closest(domain, []string{own}) != "" || hasWord("fairlead fairlead.io", domain)
+	if !qualified || !isNear || domain == own || isReserved(key) {
+		return ""
+	}
+	return own + "/" + name
+}
+
+// checkKeyDomain refuses a key of the map at parent if it is a label or annotation that misspells Fairlead's domain.
+func (r *report) checkKeyDomain(parent, key string) {
+	isMetadata := strings.HasSuffix(parent, "metadata.labels") || strings.HasSuffix(parent, "metadata.annotations")
+	if meant := correctDomain(key); isMetadata && meant != "" {
+		r.add(UnknownField, elementPath(parent, key), "unknown key; did you mean %s?", meant)
+	}
 }
 
 // isRestriction reports whether a label or annotation almost certainly restricts access.

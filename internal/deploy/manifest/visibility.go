@@ -110,6 +110,20 @@ func (r *report) refuseRestrictions(parent string, entries map[string]string, ad
 	}
 }
 
+// restrictingFields has the names of the fields that restrict access.
+const restrictingFields = "protection allowFrom basicAuth forwardAuth rateLimit allowedCallers allPortsCallers clusterLocal mtls"
+
+// refuseBlankRestriction refuses a restricting field that is written without a value, as when its only entry is commented
+// out. It would restrict nothing. null is the zero node if the field is absent.
+func (r *report) refuseBlankRestriction(parent, name string, null *yaml.Node) {
+	if null.IsZero() || !hasWord(restrictingFields, name) {
+		return
+	}
+	path := fieldPath(parent, name)
+	r.lines[path] = null.Line
+	r.add(Invalid, path, "is empty, so it would restrict nothing; give it a value, or omit it")
+}
+
 // checkRouteAccess refuses a route that was not public, or had a controller's protection, on its own platform.
 func checkRouteAccess(r *report, meta routeMeta, spec workloadpb.RouteSpec) {
 	r.refuseRestrictions("metadata.annotations", meta.Annotations, "replace it with spec.protection")
