@@ -33,6 +33,9 @@ type kubeconfigEntry struct {
 // included. An empty context selects the current one.
 func embedKubeconfig(path, context string) (string, error) {
 	text, err := userfile.Read(path, userfile.MaxManifestBytes)
+	if err == nil {
+		_, err = userfile.Mapping(path, text) // for its checks
+	}
 	var file kubeconfigFile
 	if err == nil {
 		err = yaml.Unmarshal(text, &file)

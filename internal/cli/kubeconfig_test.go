@@ -55,3 +55,13 @@ users:
 		}
 	}
 }
+
+func TestEmbedKubeconfig_RefusesAnUnquotedTag(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "config")
+	if err := os.WriteFile(path, []byte("users:\n- name: a\n  user:\n    token: !pw\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := embedKubeconfig(path, ""); err == nil || !strings.Contains(err.Error(), "config:4: YAML reads text that begins with !") {
+		t.Errorf("error = %v", err)
+	}
+}

@@ -42,12 +42,16 @@ func (cmd *setCmd) Run(c *invocation, cl *client) error {
 	create := !bare || slices.ContainsFunc(assignments, func(a manifest.Assignment) bool {
 		return a.Path == "endpoints" || a.Path == "sources" || strings.HasPrefix(a.Path, "policy.failover")
 	})
-	result, err := cmd.edit(c, cl, r, create, func(spec proto.Message) (err error) {
+	var assignErr error // which names its own file
+	result, err := cmd.edit(c, cl, r, create, func(spec proto.Message) error {
 		for _, a := range assignments {
-			err = cmp.Or(err, a.Apply(spec))
+			assignErr = cmp.Or(assignErr, a.Apply(spec))
 		}
-		return cmp.Or(err, c.resolveCredentials("", spec))
+		return cmp.Or(assignErr, c.resolveCredentials("", spec))
 	})
+	if assignErr == nil && errors.Is(err, errcode.Invalid) {
+		return withSourceFiles(err, assignments)
+	}
 	if bare && !create && errors.Is(err, errcode.NotFound) {
 		return errcode.New(errcode.NotFound, "to declare it before it has instances, use service/"+r.name, "service %q not found", r.name)
 	}
@@ -61,6 +65,20 @@ func (cmd *setCmd) Run(c *invocation, cl *client) error {
 		return awaitReady(c, cl, r, cmp.Or(cmd.Wait.limit, defaultReadyWait))
 	}
 	return requireGateways(result)
+}
+
+// withSourceFiles adds the files that the assignments read to an error about the resource as a whole.
+func withSourceFiles(err error, assignments []manifest.Assignment) error {
+	var sources []string
+	for _, a := range assignments {
+		if a.File != "" {
+			sources = append(sources, a.Path+" from "+a.File)
+		}
+	}
+	if len(sources) == 0 {
+		return err
+	}
+	return fmt.Errorf("with %s: %w", strings.Join(sources, " and "), err)
 }
 
 // parse parses the assignments, and reads the files that they name.
@@ -99,7 +117,7 @@ func (inv *invocation) readValue(field, file, kubeContext string) (string, error
 	}
 	text, err := userfile.Text(fileLabel(file), content)
 	if err == nil && strings.TrimSpace(text) == "" {
-		err = errcode.New(errcode.Invalid, "", "the file for %s is empty", field)
+		err = userfile.Errorf(fileLabel(file), 0, "the file for %s is empty; to unset the field, use %[1]s-", field)
 	}
 	return strings.TrimRight(text, " \n"), err
 }

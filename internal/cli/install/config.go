@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"sigs.k8s.io/yaml"
+
+	"github.com/fairlead-platform/fairlead/internal/base/userfile"
 )
 
 // Setting is a key of a role's configuration file, with a value in YAML.
@@ -40,6 +42,10 @@ func (c config) with(s Setting) config {
 	return config(entry.ReplaceAllLiteralString(text, line))
 }
 
-func (c config) check() error {
+// check refuses what the service could not read. file is its name, for errors.
+func (c config) check(file string) error {
+	if _, err := userfile.Mapping(file, []byte(c)); err != nil {
+		return err
+	}
 	return yaml.UnmarshalStrict([]byte(c), new(map[string]any))
 }

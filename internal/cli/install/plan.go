@@ -74,7 +74,7 @@ func (r Request) Plan(m Machine) (Plan, error) {
 	for _, s := range slices.Concat(settings, r.Settings) {
 		p.config = p.config.with(s)
 	}
-	if err := p.config.check(); err != nil {
+	if err := p.config.check(p.Role + ".yaml"); err != nil {
 		return Plan{}, refuse("correct the file, or the value of --set", "/etc/fairlead/%s.yaml would be invalid: %v", p.Role, err)
 	}
 	if p.Role == RoleHost {

@@ -66,6 +66,7 @@ func TestPlan_ConfiguresOrRefuses(t *testing.T) {
 		{rule: "a host does not become a cluster", server: running("host", ""), refusal: "already a host"},
 		{rule: "nor a cluster a host", server: running("up", "") + "reaches=yes", request: join, refusal: "cluster of its own"},
 		{rule: "the result must be YAML", request: Request{Settings: []Setting{{"region", "[x"}}}, refusal: "would be invalid"},
+		{rule: "that the service can read", request: Request{Settings: []Setting{{"region", "!x"}}}, refusal: "begins with !"},
 	} {
 		p, err := tc.request.Plan(parseMachine(emptyServer + tc.server))
 		switch {
