@@ -62,6 +62,8 @@ func (s Routing) warmSplit(route routing.Route) (_ routing.Split, superseded boo
 			r.Template.EffectiveProtocol() != warm.Template.EffectiveProtocol())
 	}
 	switch {
+	case len(route.Splits) == 0: // the service is being deleted, or has no traffic
+		return routing.Split{}, false
 	case warm.Name == "", warm.Template.EffectiveProtocol() == view.TCP, slices.ContainsFunc(route.Splits, conflicts):
 		return routing.Split{}, false
 	case stored.Warm == warm.Name && stored.Referenced(warm.Name) && s.Scaling().Autoscaled():
