@@ -230,7 +230,7 @@ func (a *attempt) handleError(err error) (retry bool) {
 		a.recordHandshakeFailure(err)
 	}
 	clientLeft := x.ctx.Err() != nil && !errors.Is(context.Cause(x.ctx), instanceTimeout)
-	if a.call.Delivery() == upstream.Delivered && !a.responded && !clientLeft {
+	if a.call.Delivery() == upstream.Delivered && !a.responded && (!clientLeft || x.hasStalled()) {
 		a.tellTrialOfDrop()
 	}
 	switch cause := context.Cause(a.ctx); {

@@ -1,6 +1,7 @@
 package gateway_test
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
@@ -172,4 +174,28 @@ func TestHedge_ConvictsARevisionThatHangsWithoutFailingAClient(t *testing.T) {
 	if c := r.g.Convictions()["hello"]; c.Request != "GET /cart/*" || c.Status != "no response" || c.BaselineStatus != "200" {
 		t.Errorf("convicted for %+v", c)
 	}
+}
+
+func TestRescue_DividesAPathWhoseClientsGiveUp(t *testing.T) {
+	t.Parallel()
+	r, revisionSide, baselineSide := startStalling(t, 64, nil)
+	baselineSide.open()
+	post := func(ctx context.Context) {
+		if resp, err := http.DefaultClient.Do(r.request("POST", "hello.localhost", "/order", nil).WithContext(ctx)); err == nil {
+			resp.Body.Close()
+		}
+	}
+	impatient, giveUp := context.WithCancel(t.Context())
+	for range 3 {
+		go post(impatient)
+	}
+	until(t, "the requests arrive", func() bool { return revisionSide.arrived.Load() == 3 })
+	time.Sleep(rescue.MinPatience)
+	giveUp()
+	until(t, "an order reaches the baseline", func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		defer cancel()
+		post(ctx)
+		return baselineSide.requests.Load() > 0
+	})
 }

@@ -249,6 +249,12 @@ func (x *triedRequest) Stalled() bool {
 	return waited >= x.svc.memory.Patience(x.Target())
 }
 
+// hasStalled reports whether a request in a trial has waited unusually long, through no fault of its client. If that
+// then gives up, as most do long before the service's timeout, the instance has failed it.
+func (x *exchange) hasStalled() bool {
+	return x.rescue.Trial() != nil && x.purpose == forClient && x.body.complete() && (*triedRequest)(x).Stalled()
+}
+
 func (x *triedRequest) BaselineReady() bool { return x.svc.baselineReady() }
 
 // baselineReady reports whether the baseline of the service's trial has a healthy instance.

@@ -165,13 +165,26 @@ func (t *Trial) weighLocked(r *pathRecord, o observation) {
 	if !o.adverse || !decisive.convicts() || !r.domains.implicateRevision() {
 		return
 	}
+	example := t.exampleLocked(r)
 	t.conviction = &routing.Conviction{
-		Revision: t.cfg.Revision, Baseline: t.cfg.Baseline, Request: string(r.path), Status: r.status, BaselineStatus: r.baselineStatus,
+		Revision: t.cfg.Revision, Baseline: t.cfg.Baseline,
+		Request: string(example.path), Status: example.status, BaselineStatus: example.baselineStatus,
 		Adverse: decisive.adverse, Comparisons: decisive.observations, Rehearsed: t.rehearsing,
 		ID: math.Float64bits(t.cfg.Random()),
 	}
 	t.reopens = t.cfg.Now().Add(BreakerPeriod)
 	t.updateAlertLocked()
+}
+
+// exampleLocked returns the path that a conviction names: the latest, unless only another has been compared.
+func (t *Trial) exampleLocked(latest *pathRecord) *pathRecord {
+	example := latest
+	for _, r := range t.paths {
+		if latest.baselineStatus == "" && r.baselineStatus != "" && (example == latest || r.path < example.path) {
+			example = r
+		}
+	}
+	return example
 }
 
 // Domain is what can fail apart from its revision: a host, or an instance if the revision is on one host.
