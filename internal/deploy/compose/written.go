@@ -17,7 +17,6 @@ import (
 
 const (
 	extensionKey = "x-fairlead"
-	knownTags    = "!reset !override !!str !!int !!float !!bool !!null !!map !!seq !!binary !!timestamp !!merge !!set !!omap !!pairs"
 
 	// These list patterns for [fieldPath.matches].
 	extensionHomes = "services.* services.*.volumes.* networks.*"
@@ -50,11 +49,7 @@ func (p fieldPath) isFree() bool {
 
 // checkWritten checks n, which is at path in file, and all below it.
 func (t *translator) checkWritten(file string, path fieldPath, n *yaml.Node) {
-	// Neither message quotes the value, which may be a password.
-	switch {
-	case !hasWord(knownTags, n.ShortTag()):
-		t.addAt(place{file, n.Line}, manifest.Invalid, path.String(), "YAML takes the value for a tag; quote a value that begins with !")
-	case changesAsText(n) && path.matches(textValues):
+	if changesAsText(n) && path.matches(textValues) { // the message does not quote the value, which may be a password
 		t.addAt(place{file, n.Line}, manifest.Invalid, path.String(),
 			"YAML takes the value for a number, date or boolean, which would change its text; quote it")
 	}
