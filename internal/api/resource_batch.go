@@ -238,7 +238,7 @@ func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse
 			}
 			result, err := b.applyResource(r, resource.Options{
 				Force: req.GetForce(), Merge: req.GetMerge(), Exact: req.GetExact(), Fields: req.GetFields(), Set: req.GetSet(),
-				Opens: slices.Contains(req.GetOpenedServices(), r.GetName()),
+				Opens: slices.Contains(req.GetOpenedServices(), r.GetName()), Lifted: liftedRestrictions,
 			})
 			if out.Results = append(out.Results, result); err != nil {
 				return err

@@ -82,7 +82,7 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 	if undoesCommand(c) && rules.DropsAccessControl(&old, &route.Set) {
 		return errcode.New(errcode.Invalid, "add the protection to the manifest, or add --force",
 			"this would remove an allow list or authentication from a route that a command has changed since the last apply").
-			WithReason(reasonRestrictionRemoved)
+			WithReason(resource.ReasonRestrictionRemoved)
 	}
 	if len(route.Users) > 0 {
 		if err := hashPasswords(route.Users, workloadpb.CompileRoute(c.Name, c.Old).Users); err != nil {
@@ -91,7 +91,7 @@ func (h routeHandler[S]) Apply(ctx context.Context, c *resource.Change[S]) error
 		route = workloadpb.CompileRoute(c.Name, c.New)
 	}
 	var tx records.Tx
-	problems, err := h.resolveRoute(ctx, route, &tx)
+	problems, err := h.resolveRoute(ctx, route, asRequested, &tx)
 	for _, p := range problems {
 		route.Refuse(p.GetSubject(), "%s; %s", p.GetMessage(), p.GetRemedy())
 	}
@@ -244,8 +244,16 @@ type routeTarget struct {
 	tags   []string
 }
 
+// targetState selects the state of a deployed service against which a route is checked.
+type targetState uint8
+
+const (
+	asServed    targetState = iota
+	asRequested             // once its last deploy, which may be part of the same request, has succeeded
+)
+
 // readTarget also makes tx depend on the owner of the service's name.
-func (d *deps) readTarget(ctx context.Context, name string, tx *records.Tx) (t routeTarget, err error) {
+func (d *deps) readTarget(ctx context.Context, name string, state targetState, tx *records.Tx) (t routeTarget, err error) {
 	_, version, _, err := records.Get(ctx, d.Store, ownership.Kind, name)
 	if tx.RequireVersion(ownership.Kind, name, version); err != nil {
 		return t, err
@@ -260,6 +268,9 @@ func (d *deps) readTarget(ctx context.Context, name string, tx *records.Tx) (t r
 	p, _, _, policyErr := records.Get(ctx, d.Store, policy.Kind, name)
 	sources, _, _, sourcesErr := records.Get(ctx, d.Store, policy.KindSources, name)
 	t.access, t.ports = ix.Access(s), p.Ports
+	if state == asRequested && s.Desired.Exists() {
+		t.access = ix.Access(&service.Snapshot{Service: name, Desired: s.Desired, DesiredDigest: s.DesiredDigest})
+	}
 	for _, target := range s.Desired.Value.Traffic {
 		t.tags = append(t.tags, target.Tag)
 	}
@@ -275,12 +286,14 @@ func (d *deps) readTarget(ctx context.Context, name string, tx *records.Tx) (t r
 }
 
 // resolveRoute checks the services that a route names, and gives its back ends their ports.
-func (d *deps) resolveRoute(ctx context.Context, route *workloadpb.Route, tx *records.Tx) (problems []*pb.IntegrationProblem, err error) {
+func (d *deps) resolveRoute(
+	ctx context.Context, route *workloadpb.Route, state targetState, tx *records.Tx,
+) (problems []*pb.IntegrationProblem, err error) {
 	targets, reported := map[string]routeTarget{}, map[string]bool{}
 	for _, ref := range route.References {
 		t, known := targets[ref.Service]
 		if !known {
-			if t, err = d.readTarget(ctx, ref.Service, tx); err != nil {
+			if t, err = d.readTarget(ctx, ref.Service, state, tx); err != nil {
 				return nil, err
 			}
 			targets[ref.Service] = t

@@ -152,7 +152,7 @@ func (d *deps) brokenRoutes(ctx context.Context, name string) (notes alert.List)
 			}
 		}
 		if len(refs) > 0 && target == nil {
-			t, err := d.readTarget(ctx, name, &records.Tx{})
+			t, err := d.readTarget(ctx, name, asServed, &records.Tx{})
 			if err != nil {
 				return nil // the result is only informative
 			}

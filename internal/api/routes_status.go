@@ -34,7 +34,7 @@ func (h routeHandler[S]) ReportStatus(ctx context.Context, spec S, r *pb.Resourc
 	add := func(reason, subject, remedy, format string, args ...any) {
 		r.Problems = append(r.Problems, &pb.IntegrationProblem{Reason: reason, Subject: subject, Message: fmt.Sprintf(format, args...), Remedy: remedy})
 	}
-	if r.Problems, err = h.resolveRoute(h.Store.At(ctx, snapshot), route, &records.Tx{}); err != nil {
+	if r.Problems, err = h.resolveRoute(h.Store.At(ctx, snapshot), route, asServed, &records.Tx{}); err != nil {
 		add("ServiceUnreadable", "", "run `fairlead explain` for its services", "cannot read a service that it names: %v", err)
 	}
 	stored := table.Get(snapshot, rules.Kind, route.Set.Name)

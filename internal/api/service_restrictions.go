@@ -14,13 +14,11 @@ import (
 // A manifest replaces a policy or an exposure as a whole, and an empty list of callers allows all of them. This file
 // stops a change of settings from opening a service by what it omits.
 
-const reasonRestrictionRemoved = "RestrictionRemoved"
-
 // keepRestrictions returns to a manifest's settings the restrictions that they omit, or refuses the change.
 func (h *serviceSettings) keepRestrictions(ctx context.Context, c *settingsChange) error {
 	if c.Old.GetPolicy().GetMtls() && !c.New.GetPolicy().GetMtls() && undoesCommand(c) {
 		return errcode.New(errcode.Invalid, "add policy.mtls to the manifest, or add --force",
-			"this would turn off the mutual TLS of %s, which a command has changed since the last apply", c.Name).WithReason(reasonRestrictionRemoved)
+			"this would turn off the mutual TLS of %s, which a command has changed since the last apply", c.Name).WithReason(resource.ReasonRestrictionRemoved)
 	}
 	if c.Opens {
 		return nil
@@ -46,7 +44,7 @@ func (h *serviceSettings) keepRestrictions(ctx context.Context, c *settingsChang
 		c.New.Policy.AllowedCallers = callers
 	case !c.Force:
 		return errcode.New(errcode.Invalid, "to allow every caller, set policy.allowedCallers='*', or add --force",
-			"without a list of allowed callers, %s would no longer restrict them", c.Name).WithReason(reasonRestrictionRemoved)
+			"without a list of allowed callers, %s would no longer restrict them", c.Name).WithReason(resource.ReasonRestrictionRemoved)
 	}
 	return nil
 }
@@ -56,7 +54,7 @@ func checkStaysPrivate(c *settingsChange) error {
 	wasHidden := c.Old.GetExposure().GetClusterLocal()
 	if c.Exact && wasHidden && !c.New.GetExposure().GetClusterLocal() && !c.Force {
 		return errcode.New(errcode.Invalid, "add exposure.clusterLocal to the manifest, or add --force",
-			"%s would no longer be cluster-local", c.Name).WithReason(reasonRestrictionRemoved)
+			"%s would no longer be cluster-local", c.Name).WithReason(resource.ReasonRestrictionRemoved)
 	}
 	return nil
 }

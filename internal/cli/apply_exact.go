@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"slices"
 	"strings"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -13,9 +14,14 @@ var errExactCompose = errcode.New(errcode.Invalid, "export the application with 
 	"--exact needs manifests, because a Compose file cannot state every setting")
 
 // takeOver makes s replace the settings of the deployed service, which may be nil, that it would otherwise keep.
-func (set *manifestSet) takeOver(s *manifestService, deployed *pb.Service, regionRequiresMTLS bool) {
+func (set *manifestSet) takeOver(s *manifestService, deployed *pb.GetServiceResponse, regionRequiresMTLS bool) {
 	s.StateDefaults()
-	for _, restriction := range s.LiftRestrictions(deployed, regionRequiresMTLS) {
+	// An unfinished deploy may have added a restriction, or may not have ended one yet.
+	lifted := slices.Concat(
+		s.LiftRestrictions(deployed.GetService(), regionRequiresMTLS),
+		s.LiftRestrictions(deployed.GetLastSuccessful(), regionRequiresMTLS),
+	)
+	for _, restriction := range slices.Compact(slices.Sorted(slices.Values(lifted))) {
 		set.lifted = append(set.lifted, "the "+restriction+" of "+s.Name)
 	}
 }

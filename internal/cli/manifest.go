@@ -268,7 +268,7 @@ func (set *manifestSet) buildRequests(c *invocation, cl *client, force bool) err
 	for _, s := range set.services {
 		deployed, err := c.findService(cl, s.Name)
 		if set.exact {
-			set.takeOver(s, cmp.Or(deployed.GetLastSuccessful(), deployed.GetService()), requiresMTLS)
+			set.takeOver(s, deployed, requiresMTLS)
 		}
 		if err == nil {
 			err = set.complete(c, cl, &s.Service, cmp.Or(deployed.GetLastSuccessful(), deployed.GetService()))

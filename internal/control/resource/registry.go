@@ -205,6 +205,9 @@ func (k *typedKind[S]) Apply(ctx context.Context, name string, spec proto.Messag
 	if err := k.handler.Apply(ctx, c); err != nil {
 		return nil, err
 	}
+	if err := c.checkOthersRestrictions(o.Meta); err != nil {
+		return nil, err
+	}
 	// A service that exists has settings, even if nobody has made any.
 	created := !o.exists || o.version == 0 && o.corrupt == nil && proto.Size(c.Old) == 0
 	switch c.result.Changes = diff(c.Old, c.New); {

@@ -156,6 +156,8 @@ type Options struct {
 	Set     string   // see [NextSet]
 	// Authorize, if set, may refuse a change after seeing both specs. Either may be a nil pointer.
 	Authorize func(ctx context.Context, name string, old, new proto.Message) error
+	// Lifted, if set, names the restrictions on access that one spec has and the next lacks. Exact consults it.
+	Lifted func(before, after proto.Message) []string
 }
 
 // Change is the creation, update or deletion of one resource.

@@ -155,15 +155,15 @@ func (s *Service) StateDefaults() {
 }
 
 // LiftRestrictions makes s end those restrictions of the deployed service, which may be nil, that its manifest omits.
-// It returns their names. A region that requires mutual TLS keeps that.
+// It returns their names, and those of the ones that the manifest ends explicitly. A region that requires mutual TLS keeps that.
 func (s *Service) LiftRestrictions(deployed *fairleadv1.Service, regionRequiresMTLS bool) (lifted []string) {
 	if deployed.GetDeleted() {
 		return nil
 	}
-	if deployed.GetClusterLocal() && s.Visibility == service.Unstated {
+	if deployed.GetClusterLocal() && s.Visibility != service.ClusterLocal {
 		s.Visibility, lifted = service.Public, append(lifted, "cluster-local visibility")
 	}
-	if deployed.GetTemplate().GetMtls() && !s.template.MTLS && !s.disablesMTLS && !regionRequiresMTLS {
+	if deployed.GetTemplate().GetMtls() && !s.template.MTLS && !regionRequiresMTLS {
 		s.disablesMTLS, lifted = true, append(lifted, "mutual TLS")
 	}
 	return lifted
