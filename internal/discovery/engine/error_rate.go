@@ -3,12 +3,14 @@ package engine
 import (
 	"fmt"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/paging"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // errorWatches knows which services fail more calls than usual. It counts the calls that no instance answered too,
@@ -56,6 +58,21 @@ func (w *errorWatches) dismiss(service string) {
 	defer w.mu.Unlock()
 	if watch := w.watches[service]; watch != nil {
 		watch.Dismiss()
+	}
+}
+
+// reroute doubts a service's failures if a revision has lost all of its traffic, as it does in a rollback.
+func (w *errorWatches) reroute(from, to routing.Route) {
+	withdrawn := func(old routing.Split) bool {
+		return old.Percent > 0 && !slices.ContainsFunc(to.Splits, func(s routing.Split) bool { return s.Revision == old.Revision && s.Percent > 0 })
+	}
+	if !slices.ContainsFunc(from.Splits, withdrawn) {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if watch := w.watches[to.Service]; watch != nil {
+		watch.Doubt(condition.HighErrorRate.Delay)
 	}
 }
 

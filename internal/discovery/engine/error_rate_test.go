@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/paging"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 func TestAlerts_HighErrorRate(t *testing.T) {
@@ -242,4 +243,39 @@ func TestAlerts_ClearedWhenServiceIsDeleted(t *testing.T) {
 			}
 		})
 	})
+}
+
+func TestAlerts_FailuresOfAWithdrawnRevisionDoNotPage(t *testing.T) {
+	split := func(percent int) routing.Route {
+		r := routeTo("s-00001")
+		r.Splits = append(r.Splits, routeTo("s-00002").Splits...)
+		r.Splits[0].Percent, r.Splits[1].Percent = 100-percent, percent
+		return r
+	}
+	for name, tc := range map[string]struct {
+		next routing.Route
+		want string
+	}{
+		"it is rolled back":   {routeTo("s-00001"), ""},
+		"it keeps only a tag": {split(0), ""},
+		"it keeps a share":    {split(10), "HighErrorRate"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(r *fixture) {
+				r.hosts.run(3)
+				l := r.startLeader()
+				defer l.stop()
+				time.Sleep(3 * time.Second)
+				c := l.NewClientReceiver("gateway/g")
+				l.reportEachSecond(c, 60, outOfTen(0, 0, 0))
+				l.inspect("s", func(sh *shard) { sh.applyRoute(split(50)) })
+				l.reportEachSecond(c, 30, outOfTen(1, 1, 1))
+				l.inspect("s", func(sh *shard) { sh.applyRoute(tc.next) })
+				l.reportEachSecond(c, 5, outOfTen(0, 0, 0))
+				if got := l.alertReasons(t); got != tc.want {
+					t.Errorf("alerts = %q, want %q", got, tc.want)
+				}
+			})
+		})
+	}
 }

@@ -221,6 +221,7 @@ func (sh *shard) applyRoute(r routing.Route) {
 	if old := s.route; s.routed && routing.SameRouting(old, r) && slices.Equal(old.Revoked, r.Revoked) {
 		return
 	}
+	sh.errors.reroute(s.route, r)
 	s.route, s.routed, s.routePending = r, true, true
 	if sh.services.updateViewRoute(sh.eval, r.Service); s.sources.External() {
 		sh.applyAttributes(r.Service) // they list the protocols of the routed revisions

@@ -29,6 +29,8 @@ const (
 	calmPeriods = 3
 	// It also ends after idlePeriods without a request.
 	idlePeriods = int(90 * time.Second / Period)
+	// settlingPeriods is how long the failures of a revision keep arriving after it has lost its traffic.
+	settlingPeriods = 2
 	// unusedPeriods is how long the usual rate of a service without requests is worth keeping.
 	unusedPeriods = int(24 * time.Hour / Period)
 )
@@ -78,6 +80,8 @@ type spell struct {
 	bad      int // periods
 	lastBad  int // the value of periods at that time
 	reported bool
+	// doubtedAt is the value of periods when a possible cause was removed. It is zero unless the spell awaits the result.
+	doubtedAt int
 }
 
 func (s *spell) all() Requests { return s.failing.Plus(s.calm) }
@@ -145,6 +149,18 @@ func (w *ErrorWatch) Add(r Requests) {
 		w.spell = &spell{}
 	}
 	s := w.spell
+	if s.doubtedAt > 0 {
+		tellsNothing := s.periods < s.doubtedAt+settlingPeriods || r.Total == 0 && w.idle < idlePeriods
+		switch {
+		case tellsNothing:
+			s.periods++
+			return
+		case !bad:
+			w.Dismiss()
+			return
+		}
+		s.doubtedAt = 0
+	}
 	s.add(r, bad)
 	over := s.recovered() || s.all().ErrorRate() <= limit || w.idle >= idlePeriods
 	switch {
@@ -161,6 +177,18 @@ func (w *ErrorWatch) Add(r Requests) {
 // Dismiss forgets the current failures, because their cause is known to be over.
 func (w *ErrorWatch) Dismiss() { w.spell = nil }
 
+// Doubt records that a possible cause of the current failures has been removed. They are not reported until later
+// requests fail too, and are forgotten if those succeed. Failures that have lasted for pagesAfter stay reported,
+// because a person has been told of them, and would take a gap for a recovery.
+func (w *ErrorWatch) Doubt(pagesAfter time.Duration) {
+	if excess, failing := w.Excess(); failing && excess.For >= pagesAfter {
+		return
+	}
+	if s := w.spell; s != nil && s.doubtedAt == 0 {
+		s.doubtedAt = s.periods
+	}
+}
+
 // Excess describes a service that fails too many requests.
 type Excess struct {
 	// Rate is the fraction of recent requests that failed.
@@ -176,7 +204,7 @@ type Excess struct {
 // a lasting spell only once enough requests have succeeded.
 func (w *ErrorWatch) Excess() (Excess, bool) {
 	s := w.spell
-	if s == nil || !s.reported {
+	if s == nil || !s.reported || s.doubtedAt > 0 {
 		return Excess{}, false
 	}
 	if burst := s.lastBad <= lastingPeriods; burst && s.paused() {

@@ -143,3 +143,35 @@ func TestErrorWatch_IgnoresRandomFailuresAtTheUsualRate(t *testing.T) {
 		}
 	}
 }
+
+func TestErrorWatch_Doubt(t *testing.T) {
+	const second, minute = time.Second, time.Minute
+	for name, tc := range map[string]struct {
+		failedFor      time.Duration
+		then           []stretch
+		paged          time.Duration
+		atOnce, atLast bool // it is listed
+	}{
+		"the failures end":          {35 * second, []stretch{{minute, 20, 0}}, 0, false, false},
+		"hanging requests end late": {35 * second, []stretch{{10 * second, 20, 0.4}, {minute, 20, 0}}, 0, false, false},
+		"no request follows":        {35 * second, []stretch{{5 * minute, 0, 0}}, 0, false, false},
+		"they had another cause":    {35 * second, []stretch{{minute, 20, 0.4}}, 50 * second, false, true},
+		"that is known in time":     {15 * second, []stretch{{minute, 20, 0.4}}, 40 * second, false, true},
+		"they have paged already":   {minute, []stretch{{minute, 20, 0.4}}, 40 * second, true, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var w watcher
+			w.evenly(stretch{10 * minute, 20, 0})
+			w.now = 0
+			w.evenly(stretch{tc.failedFor, 20, 0.4})
+			w.Doubt(condition.HighErrorRate.Delay)
+			_, atOnce := w.Excess()
+			for _, s := range tc.then {
+				w.evenly(s)
+			}
+			if _, atLast := w.Excess(); w.pagedAt != tc.paged || atOnce != tc.atOnce || atLast != tc.atLast {
+				t.Errorf("paged at %s, listed at once: %t, at last: %t; want %s, %t, %t", w.pagedAt, atOnce, atLast, tc.paged, tc.atOnce, tc.atLast)
+			}
+		})
+	}
+}
