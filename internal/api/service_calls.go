@@ -48,6 +48,7 @@ func (d *deps) withCalls(ctx context.Context, out *fairleadv1.ExplainServiceResp
 		out.Summary.Message += " Its calls to " + lines[0].Details["callee"] + " are failing."
 	}
 	out.Sections = append(section("calls", append(lines, describeDenials(append(outgoing, incoming...))...)), out.Sections...)
+	dropSelfReferences(out)
 	return out
 }
 

@@ -125,3 +125,17 @@ func TestExplain_NamesACalleeThatDoesNotExist(t *testing.T) {
 		t.Errorf("got %q and the summary %q", got, r.GetSummary().GetMessage())
 	}
 }
+
+func TestExplain_DoesNotAdviseItself(t *testing.T) {
+	const instance = "It fails. Run `fairlead explain web/i1`."
+	own := func() *fairleadv1.Condition {
+		return &fairleadv1.Condition{Message: "Requests fail. Run `fairlead explain web`. Likely origin: db."}
+	}
+	lines := []*fairleadv1.Condition{own(), {Message: instance}}
+	r := &fairleadv1.ExplainServiceResponse{Service: "web", Summary: own(), Sections: []*fairleadv1.ExplainSection{{Lines: lines}}}
+	dropSelfReferences(r)
+	const want = "Requests fail. Likely origin: db."
+	if r.GetSummary().GetMessage() != want || lines[0].GetMessage() != want || lines[1].GetMessage() != instance {
+		t.Errorf("explanation = %v", r)
+	}
+}

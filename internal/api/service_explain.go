@@ -67,6 +67,19 @@ func (a *serviceAPI) ExplainService(ctx context.Context, req *fairleadv1.Explain
 	return a.withCalls(ctx, out, isReleasing(s)), nil
 }
 
+// dropSelfReferences removes from an explanation the advice to ask for it, which it has from the alerts that it quotes.
+func dropSelfReferences(out *fairleadv1.ExplainServiceResponse) {
+	lines := []*fairleadv1.Condition{out.GetSummary()}
+	for _, s := range out.GetSections() {
+		lines = append(lines, s.GetLines()...)
+	}
+	for _, c := range lines {
+		if c != nil {
+			c.Message = strings.ReplaceAll(c.GetMessage(), " Run `fairlead explain "+out.GetService()+"`.", "")
+		}
+	}
+}
+
 // secretAdvice reports the secrets that cannot be read or are outdated, and says so if a rollback is the cause.
 func (a *serviceAPI) secretAdvice(ctx context.Context, s *service.Snapshot) alert.List {
 	rolledBack := s.Releases().SecretsRolledBack()
