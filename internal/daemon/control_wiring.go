@@ -239,7 +239,7 @@ func (c *controlRole) wireComponents() {
 	}
 	alerts := alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.region, Log: c.p.log.With("component", "alerts"),
-		Observe: leaderStatus.Observe, Releases: leaderStatus.Releases, OwnerOf: leaderStatus.OwnerOf,
+		Observe: leaderStatus.Observe, Releases: leaderStatus.Releases, OwnerOf: leaderStatus.OwnerOf, Watched: leaderStatus.Watched,
 	})
 	var storeOutage func() time.Duration
 	if c.hasSharedStore() {

@@ -94,9 +94,10 @@ func (c *clueCache) changes(name string) (all []paging.Change) {
 	if s == nil {
 		return nil
 	}
+	log := s.ChangeLog()
 	for _, x := range s.Desired.Value.Changes {
 		if harmless := []service.ChangeKind{service.ChangePause, service.ChangeAbort, service.ChangeAutoRollback}; !slices.Contains(harmless, x.Kind) {
-			all = append(all, paging.Change{Kind: string(x.Kind), By: x.By, At: x.At})
+			all = append(all, paging.Change{Kind: string(x.Kind), By: x.By, At: x.At, Undone: log.UndoneAt(x), First: x.Generation == 1})
 		}
 	}
 	return all
@@ -110,6 +111,12 @@ func (r statusReader) Releases() (out []alerting.Alert) {
 		}
 	}
 	return out
+}
+
+// Watched implements [alerting.Config.Watched].
+func (r statusReader) Watched(name, revision string) bool {
+	s := r.Controller.Services()[name]
+	return s != nil && s.Catalog.Value.Watches(revision)
 }
 
 // OwnerOf implements [alerting.Config.OwnerOf].

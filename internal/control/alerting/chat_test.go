@@ -142,6 +142,18 @@ func TestChat(t *testing.T) {
 			}
 			f.expectList("")
 		},
+		"AutomaticRollbackIsNoRelease": func(f *fixture) {
+			f.release("web-2")
+			f.add("s", slack("pay"))
+			f.release("web-2")
+			restored := condition.ReleaseLive.Raise("{revision} replaces {rolled_back}.", "web-1", "web-2")
+			f.locked(func() { f.releases = []Alert{{Alert: restored, Service: "web"}} })
+			f.hold(time.Minute)
+			f.release("web-1") // the next rollout has replaced the record of the rollback
+			f.expect("slack", "")
+			f.release("web-3")
+			f.expect("slack", live)
+		},
 		"ReleaseGoesOnlyToItsOwner": func(f *fixture) {
 			f.add("s", slack("search"))
 			f.release("web-1")

@@ -46,8 +46,10 @@ type Config struct {
 	Observe func(service string) (alerts []Alert, ok bool)
 	// Releases returns what is true of each service's releases at present, without owners. OwnerOf returns a service's, or "".
 	// If they are nil, no release is reported.
-	Releases  func() []Alert
-	OwnerOf   func(service string) string
+	Releases func() []Alert
+	OwnerOf  func(service string) string
+	// Watched reports whether a service's revision has traffic, and may still be found to have regressed. It is optional.
+	Watched   func(service, revision string) bool
 	Transport http.RoundTripper // optional, for tests
 	Log       *slog.Logger      // optional
 }
@@ -271,8 +273,12 @@ func (t *term) evaluate() {
 		observed = append(observed, Alert{Alert: a})
 	}
 	t.announceReleases(now)
+	suspicions := t.tracker.openSuspicions(t.cfg.Watched, now)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	for _, x := range suspicions {
+		x.keepUntil = now.Add(resolveDelay)
+	}
 	t.tracker.observe(observed, now)
 	t.tracker.sharePages(now)
 	routed, unrouted := route(t.tracker.deliverable(), t.outboxes)

@@ -49,6 +49,7 @@ type fixture struct {
 	mu           sync.Mutex
 	conditions   []Alert
 	releases     []Alert
+	watchEnded   bool
 	blind        bool // the conditions are not known
 	observations int
 	sequence     uint64
@@ -68,7 +69,7 @@ func withFixture(t *testing.T, test func(*fixture)) {
 		keys := &keyring.Keyring{Path: filepath.Join(t.TempDir(), "key"), Store: f.db}
 		f.Manager = New(Config{
 			Store: f.db, Keyring: keys, Region: "eu", Observe: f.observe, Transport: f,
-			Releases: f.currentReleases, OwnerOf: func(string) string { return "pay" },
+			Watched: f.watched, Releases: f.currentReleases, OwnerOf: func(string) string { return "pay" },
 		})
 		f.receivers = tabletest.Register(&resource.Registry{DB: f.db, Keyring: keys}, KindReceiver, f.Manager)
 		f.start()
@@ -96,6 +97,11 @@ func (f *fixture) observe(string) (out []Alert, ok bool) {
 func (f *fixture) currentReleases() (out []Alert) {
 	f.locked(func() { out = slices.Clone(f.releases) })
 	return out
+}
+
+func (f *fixture) watched(service, revision string) (watched bool) {
+	f.locked(func() { watched = service == "web" && revision == "web-2" && !f.watchEnded })
+	return watched
 }
 
 // countingStore counts the Manager's commits, or fails them while the fixture's store is down.

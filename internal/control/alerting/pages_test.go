@@ -24,6 +24,7 @@ func TestOneCauseGivesOnePage(t *testing.T) {
 		return Alert{Alert: condition.HighErrorRate.Raise("Failing."), Service: service, Owner: owner, Origin: fromDB}
 	}
 	web, api := errorsOf("web", "pay"), errorsOf("api", "pay")
+	suspected := Alert{Alert: condition.RegressionSuspected.Raise("{revision} may have regressed.", "web-2"), Service: "web", Owner: "pay"}
 	for name, test := range map[string]func(*fixture){
 		"CallersAreListedOnThePageOfTheirCallee": func(f *fixture) {
 			f.holdAlerts(50*time.Second, web, down, api)
@@ -68,6 +69,21 @@ func TestOneCauseGivesOnePage(t *testing.T) {
 			f.holdAlerts(2*minute, web, down)
 			f.holdAlerts(2*minute, web)
 			f.expect("a", "ordered:+NoHealthyInstances/pay -NoHealthyInstances/pay +HighErrorRate/pay")
+		},
+		"SuspicionOutlastsGapsInItsSigns": func(f *fixture) {
+			for range 3 {
+				f.holdAlerts(minute, suspected)
+				f.holdAlerts(4 * minute)
+			}
+			f.expect("a", "+RegressionSuspected/pay")
+			f.holdAlerts(2 * minute)
+			f.expect("a", "-RegressionSuspected/pay")
+		},
+		"SuspicionEndsWithTheWatch": func(f *fixture) {
+			f.holdAlerts(minute, suspected)
+			f.locked(func() { f.watchEnded = true })
+			f.holdAlerts(30 * time.Second)
+			f.expect("a", "ordered:+RegressionSuspected/pay -RegressionSuspected/pay")
 		},
 		"OldPageHidesNoNewFailure": func(f *fixture) {
 			f.holdAlerts(time.Hour, down)

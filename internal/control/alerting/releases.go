@@ -10,14 +10,16 @@ type releaseLog struct {
 	known map[string]bool // by condition key; nil before the first observation
 }
 
-// observe returns those of the current facts that did not hold at the previous call.
+// observe returns those of the current facts that did not hold at the previous call. A revision's return after an
+// automatic rollback is no news.
 func (l *releaseLog) observe(facts []Alert) (news []Alert) {
 	previous := l.known
 	l.known = make(map[string]bool, len(facts))
 	for _, a := range facts {
 		key := a.conditionKey()
 		l.known[key] = true
-		if previous != nil && !previous[key] {
+		alertReportsIt := a.Details["rolled_back"] != ""
+		if previous != nil && !previous[key] && !alertReportsIt {
 			news = append(news, a)
 		}
 	}

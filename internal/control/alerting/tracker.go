@@ -20,6 +20,8 @@ const DefaultOwner = "default"
 const (
 	// resolveDelay is how long a condition must be absent before its alert is resolved.
 	resolveDelay = 15 * time.Second
+	// suspicionMemory replaces it for a suspected regression whose release is still watched.
+	suspicionMemory = 5 * time.Minute
 	// takeoverGrace is how long a new leader has to observe the conditions that its predecessor
 	// reported. It starts without evidence, and some conditions take minutes to detect.
 	takeoverGrace = 5 * time.Minute
@@ -68,6 +70,8 @@ type tracked struct {
 	// keepUntil is when a firing alert is resolved unless it is observed again. It is zero for an alert
 	// of an earlier leader, until this leader's first observation.
 	keepUntil time.Time
+	// lastSeen is when this leader last observed the condition.
+	lastSeen time.Time
 	// paged is set once an alert with an origin has fired without being covered.
 	paged        bool
 	coveredUntil time.Time
@@ -96,7 +100,7 @@ func (t tracker) observe(observed []Alert, now time.Time) {
 		if a.Since.After(now) { // it was stored while the clock was ahead
 			a.Since = now
 		}
-		a.CoveredBy = x.CoveredBy
+		a.CoveredBy, x.lastSeen = x.CoveredBy, now
 		x.Alert, x.keepUntil = a, now.Add(resolveDelay)
 		x.firing = x.firing || now.Sub(a.Since) >= a.Condition().Delay
 	}
@@ -108,6 +112,21 @@ func (t tracker) observe(observed []Alert, now time.Time) {
 			delete(t, key)
 		}
 	}
+}
+
+// openSuspicions returns the firing alerts of regressions that stand even if they are not observed, because the signs of
+// one regression come and go.
+func (t tracker) openSuspicions(watched func(service, revision string) bool, now time.Time) (open []*tracked) {
+	if watched == nil {
+		return nil
+	}
+	for _, x := range t {
+		recent := x.firing && now.Sub(x.lastSeen) < suspicionMemory
+		if recent && x.Is(condition.RegressionSuspected) && watched(x.Service, x.Details["revision"]) {
+			open = append(open, x)
+		}
+	}
+	return open
 }
 
 // deliverable returns the firing alerts that are not informational, by ID.

@@ -46,7 +46,7 @@ const (
 	ChangeAutoRollback ChangeKind = "auto-rollback"
 )
 
-// AutomaticAuthor is the author of a [ChangeAutoRollback].
+// AutomaticAuthor is the author of a [ChangeAutoRollback], unless that completes an abort.
 const AutomaticAuthor = "automatic rollback"
 
 // subjects is a set of the things that changes are about.

@@ -15,9 +15,8 @@ func (s *Snapshot) ReleaseNews() (news condition.Alerts) {
 		return nil
 	}
 	c := s.Catalog.Value
-	if live := Primary(c.Traffic); live != "" && c.sendsAllTrafficTo(live) {
-		by := s.deployer(s.Revision(live).Value)
-		news = append(news, condition.ReleaseLive.Raise("{revision} is live.", live).AppendIf(by != "", " It was deployed by {deployed_by}.", by))
+	if live := Primary(c.Traffic); live != "" && (c.sendsAllTrafficTo(live) || c.Rollout.lendsTrafficOf(live)) {
+		news = append(news, s.liveNews(live))
 	}
 	if len(s.Revisions) == 0 {
 		return news
@@ -29,6 +28,29 @@ func (s *Snapshot) ReleaseNews() (news condition.Alerts) {
 			latest.Name, strings.TrimSuffix(latest.Reason, "."), s.Service)
 	}
 	return news
+}
+
+// lendsTrafficOf reports whether a revision has had all of the traffic, and may have given some up for a check.
+func (r Rollout) lendsTrafficOf(revision string) bool {
+	return r.Revision == revision && r.CheckedAt == 100 && (r.Phase == PhaseConfirming || r.Phase == PhaseWatching)
+}
+
+// liveNews says how a revision has come to have all of the traffic.
+func (s *Snapshot) liveNews(live string) condition.Alert {
+	d, r := &s.Desired.Value, s.Catalog.Value.Rollout
+	request := d.ChangeAt(d.lastRequest(), "")
+	restored := r.Baseline == live && (r.Phase == PhaseRollingBack || r.Phase == PhaseRolledBack)
+	switch {
+	case restored && r.Reason == ReasonAborted:
+		return condition.ReleaseLive.Raise("{revision} is live again, because the rollout of {aborted} was aborted.", live, r.Revision)
+	case restored:
+		return condition.ReleaseLive.Raise("{revision} is live again, because {rolled_back} was rolled back.", live, r.Revision)
+	case request.Kind == ChangeRollback:
+		return condition.ReleaseLive.Raise("{revision} is live again, after a rollback", live).
+			AppendIf(request.By != "", " by {restored_by}", request.By).Append(".")
+	}
+	by := s.deployer(s.Revision(live).Value)
+	return condition.ReleaseLive.Raise("{revision} is live.", live).AppendIf(by != "", " It was deployed by {deployed_by}.", by)
 }
 
 // deployer returns who deployed r, or "" if that is no longer known.

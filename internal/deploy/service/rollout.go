@@ -122,6 +122,16 @@ func (r Rollout) Unanswered(d Desired) bool {
 	return d.StandingOf(r.EndGeneration).SameRelease() && !d.SplitChangedSince(r.EndGeneration)
 }
 
+// Watches reports whether a revision has traffic, and its rollout has yet to clear it or roll it back.
+func (c Catalog) Watches(revision string) bool {
+	r := c.Rollout
+	if r.Revision != revision || PercentOf(c.Traffic, revision) == 0 {
+		return false
+	}
+	endedInDoubt := r.Phase == PhaseComplete && (r.Reason == ReasonSuspected || r.Reason == ReasonSlower)
+	return endedInDoubt || r.Active() && r.Phase != PhaseRollingBack
+}
+
 // RolloutStatus is a [Rollout] with its current Reason, Message and Analysis.
 type RolloutStatus struct {
 	Rollout

@@ -193,7 +193,7 @@ func (s Releases) FinishRollback(r Rollout, now time.Time) RollbackRecords {
 			out.Deploy = doc
 		}
 	}
-	next := s.ChangeLog().withRollbackRecorded(r, code, Author{By: AutomaticAuthor, At: now})
+	next := s.ChangeLog().withRollbackRecorded(r, code, Author{By: d.rollbackAuthor(r), At: now})
 	pending := !s.MatchesDesired(out.Revision.Value) && d.AbortedRollout != r.Revision
 	next.Traffic, next.Paused = r.withoutRevision(d.Traffic, !pending), false
 	if d.PreviousSettings != nil {
@@ -208,6 +208,19 @@ func (s Releases) FinishRollback(r Rollout, now time.Time) RollbackRecords {
 	}
 	out.Desired = Doc[Desired]{Value: next, Version: s.Desired.Version}
 	return out
+}
+
+// rollbackAuthor returns who has had r rolled back.
+func (d Desired) rollbackAuthor(r Rollout) string {
+	if r.Reason != ReasonAborted {
+		return AutomaticAuthor
+	}
+	for _, c := range slices.Backward(d.Changes) {
+		if c.Kind == ChangeAbort {
+			return c.By
+		}
+	}
+	return ""
 }
 
 // withoutRevision returns targets with the share of the rolled back revision given to the baseline, and

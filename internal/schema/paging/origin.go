@@ -49,6 +49,19 @@ type Instance struct {
 type Change struct {
 	Kind, By string
 	At       time.Time
+	// Undone is when it ceased to have any effect, or zero.
+	Undone time.Time
+	// First marks the deploy that created the service.
+	First bool
+}
+
+// mayHaveCaused reports whether the change was recent, and in effect, when a failure began. A first deploy precedes
+// every failure of its service and has replaced nothing that worked, so it explains none.
+func (c Change) mayHaveCaused(since time.Time) bool {
+	age := since.Sub(c.At)
+	recent := age >= -changeSlack && age <= changeWindow
+	undoneBefore := !c.Undone.IsZero() && since.Sub(c.Undone) > changeSlack
+	return recent && !undoneBefore && !c.First
 }
 
 // OriginKind says what sort of thing a failure comes from.
@@ -144,10 +157,10 @@ func (c Clues) onFaultyHost() (found Instance, ok bool) {
 	return found, ok
 }
 
-// recentChange returns the last change that shortly preceded a failure.
+// recentChange returns the last change that may have caused a failure.
 func (c Clues) recentChange(since time.Time) (Change, bool) {
 	for _, x := range slices.Backward(c.Changes) {
-		if age := since.Sub(x.At); age >= -changeSlack && age <= changeWindow {
+		if x.mayHaveCaused(since) {
 			return x, true
 		}
 	}

@@ -9,7 +9,13 @@ func TestTrace(t *testing.T) {
 	since := time.Date(2027, 1, 1, 12, 0, 0, 0, time.UTC)
 	failing, sound := Requests{10, 8}, Requests{10, 0}
 	calls := func(callees ...Callee) Clues { return Clues{Requests: failing, Callees: callees} }
-	deploy := func(age time.Duration) []Change { return []Change{{"deploy", "ana", since.Add(-age)}} }
+	deploy := func(age time.Duration) []Change { return []Change{{Kind: "deploy", By: "ana", At: since.Add(-age)}} }
+	undone := func(age time.Duration) []Change {
+		return []Change{
+			{Kind: "deploy", At: since.Add(-5 * time.Minute), First: true},
+			{Kind: "deploy", At: since.Add(-2 * time.Minute), Undone: since.Add(-age)},
+		}
+	}
 	lost := Instance{Host: "h1", HostProblem: "is unreachable"}
 	for name, tc := range map[string]struct {
 		clues map[string]Clues
@@ -52,6 +58,11 @@ func TestTrace(t *testing.T) {
 		"a healthy instance on a faulty host": {
 			map[string]Clues{"web": {Instances: []Instance{{"h1", "has a full disk", true}, {Host: "h2"}}}},
 			Origin{Root: "service/web"},
+		},
+		"a first deploy, and one that was undone before": {map[string]Clues{"web": {Changes: undone(time.Minute)}}, Origin{Root: "service/web"}},
+		"a deploy that was undone afterwards": {
+			map[string]Clues{"web": {Changes: undone(-time.Minute)}},
+			Origin{FromChange, "web", "Likely origin: the failures followed a change to web (deploy) at 11:58:00 UTC.", "service/web"},
 		},
 		"an old change":              {map[string]Clues{"web": {Changes: deploy(time.Hour)}}, Origin{Root: "service/web"}},
 		"a change after the failure": {map[string]Clues{"web": {Changes: deploy(-time.Minute)}}, Origin{Root: "service/web"}},
