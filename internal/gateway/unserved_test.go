@@ -53,7 +53,7 @@ func TestUnserved_CountsRequestsThatHang(t *testing.T) {
 	r.awaitQueued(1)
 	time.Sleep(2 * time.Second)
 	r.g.UpdatePenaltiesNow() // as it does every second
-	leaveQueue() // first, or it could get the other's permit
+	leaveQueue()             // first, or it could get the other's permit
 	r.awaitUnserved(0, 1)
 	leaveInstance()
 	r.awaitUnserved(0, 1)
