@@ -90,12 +90,13 @@ func TestCallers_ReleaseThatBreaksOneIsUndoneAndNamed(t *testing.T) {
 		strategy service.Strategy
 		rate     int
 		model    callerModel
+		named    time.Duration // longer where fewer requests fail, and so give less evidence
 	}{
-		"a deploy":                 {service.Strategy{}, 100, brokenByRelease},
-		"a canary":                 {service.Strategy{Canary: []int{10}}, 100, brokenByRelease},
-		"a slow start":             {service.Strategy{SlowStart: true}, 100, brokenByRelease},
-		"a caller that was flaky":  {service.Strategy{}, 100, flaky},
-		"two requests in a second": {service.Strategy{}, 2, brokenByRelease},
+		"a deploy":                 {service.Strategy{}, 100, brokenByRelease, 30 * time.Second},
+		"a canary":                 {service.Strategy{Canary: []int{10}}, 100, brokenByRelease, 45 * time.Second},
+		"a slow start":             {service.Strategy{SlowStart: true}, 100, brokenByRelease, 45 * time.Second},
+		"a caller that was flaky":  {service.Strategy{}, 100, flaky, 30 * time.Second},
+		"two requests in a second": {service.Strategy{}, 2, brokenByRelease, time.Minute},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withRollout(t, 2, nil, func(r *rolloutFixture) {
@@ -105,8 +106,8 @@ func TestCallers_ReleaseThatBreaksOneIsUndoneAndNamed(t *testing.T) {
 				got := r.awaitStatus(time.Minute, service.PhaseRolledBack, service.ReasonBreaksCaller)
 				run := observed()
 				t.Logf("it last had traffic after %s; after %s, %s", run.served, time.Since(run.began), got.Message)
-				if named := time.Since(run.began); tc.rate == 100 && named > 30*time.Second {
-					t.Errorf("the rollback took %s, want at most 30 s", named)
+				if named := time.Since(run.began); named > tc.named {
+					t.Errorf("the rollback took %s, want at most %s", named, tc.named)
 				}
 				if run.served > 30*time.Second || !strings.Contains(got.Message, "caller web") {
 					t.Error("want it to lose its traffic for good within 30 s, and the caller to be named")
