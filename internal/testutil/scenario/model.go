@@ -101,7 +101,7 @@ func (w *world) observe(s *service) {
 			} else if alerts, err = w.alertAPI.ListAlerts(ctx, &pb.ListAlertsRequest{Service: s.name}); err == nil {
 				resp = &pb.GetStatusResponse{}
 				for _, a := range alerts.GetAlerts() {
-					resp.Alerts = append(resp.Alerts, &pb.Condition{Reason: a.GetReason(), Details: a.GetDetails(), Message: a.GetMessage()})
+					resp.Alerts = append(resp.Alerts, &pb.Condition{Reason: a.GetReason(), Details: a.GetDetails(), Since: a.GetSince(), Message: a.GetMessage()})
 				}
 			}
 		})
@@ -151,6 +151,17 @@ func describe(status *pb.GetStatusResponse) (text string) {
 
 // backgroundAlerts may outlast their cause by minutes, and so do not count as the report of an outage.
 var backgroundAlerts = []string{"ReleaseRolledBack", "SlowPropagation", "SourceProblem", "OrphanedRun", "JobLost"}
+
+// takeoverGrace is how long a new leader keeps an alert that it has not observed itself.
+const takeoverGrace = 5 * time.Minute
+
+// isInherited reports whether an alert began under an earlier leader, and the present one may still be keeping it.
+func (w *world) isInherited(a *pb.Condition) bool {
+	return slices.ContainsFunc([]string{"control-1", "control-2"}, func(replica string) bool {
+		elected := w.roles[replica].LeadingSince()
+		return a.GetSince() != nil && a.GetSince().AsTime().Before(elected) && time.Since(elected) < takeoverGrace
+	})
+}
 
 // sampleTime is the period whose responses show a service's current state.
 const sampleTime = 4 * time.Second
@@ -293,6 +304,9 @@ func (in inspection) checkStatus() (Rule, string) {
 	// A rollback skips a release that never got requests, so clients may call an endpoint that is gone.
 	lacksEndpoint := slices.ContainsFunc(in.sample(), func(r response) bool { return r.by != nil && r.feature > r.by.release.features })
 	for _, a := range s.status.GetAlerts() {
+		if w.isInherited(a) {
+			continue
+		}
 		if !slices.Contains(backgroundAlerts, a.GetReason()) && !(lacksEndpoint && a.GetReason() == "RegressionSuspected") {
 			return RuleStatus, fmt.Sprintf("the alert %s does not clear: %s", a.GetReason(), a.GetMessage())
 		}
