@@ -290,10 +290,13 @@ var File_fairlead_v1_callers_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_callers_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/callers.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x1fgoogle/protobuf/timestamp.proto\";\n" +
-	"\x11DefaultAccessSpec\x12\x12\n" +
-	"\x04mode\x18\x01 \x01(\tR\x04mode\x12\x12\n" +
-	"\x04mtls\x18\x02 \x01(\bR\x04mtls\"\xe6\x01\n" +
+	"\x19fairlead/v1/callers.proto\x12\vfairlead.v1\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"p\n" +
+	"\x11DefaultAccessSpec\x125\n" +
+	"\x04mode\x18\x01 \x01(\tB!\xb2\xe1\x18\x1d\n" +
+	"\fdefault deny\x12\x05allow\x12\x06reportR\x04mode\x12$\n" +
+	"\x04mtls\x18\x02 \x01(\bB\x10\xb2\xe1\x18\f\n" +
+	"\n" +
+	"mutual TLSR\x04mtls\"\xe6\x01\n" +
 	"\x13DefaultAccessStatus\x128\n" +
 	"\bservices\x18\x01 \x03(\v2\x1c.fairlead.v1.AffectedServiceR\bservices\x12A\n" +
 	"\x0eobserved_since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\robservedSince\x12\x1c\n" +
@@ -349,6 +352,7 @@ func file_fairlead_v1_callers_proto_init() {
 		return
 	}
 	file_fairlead_v1_operator_proto_init()
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

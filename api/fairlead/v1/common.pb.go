@@ -220,9 +220,13 @@ type Route struct {
 	ViewConcurrency int32    `protobuf:"varint,9,opt,name=view_concurrency,json=viewConcurrency,proto3" json:"view_concurrency,omitempty"`
 	Tcp             *TCPPort `protobuf:"bytes,10,opt,name=tcp,proto3" json:"tcp,omitempty"` // Set if gateways publish the service on a port, whatever its visibility.
 	// If set, the entry is a compiled HTTPRoute or GRPCRoute in JSON, and service is its KIND.NAME.
-	Rules         string `protobuf:"bytes,11,opt,name=rules,proto3" json:"rules,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Rules string `protobuf:"bytes,11,opt,name=rules,proto3" json:"rules,omitempty"`
+	// The service's restricted paths, in JSON. If there are any, visibility is hidden, for the gateways that
+	// cannot enforce them, and visibility_with_paths replaces it.
+	Paths               string     `protobuf:"bytes,12,opt,name=paths,proto3" json:"paths,omitempty"`
+	VisibilityWithPaths Visibility `protobuf:"varint,13,opt,name=visibility_with_paths,json=visibilityWithPaths,proto3,enum=fairlead.v1.Visibility" json:"visibility_with_paths,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Route) Reset() {
@@ -330,6 +334,20 @@ func (x *Route) GetRules() string {
 		return x.Rules
 	}
 	return ""
+}
+
+func (x *Route) GetPaths() string {
+	if x != nil {
+		return x.Paths
+	}
+	return ""
+}
+
+func (x *Route) GetVisibilityWithPaths() Visibility {
+	if x != nil {
+		return x.VisibilityWithPaths
+	}
+	return Visibility_VISIBILITY_UNSPECIFIED
 }
 
 // TCPPort is a port on which gateways accept connections for a service.
@@ -642,7 +660,7 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\tR\vincarnation\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x18\n" +
-	"\acounter\x18\x04 \x01(\x04R\acounter\"\x9a\x03\n" +
+	"\acounter\x18\x04 \x01(\x04R\acounter\"\xfd\x03\n" +
 	"\x05Route\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x18\n" +
@@ -657,7 +675,9 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x10view_concurrency\x18\t \x01(\x05R\x0fviewConcurrency\x12&\n" +
 	"\x03tcp\x18\n" +
 	" \x01(\v2\x14.fairlead.v1.TCPPortR\x03tcp\x12\x14\n" +
-	"\x05rules\x18\v \x01(\tR\x05rules\"=\n" +
+	"\x05rules\x18\v \x01(\tR\x05rules\x12\x14\n" +
+	"\x05paths\x18\f \x01(\tR\x05paths\x12K\n" +
+	"\x15visibility_with_paths\x18\r \x01(\x0e2\x17.fairlead.v1.VisibilityR\x13visibilityWithPaths\"=\n" +
 	"\aTCPPort\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x05R\x06number\x12\x1a\n" +
 	"\binternal\x18\x02 \x01(\bR\binternal\"O\n" +
@@ -721,13 +741,14 @@ var file_fairlead_v1_common_proto_depIdxs = []int32{
 	5, // 2: fairlead.v1.Route.revoked:type_name -> fairlead.v1.SlotRange
 	0, // 3: fairlead.v1.Route.visibility:type_name -> fairlead.v1.Visibility
 	4, // 4: fairlead.v1.Route.tcp:type_name -> fairlead.v1.TCPPort
-	8, // 5: fairlead.v1.Limits.first_byte:type_name -> google.protobuf.Duration
-	8, // 6: fairlead.v1.Limits.drain:type_name -> google.protobuf.Duration
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	0, // 5: fairlead.v1.Route.visibility_with_paths:type_name -> fairlead.v1.Visibility
+	8, // 6: fairlead.v1.Limits.first_byte:type_name -> google.protobuf.Duration
+	8, // 7: fairlead.v1.Limits.drain:type_name -> google.protobuf.Duration
+	8, // [8:8] is the sub-list for method output_type
+	8, // [8:8] is the sub-list for method input_type
+	8, // [8:8] is the sub-list for extension type_name
+	8, // [8:8] is the sub-list for extension extendee
+	0, // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_common_proto_init() }

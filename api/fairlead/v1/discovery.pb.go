@@ -5398,7 +5398,7 @@ type ServicePolicy struct {
 	Guard      *GuardPolicy `protobuf:"bytes,3,opt,name=guard,proto3" json:"guard,omitempty"`
 	// If set, overrides the slow start duration of the health contract.
 	Ramp *RampPolicy `protobuf:"bytes,4,opt,name=ramp,proto3" json:"ramp,omitempty"`
-	// Each entry is ROLE/NAME or ROLE/*. An empty list allows all callers.
+	// Each entry is ROLE/NAME, ROLE/*, agent/NAME/WORKLOAD or namespace/NAME. An empty list allows all callers.
 	AllowedCallers []string `protobuf:"bytes,5,rep,name=allowed_callers,json=allowedCallers,proto3" json:"allowed_callers,omitempty"`
 	// One of http (the default), http2, grpc and tcp.
 	Protocol string `protobuf:"bytes,6,opt,name=protocol,proto3" json:"protocol,omitempty"`
@@ -6593,17 +6593,20 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x12also_under_current\x18\x06 \x01(\bR\x10alsoUnderCurrent\">\n" +
 	"\x0eStaticEndpoint\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xac\x05\n" +
+	"\x04zone\x18\x02 \x01(\tR\x04zone\"\xe4\x05\n" +
 	"\rServicePolicy\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x1f\n" +
 	"\vzone_policy\x18\x02 \x01(\tR\n" +
 	"zonePolicy\x12.\n" +
 	"\x05guard\x18\x03 \x01(\v2\x18.fairlead.v1.GuardPolicyR\x05guard\x12+\n" +
-	"\x04ramp\x18\x04 \x01(\v2\x17.fairlead.v1.RampPolicyR\x04ramp\x12'\n" +
-	"\x0fallowed_callers\x18\x05 \x03(\tR\x0eallowedCallers\x12\x1a\n" +
+	"\x04ramp\x18\x04 \x01(\v2\x17.fairlead.v1.RampPolicyR\x04ramp\x12M\n" +
+	"\x0fallowed_callers\x18\x05 \x03(\tB$\xb2\xe1\x18 \n" +
+	"\x1bthe list of allowed callers\x12\x01*R\x0eallowedCallers\x12\x1a\n" +
 	"\bprotocol\x18\x06 \x01(\tR\bprotocol\x12>\n" +
-	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x12\x13\n" +
-	"\x04mtls\x18\x82\x01 \x01(\bR\x04mtls\x128\n" +
+	"\x06labels\x18\a \x03(\v2&.fairlead.v1.ServicePolicy.LabelsEntryR\x06labels\x12%\n" +
+	"\x04mtls\x18\x82\x01 \x01(\bB\x10\xb2\xe1\x18\f\n" +
+	"\n" +
+	"mutual TLSR\x04mtls\x128\n" +
 	"\bfailover\x18\xa0\x01 \x01(\v2\x1b.fairlead.v1.FailoverPolicyR\bfailover\x12\x1d\n" +
 	"\treadiness\x18\xaa\x01 \x01(\tR\treadiness\x12#\n" +
 	"\rdrain_seconds\x18\b \x01(\x05R\fdrainSeconds\x12)\n" +

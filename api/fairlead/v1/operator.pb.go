@@ -3638,9 +3638,13 @@ type Autoscaling struct {
 	// Unfinished tasks per instance of a worker pool. Zero means 10.
 	TargetBacklog int32 `protobuf:"varint,4,opt,name=target_backlog,json=targetBacklog,proto3" json:"target_backlog,omitempty"`
 	// Unset means five minutes.
-	IdleTimeout   *durationpb.Duration `protobuf:"bytes,5,opt,name=idle_timeout,json=idleTimeout,proto3" json:"idle_timeout,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	IdleTimeout *durationpb.Duration `protobuf:"bytes,5,opt,name=idle_timeout,json=idleTimeout,proto3" json:"idle_timeout,omitempty"`
+	// Requests a second per instance of a service. At most one of the targets may be set.
+	TargetRps int32 `protobuf:"varint,6,opt,name=target_rps,json=targetRps,proto3" json:"target_rps,omitempty"`
+	// The CPU use per instance, in percent of its CPU request, or else of its limit, or else of one core.
+	TargetCpuPercent int32 `protobuf:"varint,7,opt,name=target_cpu_percent,json=targetCpuPercent,proto3" json:"target_cpu_percent,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Autoscaling) Reset() {
@@ -3706,6 +3710,20 @@ func (x *Autoscaling) GetIdleTimeout() *durationpb.Duration {
 		return x.IdleTimeout
 	}
 	return nil
+}
+
+func (x *Autoscaling) GetTargetRps() int32 {
+	if x != nil {
+		return x.TargetRps
+	}
+	return 0
+}
+
+func (x *Autoscaling) GetTargetCpuPercent() int32 {
+	if x != nil {
+		return x.TargetCpuPercent
+	}
+	return 0
 }
 
 type ScaleServiceResponse struct {
@@ -7340,13 +7358,16 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1c\n" +
 	"\tinstances\x18\x02 \x01(\x05R\tinstances\x12:\n" +
 	"\vautoscaling\x187 \x01(\v2\x18.fairlead.v1.AutoscalingR\vautoscaling\x12/\n" +
-	"\x13expected_generation\x188 \x01(\x05R\x12expectedGeneration\"\xeb\x01\n" +
+	"\x13expected_generation\x188 \x01(\x05R\x12expectedGeneration\"\xb8\x02\n" +
 	"\vAutoscaling\x12#\n" +
 	"\rmin_instances\x18\x01 \x01(\x05R\fminInstances\x12#\n" +
 	"\rmax_instances\x18\x02 \x01(\x05R\fmaxInstances\x12-\n" +
 	"\x12target_concurrency\x18\x03 \x01(\x05R\x11targetConcurrency\x12%\n" +
 	"\x0etarget_backlog\x18\x04 \x01(\x05R\rtargetBacklog\x12<\n" +
-	"\fidle_timeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vidleTimeout\"6\n" +
+	"\fidle_timeout\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vidleTimeout\x12\x1d\n" +
+	"\n" +
+	"target_rps\x18\x06 \x01(\x05R\ttargetRps\x12,\n" +
+	"\x12target_cpu_percent\x18\a \x01(\x05R\x10targetCpuPercent\"6\n" +
 	"\x14ScaleServiceResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x05R\n" +

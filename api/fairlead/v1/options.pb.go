@@ -77,7 +77,7 @@ func (x MethodRule_Scope) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodRule_Scope.Descriptor instead.
 func (MethodRule_Scope) EnumDescriptor() ([]byte, []int) {
-	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{1, 0}
+	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{2, 0}
 }
 
 // Audit selects the calls that get their own record. Other denials are counted by actor and minute.
@@ -130,7 +130,63 @@ func (x MethodRule_Audit) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MethodRule_Audit.Descriptor instead.
 func (MethodRule_Audit) EnumDescriptor() ([]byte, []int) {
-	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{1, 1}
+	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{2, 1}
+}
+
+// Restriction describes a field that restricts access.
+type Restriction struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What messages call the restriction, such as "mutual TLS". A manifest that ends it by omission needs confirmation.
+	// A field whose meaning depends on those around it has no name, and its kind compares them together.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The values with which the field restricts nothing. One of them is enough in a list.
+	OpenValues    []string `protobuf:"bytes,2,rep,name=open_values,json=openValues,proto3" json:"open_values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Restriction) Reset() {
+	*x = Restriction{}
+	mi := &file_fairlead_v1_options_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Restriction) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Restriction) ProtoMessage() {}
+
+func (x *Restriction) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_options_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Restriction.ProtoReflect.Descriptor instead.
+func (*Restriction) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *Restriction) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Restriction) GetOpenValues() []string {
+	if x != nil {
+		return x.OpenValues
+	}
+	return nil
 }
 
 // KindRule names a kind of configuration, and says who may use it and how it is listed.
@@ -158,7 +214,7 @@ type KindRule struct {
 
 func (x *KindRule) Reset() {
 	*x = KindRule{}
-	mi := &file_fairlead_v1_options_proto_msgTypes[0]
+	mi := &file_fairlead_v1_options_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -170,7 +226,7 @@ func (x *KindRule) String() string {
 func (*KindRule) ProtoMessage() {}
 
 func (x *KindRule) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_options_proto_msgTypes[0]
+	mi := &file_fairlead_v1_options_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -183,7 +239,7 @@ func (x *KindRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KindRule.ProtoReflect.Descriptor instead.
 func (*KindRule) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{0}
+	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *KindRule) GetName() string {
@@ -265,7 +321,7 @@ type MethodRule struct {
 
 func (x *MethodRule) Reset() {
 	*x = MethodRule{}
-	mi := &file_fairlead_v1_options_proto_msgTypes[1]
+	mi := &file_fairlead_v1_options_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -277,7 +333,7 @@ func (x *MethodRule) String() string {
 func (*MethodRule) ProtoMessage() {}
 
 func (x *MethodRule) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_options_proto_msgTypes[1]
+	mi := &file_fairlead_v1_options_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -290,7 +346,7 @@ func (x *MethodRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodRule.ProtoReflect.Descriptor instead.
 func (*MethodRule) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{1}
+	return file_fairlead_v1_options_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *MethodRule) GetPermission() string {
@@ -367,6 +423,14 @@ var file_fairlead_v1_options_proto_extTypes = []protoimpl.ExtensionInfo{
 		Tag:           "varint,50703,opt,name=credential",
 		Filename:      "fairlead/v1/options.proto",
 	},
+	{
+		ExtendedType:  (*descriptorpb.FieldOptions)(nil),
+		ExtensionType: (*Restriction)(nil),
+		Field:         50710,
+		Name:          "fairlead.v1.restriction",
+		Tag:           "bytes,50710,opt,name=restriction",
+		Filename:      "fairlead/v1/options.proto",
+	},
 }
 
 // Extension fields to descriptorpb.MethodOptions.
@@ -386,13 +450,21 @@ var (
 	//
 	// optional bool credential = 50703;
 	E_Credential = &file_fairlead_v1_options_proto_extTypes[2]
+	// Marks a field that restricts access while it has a value. A manifest cannot write it without one.
+	//
+	// optional fairlead.v1.Restriction restriction = 50710;
+	E_Restriction = &file_fairlead_v1_options_proto_extTypes[3]
 )
 
 var File_fairlead_v1_options_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_options_proto_rawDesc = "" +
 	"\n" +
-	"\x19fairlead/v1/options.proto\x12\vfairlead.v1\x1a google/protobuf/descriptor.proto\"\xdd\x01\n" +
+	"\x19fairlead/v1/options.proto\x12\vfairlead.v1\x1a google/protobuf/descriptor.proto\"B\n" +
+	"\vRestriction\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
+	"\vopen_values\x18\x02 \x03(\tR\n" +
+	"openValues\"\xdd\x01\n" +
 	"\bKindRule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaliases\x18\x02 \x03(\tR\aaliases\x12\x12\n" +
@@ -428,7 +500,8 @@ const file_fairlead_v1_options_proto_rawDesc = "" +
 	"\x04kind\x12\x1d.google.protobuf.FieldOptions\x18\x8e\x8c\x03 \x01(\v2\x15.fairlead.v1.KindRuleR\x04kind:?\n" +
 	"\n" +
 	"credential\x12\x1d.google.protobuf.FieldOptions\x18\x8f\x8c\x03 \x01(\bR\n" +
-	"credentialBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
+	"credential:[\n" +
+	"\vrestriction\x12\x1d.google.protobuf.FieldOptions\x18\x96\x8c\x03 \x01(\v2\x18.fairlead.v1.RestrictionR\vrestrictionBBZ@github.com/fairlead-platform/fairlead/api/fairlead/v1;fairleadv1b\x06proto3"
 
 var (
 	file_fairlead_v1_options_proto_rawDescOnce sync.Once
@@ -443,27 +516,30 @@ func file_fairlead_v1_options_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_options_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_fairlead_v1_options_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_fairlead_v1_options_proto_goTypes = []any{
 	(MethodRule_Scope)(0),              // 0: fairlead.v1.MethodRule.Scope
 	(MethodRule_Audit)(0),              // 1: fairlead.v1.MethodRule.Audit
-	(*KindRule)(nil),                   // 2: fairlead.v1.KindRule
-	(*MethodRule)(nil),                 // 3: fairlead.v1.MethodRule
-	(*descriptorpb.MethodOptions)(nil), // 4: google.protobuf.MethodOptions
-	(*descriptorpb.FieldOptions)(nil),  // 5: google.protobuf.FieldOptions
+	(*Restriction)(nil),                // 2: fairlead.v1.Restriction
+	(*KindRule)(nil),                   // 3: fairlead.v1.KindRule
+	(*MethodRule)(nil),                 // 4: fairlead.v1.MethodRule
+	(*descriptorpb.MethodOptions)(nil), // 5: google.protobuf.MethodOptions
+	(*descriptorpb.FieldOptions)(nil),  // 6: google.protobuf.FieldOptions
 }
 var file_fairlead_v1_options_proto_depIdxs = []int32{
 	0, // 0: fairlead.v1.MethodRule.scope:type_name -> fairlead.v1.MethodRule.Scope
 	1, // 1: fairlead.v1.MethodRule.audit:type_name -> fairlead.v1.MethodRule.Audit
-	4, // 2: fairlead.v1.rule:extendee -> google.protobuf.MethodOptions
-	5, // 3: fairlead.v1.kind:extendee -> google.protobuf.FieldOptions
-	5, // 4: fairlead.v1.credential:extendee -> google.protobuf.FieldOptions
-	3, // 5: fairlead.v1.rule:type_name -> fairlead.v1.MethodRule
-	2, // 6: fairlead.v1.kind:type_name -> fairlead.v1.KindRule
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	5, // [5:7] is the sub-list for extension type_name
-	2, // [2:5] is the sub-list for extension extendee
+	5, // 2: fairlead.v1.rule:extendee -> google.protobuf.MethodOptions
+	6, // 3: fairlead.v1.kind:extendee -> google.protobuf.FieldOptions
+	6, // 4: fairlead.v1.credential:extendee -> google.protobuf.FieldOptions
+	6, // 5: fairlead.v1.restriction:extendee -> google.protobuf.FieldOptions
+	4, // 6: fairlead.v1.rule:type_name -> fairlead.v1.MethodRule
+	3, // 7: fairlead.v1.kind:type_name -> fairlead.v1.KindRule
+	2, // 8: fairlead.v1.restriction:type_name -> fairlead.v1.Restriction
+	9, // [9:9] is the sub-list for method output_type
+	9, // [9:9] is the sub-list for method input_type
+	6, // [6:9] is the sub-list for extension type_name
+	2, // [2:6] is the sub-list for extension extendee
 	0, // [0:2] is the sub-list for field type_name
 }
 
@@ -478,8 +554,8 @@ func file_fairlead_v1_options_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_options_proto_rawDesc), len(file_fairlead_v1_options_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   2,
-			NumExtensions: 3,
+			NumMessages:   3,
+			NumExtensions: 4,
 			NumServices:   0,
 		},
 		GoTypes:           file_fairlead_v1_options_proto_goTypes,

@@ -777,14 +777,15 @@ var File_fairlead_v1_queue_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_queue_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/queue.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8a\x02\n" +
+	"\x17fairlead/v1/queue.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa8\x02\n" +
 	"\rQueueSettings\x12&\n" +
 	"\fmax_attempts\x18\x01 \x01(\x05H\x00R\vmaxAttempts\x88\x01\x01\x12@\n" +
 	"\x0elease_duration\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\rleaseDuration\x12 \n" +
 	"\tmax_tasks\x18\x03 \x01(\x05H\x01R\bmaxTasks\x88\x01\x01\x12 \n" +
-	"\tmax_bytes\x18\x04 \x01(\x03H\x02R\bmaxBytes\x88\x01\x01\x12\x1e\n" +
+	"\tmax_bytes\x18\x04 \x01(\x03H\x02R\bmaxBytes\x88\x01\x01\x12<\n" +
 	"\n" +
-	"publishers\x18\x05 \x03(\tR\n" +
+	"publishers\x18\x05 \x03(\tB\x1c\xb2\xe1\x18\x18\n" +
+	"\x16the list of publishersR\n" +
 	"publishersB\x0f\n" +
 	"\r_max_attemptsB\f\n" +
 	"\n" +

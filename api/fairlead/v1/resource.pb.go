@@ -137,7 +137,7 @@ func (x ResourceResult_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ResourceResult_Action.Descriptor instead.
 func (ResourceResult_Action) EnumDescriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{11, 0}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{12, 0}
 }
 
 // Resource is a named piece of configuration. The field that is set in spec gives its kind.
@@ -715,7 +715,9 @@ type ServiceSettings struct {
 	// How traffic moves when the sources' weights change. It has no slow start or surge limit.
 	SourceRollout *RolloutStrategy `protobuf:"bytes,9,opt,name=source_rollout,json=sourceRollout,proto3" json:"source_rollout,omitempty"`
 	// Tags that the Consul API reports for every instance, such as traefik.enable=true.
-	ConsulTags    []string `protobuf:"bytes,10,rep,name=consul_tags,json=consulTags,proto3" json:"consul_tags,omitempty"`
+	ConsulTags []string `protobuf:"bytes,10,rep,name=consul_tags,json=consulTags,proto3" json:"consul_tags,omitempty"`
+	// Who may request each part of the service, by whichever name or route.
+	Paths         []*ServicePath `protobuf:"bytes,11,rep,name=paths,proto3" json:"paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -820,6 +822,106 @@ func (x *ServiceSettings) GetConsulTags() []string {
 	return nil
 }
 
+func (x *ServiceSettings) GetPaths() []*ServicePath {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+// ServicePath restricts some of a service's requests. Each setting that it lacks comes from the next less specific
+// entry that matches the request.
+type ServicePath struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A prefix of whole segments, of the path as the service receives it.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// Only the path itself matches.
+	Exact bool `protobuf:"varint,2,opt,name=exact,proto3" json:"exact,omitempty"`
+	// Without any, every method matches. GET includes HEAD.
+	Methods []string `protobuf:"bytes,3,rep,name=methods,proto3" json:"methods,omitempty"`
+	// Those of the policy's allowed callers that may make the requests, in the same form. The clients of a gateway
+	// count as gateway/NAME. It needs a deployed service with mutual TLS.
+	Callers []string `protobuf:"bytes,4,rep,name=callers,proto3" json:"callers,omitempty"`
+	// What the clients of gateways must pass.
+	Protection *RouteProtection `protobuf:"bytes,5,opt,name=protection,proto3" json:"protection,omitempty"`
+	// The entry takes no settings from less specific ones.
+	Open          bool `protobuf:"varint,6,opt,name=open,proto3" json:"open,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServicePath) Reset() {
+	*x = ServicePath{}
+	mi := &file_fairlead_v1_resource_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServicePath) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServicePath) ProtoMessage() {}
+
+func (x *ServicePath) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_resource_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServicePath.ProtoReflect.Descriptor instead.
+func (*ServicePath) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ServicePath) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ServicePath) GetExact() bool {
+	if x != nil {
+		return x.Exact
+	}
+	return false
+}
+
+func (x *ServicePath) GetMethods() []string {
+	if x != nil {
+		return x.Methods
+	}
+	return nil
+}
+
+func (x *ServicePath) GetCallers() []string {
+	if x != nil {
+		return x.Callers
+	}
+	return nil
+}
+
+func (x *ServicePath) GetProtection() *RouteProtection {
+	if x != nil {
+		return x.Protection
+	}
+	return nil
+}
+
+func (x *ServicePath) GetOpen() bool {
+	if x != nil {
+		return x.Open
+	}
+	return false
+}
+
 // ServicePort is a port at which clients call a service.
 type ServicePort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -834,7 +936,7 @@ type ServicePort struct {
 
 func (x *ServicePort) Reset() {
 	*x = ServicePort{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[2]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -846,7 +948,7 @@ func (x *ServicePort) String() string {
 func (*ServicePort) ProtoMessage() {}
 
 func (x *ServicePort) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[2]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -859,7 +961,7 @@ func (x *ServicePort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePort.ProtoReflect.Descriptor instead.
 func (*ServicePort) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ServicePort) GetName() string {
@@ -912,7 +1014,7 @@ type ServiceSource struct {
 
 func (x *ServiceSource) Reset() {
 	*x = ServiceSource{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[3]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -924,7 +1026,7 @@ func (x *ServiceSource) String() string {
 func (*ServiceSource) ProtoMessage() {}
 
 func (x *ServiceSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[3]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -937,7 +1039,7 @@ func (x *ServiceSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceSource.ProtoReflect.Descriptor instead.
 func (*ServiceSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ServiceSource) GetName() string {
@@ -1064,7 +1166,7 @@ type StaticInstances struct {
 
 func (x *StaticInstances) Reset() {
 	*x = StaticInstances{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[4]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1178,7 @@ func (x *StaticInstances) String() string {
 func (*StaticInstances) ProtoMessage() {}
 
 func (x *StaticInstances) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[4]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,7 +1191,7 @@ func (x *StaticInstances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StaticInstances.ProtoReflect.Descriptor instead.
 func (*StaticInstances) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *StaticInstances) GetEndpoints() []*StaticEndpoint {
@@ -1118,7 +1220,7 @@ type KubernetesInstances struct {
 
 func (x *KubernetesInstances) Reset() {
 	*x = KubernetesInstances{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[5]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1130,7 +1232,7 @@ func (x *KubernetesInstances) String() string {
 func (*KubernetesInstances) ProtoMessage() {}
 
 func (x *KubernetesInstances) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[5]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1143,7 +1245,7 @@ func (x *KubernetesInstances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KubernetesInstances.ProtoReflect.Descriptor instead.
 func (*KubernetesInstances) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *KubernetesInstances) GetSource() string {
@@ -1194,7 +1296,7 @@ type AWSInstances struct {
 
 func (x *AWSInstances) Reset() {
 	*x = AWSInstances{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[6]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1206,7 +1308,7 @@ func (x *AWSInstances) String() string {
 func (*AWSInstances) ProtoMessage() {}
 
 func (x *AWSInstances) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[6]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1219,7 +1321,7 @@ func (x *AWSInstances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AWSInstances.ProtoReflect.Descriptor instead.
 func (*AWSInstances) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AWSInstances) GetSource() string {
@@ -1249,7 +1351,7 @@ type RegisteredInstances struct {
 
 func (x *RegisteredInstances) Reset() {
 	*x = RegisteredInstances{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[7]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1261,7 +1363,7 @@ func (x *RegisteredInstances) String() string {
 func (*RegisteredInstances) ProtoMessage() {}
 
 func (x *RegisteredInstances) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[7]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1274,7 +1376,7 @@ func (x *RegisteredInstances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisteredInstances.ProtoReflect.Descriptor instead.
 func (*RegisteredInstances) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RegisteredInstances) GetRevision() string {
@@ -1300,7 +1402,7 @@ type DeployedInstances struct {
 
 func (x *DeployedInstances) Reset() {
 	*x = DeployedInstances{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[8]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1312,7 +1414,7 @@ func (x *DeployedInstances) String() string {
 func (*DeployedInstances) ProtoMessage() {}
 
 func (x *DeployedInstances) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[8]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1325,7 +1427,7 @@ func (x *DeployedInstances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeployedInstances.ProtoReflect.Descriptor instead.
 func (*DeployedInstances) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{9}
 }
 
 // Exposure routes gateway traffic to a service that gets none by default: one that Fairlead does not
@@ -1344,7 +1446,7 @@ type Exposure struct {
 
 func (x *Exposure) Reset() {
 	*x = Exposure{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[9]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1458,7 @@ func (x *Exposure) String() string {
 func (*Exposure) ProtoMessage() {}
 
 func (x *Exposure) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[9]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1471,7 @@ func (x *Exposure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Exposure.ProtoReflect.Descriptor instead.
 func (*Exposure) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Exposure) GetHostNames() []string {
@@ -1431,7 +1533,7 @@ type ServiceSettingsStatus struct {
 
 func (x *ServiceSettingsStatus) Reset() {
 	*x = ServiceSettingsStatus{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[10]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1443,7 +1545,7 @@ func (x *ServiceSettingsStatus) String() string {
 func (*ServiceSettingsStatus) ProtoMessage() {}
 
 func (x *ServiceSettingsStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[10]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1456,7 +1558,7 @@ func (x *ServiceSettingsStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceSettingsStatus.ProtoReflect.Descriptor instead.
 func (*ServiceSettingsStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ServiceSettingsStatus) GetHealth() *HealthContract {
@@ -1534,7 +1636,7 @@ type ResourceResult struct {
 
 func (x *ResourceResult) Reset() {
 	*x = ResourceResult{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[11]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1546,7 +1648,7 @@ func (x *ResourceResult) String() string {
 func (*ResourceResult) ProtoMessage() {}
 
 func (x *ResourceResult) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[11]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1559,7 +1661,7 @@ func (x *ResourceResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResourceResult.ProtoReflect.Descriptor instead.
 func (*ResourceResult) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ResourceResult) GetKind() string {
@@ -1614,7 +1716,7 @@ type GetResourceRequest struct {
 
 func (x *GetResourceRequest) Reset() {
 	*x = GetResourceRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[12]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1626,7 +1728,7 @@ func (x *GetResourceRequest) String() string {
 func (*GetResourceRequest) ProtoMessage() {}
 
 func (x *GetResourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[12]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1639,7 +1741,7 @@ func (x *GetResourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResourceRequest.ProtoReflect.Descriptor instead.
 func (*GetResourceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetResourceRequest) GetKind() string {
@@ -1665,7 +1767,7 @@ type GetResourceResponse struct {
 
 func (x *GetResourceResponse) Reset() {
 	*x = GetResourceResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[13]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1677,7 +1779,7 @@ func (x *GetResourceResponse) String() string {
 func (*GetResourceResponse) ProtoMessage() {}
 
 func (x *GetResourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[13]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1690,7 +1792,7 @@ func (x *GetResourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResourceResponse.ProtoReflect.Descriptor instead.
 func (*GetResourceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetResourceResponse) GetResource() *Resource {
@@ -1713,7 +1815,7 @@ type ListResourcesRequest struct {
 
 func (x *ListResourcesRequest) Reset() {
 	*x = ListResourcesRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[14]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1725,7 +1827,7 @@ func (x *ListResourcesRequest) String() string {
 func (*ListResourcesRequest) ProtoMessage() {}
 
 func (x *ListResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[14]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1738,7 +1840,7 @@ func (x *ListResourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResourcesRequest.ProtoReflect.Descriptor instead.
 func (*ListResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListResourcesRequest) GetKind() string {
@@ -1773,7 +1875,7 @@ type ListResourcesResponse struct {
 
 func (x *ListResourcesResponse) Reset() {
 	*x = ListResourcesResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[15]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1785,7 +1887,7 @@ func (x *ListResourcesResponse) String() string {
 func (*ListResourcesResponse) ProtoMessage() {}
 
 func (x *ListResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[15]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1798,7 +1900,7 @@ func (x *ListResourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResourcesResponse.ProtoReflect.Descriptor instead.
 func (*ListResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListResourcesResponse) GetResources() []*Resource {
@@ -1824,7 +1926,7 @@ type WatchResourcesRequest struct {
 
 func (x *WatchResourcesRequest) Reset() {
 	*x = WatchResourcesRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[16]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1836,7 +1938,7 @@ func (x *WatchResourcesRequest) String() string {
 func (*WatchResourcesRequest) ProtoMessage() {}
 
 func (x *WatchResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[16]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1849,7 +1951,7 @@ func (x *WatchResourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResourcesRequest.ProtoReflect.Descriptor instead.
 func (*WatchResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WatchResourcesRequest) GetKind() string {
@@ -1870,7 +1972,7 @@ type WatchResourcesResponse struct {
 
 func (x *WatchResourcesResponse) Reset() {
 	*x = WatchResourcesResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[17]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1882,7 +1984,7 @@ func (x *WatchResourcesResponse) String() string {
 func (*WatchResourcesResponse) ProtoMessage() {}
 
 func (x *WatchResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[17]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1895,7 +1997,7 @@ func (x *WatchResourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResourcesResponse.ProtoReflect.Descriptor instead.
 func (*WatchResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *WatchResourcesResponse) GetResources() []*Resource {
@@ -1958,7 +2060,7 @@ type ApplyResourcesRequest struct {
 
 func (x *ApplyResourcesRequest) Reset() {
 	*x = ApplyResourcesRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[18]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1970,7 +2072,7 @@ func (x *ApplyResourcesRequest) String() string {
 func (*ApplyResourcesRequest) ProtoMessage() {}
 
 func (x *ApplyResourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[18]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1983,7 +2085,7 @@ func (x *ApplyResourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyResourcesRequest.ProtoReflect.Descriptor instead.
 func (*ApplyResourcesRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ApplyResourcesRequest) GetResources() []*Resource {
@@ -2122,7 +2224,7 @@ type ApplyResourcesResponse struct {
 
 func (x *ApplyResourcesResponse) Reset() {
 	*x = ApplyResourcesResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[19]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2134,7 +2236,7 @@ func (x *ApplyResourcesResponse) String() string {
 func (*ApplyResourcesResponse) ProtoMessage() {}
 
 func (x *ApplyResourcesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[19]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2147,7 +2249,7 @@ func (x *ApplyResourcesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyResourcesResponse.ProtoReflect.Descriptor instead.
 func (*ApplyResourcesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{19}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ApplyResourcesResponse) GetResults() []*ResourceResult {
@@ -2197,7 +2299,7 @@ type InspectedImage struct {
 
 func (x *InspectedImage) Reset() {
 	*x = InspectedImage{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[20]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2209,7 +2311,7 @@ func (x *InspectedImage) String() string {
 func (*InspectedImage) ProtoMessage() {}
 
 func (x *InspectedImage) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[20]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2222,7 +2324,7 @@ func (x *InspectedImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectedImage.ProtoReflect.Descriptor instead.
 func (*InspectedImage) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{20}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *InspectedImage) GetDigest() string {
@@ -2252,7 +2354,7 @@ type CompareWorkloadsRequest struct {
 
 func (x *CompareWorkloadsRequest) Reset() {
 	*x = CompareWorkloadsRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2264,7 +2366,7 @@ func (x *CompareWorkloadsRequest) String() string {
 func (*CompareWorkloadsRequest) ProtoMessage() {}
 
 func (x *CompareWorkloadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[21]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2277,7 +2379,7 @@ func (x *CompareWorkloadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareWorkloadsRequest.ProtoReflect.Descriptor instead.
 func (*CompareWorkloadsRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{21}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CompareWorkloadsRequest) GetJobs() []*DeployJobRequest {
@@ -2311,7 +2413,7 @@ type CompareWorkloadsResponse struct {
 
 func (x *CompareWorkloadsResponse) Reset() {
 	*x = CompareWorkloadsResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[22]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2323,7 +2425,7 @@ func (x *CompareWorkloadsResponse) String() string {
 func (*CompareWorkloadsResponse) ProtoMessage() {}
 
 func (x *CompareWorkloadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[22]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2336,7 +2438,7 @@ func (x *CompareWorkloadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompareWorkloadsResponse.ProtoReflect.Descriptor instead.
 func (*CompareWorkloadsResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{22}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CompareWorkloadsResponse) GetResults() []*ResourceResult {
@@ -2363,7 +2465,7 @@ type DeleteResourceRequest struct {
 
 func (x *DeleteResourceRequest) Reset() {
 	*x = DeleteResourceRequest{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[23]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2375,7 +2477,7 @@ func (x *DeleteResourceRequest) String() string {
 func (*DeleteResourceRequest) ProtoMessage() {}
 
 func (x *DeleteResourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[23]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2388,7 +2490,7 @@ func (x *DeleteResourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResourceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteResourceRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{23}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteResourceRequest) GetKind() string {
@@ -2442,7 +2544,7 @@ type DeleteResourceResponse struct {
 
 func (x *DeleteResourceResponse) Reset() {
 	*x = DeleteResourceResponse{}
-	mi := &file_fairlead_v1_resource_proto_msgTypes[24]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2454,7 +2556,7 @@ func (x *DeleteResourceResponse) String() string {
 func (*DeleteResourceResponse) ProtoMessage() {}
 
 func (x *DeleteResourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_resource_proto_msgTypes[24]
+	mi := &file_fairlead_v1_resource_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2467,7 +2569,7 @@ func (x *DeleteResourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResourceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResourceResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{24}
+	return file_fairlead_v1_resource_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DeleteResourceResponse) GetResult() *ResourceResult {
@@ -2552,7 +2654,7 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x04specB\b\n" +
 	"\x06statusB\n" +
 	"\n" +
-	"\b_version\"\x9a\x04\n" +
+	"\b_version\"\xd0\x04\n" +
 	"\x0fServiceSettings\x123\n" +
 	"\x06health\x18\x01 \x01(\v2\x1b.fairlead.v1.HealthContractR\x06health\x122\n" +
 	"\x06policy\x18\x02 \x01(\v2\x1a.fairlead.v1.ServicePolicyR\x06policy\x121\n" +
@@ -2565,7 +2667,17 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x0esource_rollout\x18\t \x01(\v2\x1c.fairlead.v1.RolloutStrategyR\rsourceRollout\x12\x1f\n" +
 	"\vconsul_tags\x18\n" +
 	" \x03(\tR\n" +
-	"consulTags\"Q\n" +
+	"consulTags\x124\n" +
+	"\x05paths\x18\v \x03(\v2\x18.fairlead.v1.ServicePathB\x04\xb2\xe1\x18\x00R\x05paths\"\xc9\x01\n" +
+	"\vServicePath\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
+	"\x05exact\x18\x02 \x01(\bR\x05exact\x12\x18\n" +
+	"\amethods\x18\x03 \x03(\tR\amethods\x12\x1e\n" +
+	"\acallers\x18\x04 \x03(\tB\x04\xb2\xe1\x18\x00R\acallers\x12B\n" +
+	"\n" +
+	"protection\x18\x05 \x01(\v2\x1c.fairlead.v1.RouteProtectionB\x04\xb2\xe1\x18\x00R\n" +
+	"protection\x12\x12\n" +
+	"\x04open\x18\x06 \x01(\bR\x04open\"Q\n" +
 	"\vServicePort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\x05R\x04port\x12\x1a\n" +
@@ -2603,15 +2715,16 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"B\n" +
 	"\fAWSInstances\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\tR\brevision\"I\n" +
+	"\brevision\x18\x02 \x01(\tR\brevision\"O\n" +
 	"\x13RegisteredInstances\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\tR\brevision\x12\x16\n" +
-	"\x06agents\x18\x02 \x03(\tR\x06agents\"\x13\n" +
-	"\x11DeployedInstances\"\xef\x01\n" +
+	"\brevision\x18\x01 \x01(\tR\brevision\x12\x1c\n" +
+	"\x06agents\x18\x02 \x03(\tB\x04\xb2\xe1\x18\x00R\x06agents\"\x13\n" +
+	"\x11DeployedInstances\"\x91\x02\n" +
 	"\bExposure\x12\x1d\n" +
 	"\n" +
-	"host_names\x18\x01 \x03(\tR\thostNames\x12#\n" +
-	"\rcluster_local\x18\x02 \x01(\bR\fclusterLocal\x12 \n" +
+	"host_names\x18\x01 \x03(\tR\thostNames\x12E\n" +
+	"\rcluster_local\x18\x02 \x01(\bB \xb2\xe1\x18\x1c\n" +
+	"\x1athe cluster-local exposureR\fclusterLocal\x12 \n" +
 	"\vconcurrency\x18\x03 \x01(\x05R\vconcurrency\x12B\n" +
 	"\x0frequest_timeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x0erequestTimeout\x12\x1e\n" +
 	"\n" +
@@ -2739,168 +2852,172 @@ func file_fairlead_v1_resource_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_resource_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_fairlead_v1_resource_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_fairlead_v1_resource_proto_goTypes = []any{
 	(Resource_State)(0),              // 0: fairlead.v1.Resource.State
 	(ResourceResult_Action)(0),       // 1: fairlead.v1.ResourceResult.Action
 	(*Resource)(nil),                 // 2: fairlead.v1.Resource
 	(*ServiceSettings)(nil),          // 3: fairlead.v1.ServiceSettings
-	(*ServicePort)(nil),              // 4: fairlead.v1.ServicePort
-	(*ServiceSource)(nil),            // 5: fairlead.v1.ServiceSource
-	(*StaticInstances)(nil),          // 6: fairlead.v1.StaticInstances
-	(*KubernetesInstances)(nil),      // 7: fairlead.v1.KubernetesInstances
-	(*AWSInstances)(nil),             // 8: fairlead.v1.AWSInstances
-	(*RegisteredInstances)(nil),      // 9: fairlead.v1.RegisteredInstances
-	(*DeployedInstances)(nil),        // 10: fairlead.v1.DeployedInstances
-	(*Exposure)(nil),                 // 11: fairlead.v1.Exposure
-	(*ServiceSettingsStatus)(nil),    // 12: fairlead.v1.ServiceSettingsStatus
-	(*ResourceResult)(nil),           // 13: fairlead.v1.ResourceResult
-	(*GetResourceRequest)(nil),       // 14: fairlead.v1.GetResourceRequest
-	(*GetResourceResponse)(nil),      // 15: fairlead.v1.GetResourceResponse
-	(*ListResourcesRequest)(nil),     // 16: fairlead.v1.ListResourcesRequest
-	(*ListResourcesResponse)(nil),    // 17: fairlead.v1.ListResourcesResponse
-	(*WatchResourcesRequest)(nil),    // 18: fairlead.v1.WatchResourcesRequest
-	(*WatchResourcesResponse)(nil),   // 19: fairlead.v1.WatchResourcesResponse
-	(*ApplyResourcesRequest)(nil),    // 20: fairlead.v1.ApplyResourcesRequest
-	(*ApplyResourcesResponse)(nil),   // 21: fairlead.v1.ApplyResourcesResponse
-	(*InspectedImage)(nil),           // 22: fairlead.v1.InspectedImage
-	(*CompareWorkloadsRequest)(nil),  // 23: fairlead.v1.CompareWorkloadsRequest
-	(*CompareWorkloadsResponse)(nil), // 24: fairlead.v1.CompareWorkloadsResponse
-	(*DeleteResourceRequest)(nil),    // 25: fairlead.v1.DeleteResourceRequest
-	(*DeleteResourceResponse)(nil),   // 26: fairlead.v1.DeleteResourceResponse
-	nil,                              // 27: fairlead.v1.ServiceSource.PortsEntry
-	nil,                              // 28: fairlead.v1.KubernetesInstances.LabelsEntry
-	nil,                              // 29: fairlead.v1.ApplyResourcesResponse.ImagesEntry
-	(*timestamppb.Timestamp)(nil),    // 30: google.protobuf.Timestamp
-	(*IntegrationProblem)(nil),       // 31: fairlead.v1.IntegrationProblem
-	(*SourceSpec)(nil),               // 32: fairlead.v1.SourceSpec
-	(*UserSpec)(nil),                 // 33: fairlead.v1.UserSpec
-	(*OIDCProvider)(nil),             // 34: fairlead.v1.OIDCProvider
-	(*OIDCGroupSpec)(nil),            // 35: fairlead.v1.OIDCGroupSpec
-	(*QueueSettings)(nil),            // 36: fairlead.v1.QueueSettings
-	(*HTTPRouteSpec)(nil),            // 37: fairlead.v1.HTTPRouteSpec
-	(*GRPCRouteSpec)(nil),            // 38: fairlead.v1.GRPCRouteSpec
-	(*BindingSpec)(nil),              // 39: fairlead.v1.BindingSpec
-	(*ExportSpec)(nil),               // 40: fairlead.v1.ExportSpec
-	(*SinkSpec)(nil),                 // 41: fairlead.v1.SinkSpec
-	(*AlertReceiverSpec)(nil),        // 42: fairlead.v1.AlertReceiverSpec
-	(*SignalSourcesSpec)(nil),        // 43: fairlead.v1.SignalSourcesSpec
-	(*DrillScheduleSpec)(nil),        // 44: fairlead.v1.DrillScheduleSpec
-	(*DefaultAccessSpec)(nil),        // 45: fairlead.v1.DefaultAccessSpec
-	(*DefaultRuntimeSpec)(nil),       // 46: fairlead.v1.DefaultRuntimeSpec
-	(*BackupScheduleSpec)(nil),       // 47: fairlead.v1.BackupScheduleSpec
-	(*SourceStatus)(nil),             // 48: fairlead.v1.SourceStatus
-	(*UserStatus)(nil),               // 49: fairlead.v1.UserStatus
-	(*OIDCProviderStatus)(nil),       // 50: fairlead.v1.OIDCProviderStatus
-	(*QueueStatus)(nil),              // 51: fairlead.v1.QueueStatus
-	(*SinkStatus)(nil),               // 52: fairlead.v1.SinkStatus
-	(*AlertReceiverStatus)(nil),      // 53: fairlead.v1.AlertReceiverStatus
-	(*DefaultAccessStatus)(nil),      // 54: fairlead.v1.DefaultAccessStatus
-	(*BackupScheduleStatus)(nil),     // 55: fairlead.v1.BackupScheduleStatus
-	(*HealthContract)(nil),           // 56: fairlead.v1.HealthContract
-	(*ServicePolicy)(nil),            // 57: fairlead.v1.ServicePolicy
-	(*DisruptionBudget)(nil),         // 58: fairlead.v1.DisruptionBudget
-	(*StaticEndpoint)(nil),           // 59: fairlead.v1.StaticEndpoint
-	(*RolloutStrategy)(nil),          // 60: fairlead.v1.RolloutStrategy
-	(*durationpb.Duration)(nil),      // 61: google.protobuf.Duration
-	(*Condition)(nil),                // 62: fairlead.v1.Condition
-	(*SourceTraffic)(nil),            // 63: fairlead.v1.SourceTraffic
-	(*FieldChange)(nil),              // 64: fairlead.v1.FieldChange
-	(*SetSecretRequest)(nil),         // 65: fairlead.v1.SetSecretRequest
-	(*DeployJobRequest)(nil),         // 66: fairlead.v1.DeployJobRequest
-	(*DeployRequest)(nil),            // 67: fairlead.v1.DeployRequest
-	(*DeployJobResponse)(nil),        // 68: fairlead.v1.DeployJobResponse
-	(*DeployResponse)(nil),           // 69: fairlead.v1.DeployResponse
+	(*ServicePath)(nil),              // 4: fairlead.v1.ServicePath
+	(*ServicePort)(nil),              // 5: fairlead.v1.ServicePort
+	(*ServiceSource)(nil),            // 6: fairlead.v1.ServiceSource
+	(*StaticInstances)(nil),          // 7: fairlead.v1.StaticInstances
+	(*KubernetesInstances)(nil),      // 8: fairlead.v1.KubernetesInstances
+	(*AWSInstances)(nil),             // 9: fairlead.v1.AWSInstances
+	(*RegisteredInstances)(nil),      // 10: fairlead.v1.RegisteredInstances
+	(*DeployedInstances)(nil),        // 11: fairlead.v1.DeployedInstances
+	(*Exposure)(nil),                 // 12: fairlead.v1.Exposure
+	(*ServiceSettingsStatus)(nil),    // 13: fairlead.v1.ServiceSettingsStatus
+	(*ResourceResult)(nil),           // 14: fairlead.v1.ResourceResult
+	(*GetResourceRequest)(nil),       // 15: fairlead.v1.GetResourceRequest
+	(*GetResourceResponse)(nil),      // 16: fairlead.v1.GetResourceResponse
+	(*ListResourcesRequest)(nil),     // 17: fairlead.v1.ListResourcesRequest
+	(*ListResourcesResponse)(nil),    // 18: fairlead.v1.ListResourcesResponse
+	(*WatchResourcesRequest)(nil),    // 19: fairlead.v1.WatchResourcesRequest
+	(*WatchResourcesResponse)(nil),   // 20: fairlead.v1.WatchResourcesResponse
+	(*ApplyResourcesRequest)(nil),    // 21: fairlead.v1.ApplyResourcesRequest
+	(*ApplyResourcesResponse)(nil),   // 22: fairlead.v1.ApplyResourcesResponse
+	(*InspectedImage)(nil),           // 23: fairlead.v1.InspectedImage
+	(*CompareWorkloadsRequest)(nil),  // 24: fairlead.v1.CompareWorkloadsRequest
+	(*CompareWorkloadsResponse)(nil), // 25: fairlead.v1.CompareWorkloadsResponse
+	(*DeleteResourceRequest)(nil),    // 26: fairlead.v1.DeleteResourceRequest
+	(*DeleteResourceResponse)(nil),   // 27: fairlead.v1.DeleteResourceResponse
+	nil,                              // 28: fairlead.v1.ServiceSource.PortsEntry
+	nil,                              // 29: fairlead.v1.KubernetesInstances.LabelsEntry
+	nil,                              // 30: fairlead.v1.ApplyResourcesResponse.ImagesEntry
+	(*timestamppb.Timestamp)(nil),    // 31: google.protobuf.Timestamp
+	(*IntegrationProblem)(nil),       // 32: fairlead.v1.IntegrationProblem
+	(*SourceSpec)(nil),               // 33: fairlead.v1.SourceSpec
+	(*UserSpec)(nil),                 // 34: fairlead.v1.UserSpec
+	(*OIDCProvider)(nil),             // 35: fairlead.v1.OIDCProvider
+	(*OIDCGroupSpec)(nil),            // 36: fairlead.v1.OIDCGroupSpec
+	(*QueueSettings)(nil),            // 37: fairlead.v1.QueueSettings
+	(*HTTPRouteSpec)(nil),            // 38: fairlead.v1.HTTPRouteSpec
+	(*GRPCRouteSpec)(nil),            // 39: fairlead.v1.GRPCRouteSpec
+	(*BindingSpec)(nil),              // 40: fairlead.v1.BindingSpec
+	(*ExportSpec)(nil),               // 41: fairlead.v1.ExportSpec
+	(*SinkSpec)(nil),                 // 42: fairlead.v1.SinkSpec
+	(*AlertReceiverSpec)(nil),        // 43: fairlead.v1.AlertReceiverSpec
+	(*SignalSourcesSpec)(nil),        // 44: fairlead.v1.SignalSourcesSpec
+	(*DrillScheduleSpec)(nil),        // 45: fairlead.v1.DrillScheduleSpec
+	(*DefaultAccessSpec)(nil),        // 46: fairlead.v1.DefaultAccessSpec
+	(*DefaultRuntimeSpec)(nil),       // 47: fairlead.v1.DefaultRuntimeSpec
+	(*BackupScheduleSpec)(nil),       // 48: fairlead.v1.BackupScheduleSpec
+	(*SourceStatus)(nil),             // 49: fairlead.v1.SourceStatus
+	(*UserStatus)(nil),               // 50: fairlead.v1.UserStatus
+	(*OIDCProviderStatus)(nil),       // 51: fairlead.v1.OIDCProviderStatus
+	(*QueueStatus)(nil),              // 52: fairlead.v1.QueueStatus
+	(*SinkStatus)(nil),               // 53: fairlead.v1.SinkStatus
+	(*AlertReceiverStatus)(nil),      // 54: fairlead.v1.AlertReceiverStatus
+	(*DefaultAccessStatus)(nil),      // 55: fairlead.v1.DefaultAccessStatus
+	(*BackupScheduleStatus)(nil),     // 56: fairlead.v1.BackupScheduleStatus
+	(*HealthContract)(nil),           // 57: fairlead.v1.HealthContract
+	(*ServicePolicy)(nil),            // 58: fairlead.v1.ServicePolicy
+	(*DisruptionBudget)(nil),         // 59: fairlead.v1.DisruptionBudget
+	(*StaticEndpoint)(nil),           // 60: fairlead.v1.StaticEndpoint
+	(*RolloutStrategy)(nil),          // 61: fairlead.v1.RolloutStrategy
+	(*RouteProtection)(nil),          // 62: fairlead.v1.RouteProtection
+	(*durationpb.Duration)(nil),      // 63: google.protobuf.Duration
+	(*Condition)(nil),                // 64: fairlead.v1.Condition
+	(*SourceTraffic)(nil),            // 65: fairlead.v1.SourceTraffic
+	(*FieldChange)(nil),              // 66: fairlead.v1.FieldChange
+	(*SetSecretRequest)(nil),         // 67: fairlead.v1.SetSecretRequest
+	(*DeployJobRequest)(nil),         // 68: fairlead.v1.DeployJobRequest
+	(*DeployRequest)(nil),            // 69: fairlead.v1.DeployRequest
+	(*DeployJobResponse)(nil),        // 70: fairlead.v1.DeployJobResponse
+	(*DeployResponse)(nil),           // 71: fairlead.v1.DeployResponse
 }
 var file_fairlead_v1_resource_proto_depIdxs = []int32{
-	30, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
+	31, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
 	0,  // 1: fairlead.v1.Resource.state:type_name -> fairlead.v1.Resource.State
-	31, // 2: fairlead.v1.Resource.problems:type_name -> fairlead.v1.IntegrationProblem
-	32, // 3: fairlead.v1.Resource.source:type_name -> fairlead.v1.SourceSpec
-	33, // 4: fairlead.v1.Resource.user:type_name -> fairlead.v1.UserSpec
-	34, // 5: fairlead.v1.Resource.oidc_provider:type_name -> fairlead.v1.OIDCProvider
-	35, // 6: fairlead.v1.Resource.oidc_group:type_name -> fairlead.v1.OIDCGroupSpec
-	36, // 7: fairlead.v1.Resource.queue:type_name -> fairlead.v1.QueueSettings
+	32, // 2: fairlead.v1.Resource.problems:type_name -> fairlead.v1.IntegrationProblem
+	33, // 3: fairlead.v1.Resource.source:type_name -> fairlead.v1.SourceSpec
+	34, // 4: fairlead.v1.Resource.user:type_name -> fairlead.v1.UserSpec
+	35, // 5: fairlead.v1.Resource.oidc_provider:type_name -> fairlead.v1.OIDCProvider
+	36, // 6: fairlead.v1.Resource.oidc_group:type_name -> fairlead.v1.OIDCGroupSpec
+	37, // 7: fairlead.v1.Resource.queue:type_name -> fairlead.v1.QueueSettings
 	3,  // 8: fairlead.v1.Resource.service:type_name -> fairlead.v1.ServiceSettings
-	37, // 9: fairlead.v1.Resource.http_route:type_name -> fairlead.v1.HTTPRouteSpec
-	38, // 10: fairlead.v1.Resource.grpc_route:type_name -> fairlead.v1.GRPCRouteSpec
-	39, // 11: fairlead.v1.Resource.binding:type_name -> fairlead.v1.BindingSpec
-	40, // 12: fairlead.v1.Resource.export:type_name -> fairlead.v1.ExportSpec
-	41, // 13: fairlead.v1.Resource.sink:type_name -> fairlead.v1.SinkSpec
-	42, // 14: fairlead.v1.Resource.alert_receiver:type_name -> fairlead.v1.AlertReceiverSpec
-	43, // 15: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
-	44, // 16: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
-	45, // 17: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
-	46, // 18: fairlead.v1.Resource.default_runtime:type_name -> fairlead.v1.DefaultRuntimeSpec
-	47, // 19: fairlead.v1.Resource.backup_schedule:type_name -> fairlead.v1.BackupScheduleSpec
-	48, // 20: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
-	49, // 21: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
-	50, // 22: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
-	51, // 23: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
-	12, // 24: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
-	52, // 25: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
-	53, // 26: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
-	54, // 27: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
-	55, // 28: fairlead.v1.Resource.backup_schedule_status:type_name -> fairlead.v1.BackupScheduleStatus
-	56, // 29: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
-	57, // 30: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
-	11, // 31: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
-	58, // 32: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	59, // 33: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	5,  // 34: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
-	4,  // 35: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
-	60, // 36: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
-	6,  // 37: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
-	7,  // 38: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
-	8,  // 39: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
-	9,  // 40: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
-	10, // 41: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
-	27, // 42: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
-	59, // 43: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
-	28, // 44: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
-	61, // 45: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
-	56, // 46: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
-	57, // 47: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
-	62, // 48: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
-	62, // 49: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
-	63, // 50: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
-	62, // 51: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
-	1,  // 52: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
-	64, // 53: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
-	62, // 54: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
-	2,  // 55: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
-	2,  // 56: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
-	2,  // 57: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
-	2,  // 58: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
-	65, // 59: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
-	66, // 60: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
-	67, // 61: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
-	13, // 62: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
-	68, // 63: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
-	69, // 64: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
-	29, // 65: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
-	66, // 66: fairlead.v1.CompareWorkloadsRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
-	67, // 67: fairlead.v1.CompareWorkloadsRequest.deploys:type_name -> fairlead.v1.DeployRequest
-	13, // 68: fairlead.v1.CompareWorkloadsResponse.results:type_name -> fairlead.v1.ResourceResult
-	13, // 69: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
-	22, // 70: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
-	14, // 71: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
-	16, // 72: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
-	18, // 73: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
-	20, // 74: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
-	23, // 75: fairlead.v1.ResourceService.CompareWorkloads:input_type -> fairlead.v1.CompareWorkloadsRequest
-	25, // 76: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
-	15, // 77: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
-	17, // 78: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
-	19, // 79: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
-	21, // 80: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
-	24, // 81: fairlead.v1.ResourceService.CompareWorkloads:output_type -> fairlead.v1.CompareWorkloadsResponse
-	26, // 82: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
-	77, // [77:83] is the sub-list for method output_type
-	71, // [71:77] is the sub-list for method input_type
-	71, // [71:71] is the sub-list for extension type_name
-	71, // [71:71] is the sub-list for extension extendee
-	0,  // [0:71] is the sub-list for field type_name
+	38, // 9: fairlead.v1.Resource.http_route:type_name -> fairlead.v1.HTTPRouteSpec
+	39, // 10: fairlead.v1.Resource.grpc_route:type_name -> fairlead.v1.GRPCRouteSpec
+	40, // 11: fairlead.v1.Resource.binding:type_name -> fairlead.v1.BindingSpec
+	41, // 12: fairlead.v1.Resource.export:type_name -> fairlead.v1.ExportSpec
+	42, // 13: fairlead.v1.Resource.sink:type_name -> fairlead.v1.SinkSpec
+	43, // 14: fairlead.v1.Resource.alert_receiver:type_name -> fairlead.v1.AlertReceiverSpec
+	44, // 15: fairlead.v1.Resource.region_signal:type_name -> fairlead.v1.SignalSourcesSpec
+	45, // 16: fairlead.v1.Resource.drill_schedule:type_name -> fairlead.v1.DrillScheduleSpec
+	46, // 17: fairlead.v1.Resource.default_access:type_name -> fairlead.v1.DefaultAccessSpec
+	47, // 18: fairlead.v1.Resource.default_runtime:type_name -> fairlead.v1.DefaultRuntimeSpec
+	48, // 19: fairlead.v1.Resource.backup_schedule:type_name -> fairlead.v1.BackupScheduleSpec
+	49, // 20: fairlead.v1.Resource.source_status:type_name -> fairlead.v1.SourceStatus
+	50, // 21: fairlead.v1.Resource.user_status:type_name -> fairlead.v1.UserStatus
+	51, // 22: fairlead.v1.Resource.oidc_provider_status:type_name -> fairlead.v1.OIDCProviderStatus
+	52, // 23: fairlead.v1.Resource.queue_status:type_name -> fairlead.v1.QueueStatus
+	13, // 24: fairlead.v1.Resource.service_status:type_name -> fairlead.v1.ServiceSettingsStatus
+	53, // 25: fairlead.v1.Resource.sink_status:type_name -> fairlead.v1.SinkStatus
+	54, // 26: fairlead.v1.Resource.alert_receiver_status:type_name -> fairlead.v1.AlertReceiverStatus
+	55, // 27: fairlead.v1.Resource.default_access_status:type_name -> fairlead.v1.DefaultAccessStatus
+	56, // 28: fairlead.v1.Resource.backup_schedule_status:type_name -> fairlead.v1.BackupScheduleStatus
+	57, // 29: fairlead.v1.ServiceSettings.health:type_name -> fairlead.v1.HealthContract
+	58, // 30: fairlead.v1.ServiceSettings.policy:type_name -> fairlead.v1.ServicePolicy
+	12, // 31: fairlead.v1.ServiceSettings.exposure:type_name -> fairlead.v1.Exposure
+	59, // 32: fairlead.v1.ServiceSettings.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	60, // 33: fairlead.v1.ServiceSettings.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	6,  // 34: fairlead.v1.ServiceSettings.sources:type_name -> fairlead.v1.ServiceSource
+	5,  // 35: fairlead.v1.ServiceSettings.ports:type_name -> fairlead.v1.ServicePort
+	61, // 36: fairlead.v1.ServiceSettings.source_rollout:type_name -> fairlead.v1.RolloutStrategy
+	4,  // 37: fairlead.v1.ServiceSettings.paths:type_name -> fairlead.v1.ServicePath
+	62, // 38: fairlead.v1.ServicePath.protection:type_name -> fairlead.v1.RouteProtection
+	7,  // 39: fairlead.v1.ServiceSource.static:type_name -> fairlead.v1.StaticInstances
+	8,  // 40: fairlead.v1.ServiceSource.kubernetes:type_name -> fairlead.v1.KubernetesInstances
+	9,  // 41: fairlead.v1.ServiceSource.aws:type_name -> fairlead.v1.AWSInstances
+	10, // 42: fairlead.v1.ServiceSource.registered:type_name -> fairlead.v1.RegisteredInstances
+	11, // 43: fairlead.v1.ServiceSource.deployed:type_name -> fairlead.v1.DeployedInstances
+	28, // 44: fairlead.v1.ServiceSource.ports:type_name -> fairlead.v1.ServiceSource.PortsEntry
+	60, // 45: fairlead.v1.StaticInstances.endpoints:type_name -> fairlead.v1.StaticEndpoint
+	29, // 46: fairlead.v1.KubernetesInstances.labels:type_name -> fairlead.v1.KubernetesInstances.LabelsEntry
+	63, // 47: fairlead.v1.Exposure.request_timeout:type_name -> google.protobuf.Duration
+	57, // 48: fairlead.v1.ServiceSettingsStatus.health:type_name -> fairlead.v1.HealthContract
+	58, // 49: fairlead.v1.ServiceSettingsStatus.policy:type_name -> fairlead.v1.ServicePolicy
+	64, // 50: fairlead.v1.ServiceSettingsStatus.access:type_name -> fairlead.v1.Condition
+	64, // 51: fairlead.v1.ServiceSettingsStatus.regions:type_name -> fairlead.v1.Condition
+	65, // 52: fairlead.v1.ServiceSettingsStatus.source_traffic:type_name -> fairlead.v1.SourceTraffic
+	64, // 53: fairlead.v1.ServiceSettingsStatus.named_by:type_name -> fairlead.v1.Condition
+	1,  // 54: fairlead.v1.ResourceResult.action:type_name -> fairlead.v1.ResourceResult.Action
+	66, // 55: fairlead.v1.ResourceResult.changes:type_name -> fairlead.v1.FieldChange
+	64, // 56: fairlead.v1.ResourceResult.notes:type_name -> fairlead.v1.Condition
+	2,  // 57: fairlead.v1.GetResourceResponse.resource:type_name -> fairlead.v1.Resource
+	2,  // 58: fairlead.v1.ListResourcesResponse.resources:type_name -> fairlead.v1.Resource
+	2,  // 59: fairlead.v1.WatchResourcesResponse.resources:type_name -> fairlead.v1.Resource
+	2,  // 60: fairlead.v1.ApplyResourcesRequest.resources:type_name -> fairlead.v1.Resource
+	67, // 61: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
+	68, // 62: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
+	69, // 63: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
+	14, // 64: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
+	70, // 65: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
+	71, // 66: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
+	30, // 67: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
+	68, // 68: fairlead.v1.CompareWorkloadsRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
+	69, // 69: fairlead.v1.CompareWorkloadsRequest.deploys:type_name -> fairlead.v1.DeployRequest
+	14, // 70: fairlead.v1.CompareWorkloadsResponse.results:type_name -> fairlead.v1.ResourceResult
+	14, // 71: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
+	23, // 72: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
+	15, // 73: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
+	17, // 74: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
+	19, // 75: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
+	21, // 76: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
+	24, // 77: fairlead.v1.ResourceService.CompareWorkloads:input_type -> fairlead.v1.CompareWorkloadsRequest
+	26, // 78: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
+	16, // 79: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
+	18, // 80: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
+	20, // 81: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
+	22, // 82: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
+	25, // 83: fairlead.v1.ResourceService.CompareWorkloads:output_type -> fairlead.v1.CompareWorkloadsResponse
+	27, // 84: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
+	79, // [79:85] is the sub-list for method output_type
+	73, // [73:79] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resource_proto_init() }
@@ -2955,21 +3072,21 @@ func file_fairlead_v1_resource_proto_init() {
 		(*Resource_DefaultAccessStatus)(nil),
 		(*Resource_BackupScheduleStatus)(nil),
 	}
-	file_fairlead_v1_resource_proto_msgTypes[3].OneofWrappers = []any{
+	file_fairlead_v1_resource_proto_msgTypes[4].OneofWrappers = []any{
 		(*ServiceSource_Static)(nil),
 		(*ServiceSource_Kubernetes)(nil),
 		(*ServiceSource_Aws)(nil),
 		(*ServiceSource_Registered)(nil),
 		(*ServiceSource_Deployed)(nil),
 	}
-	file_fairlead_v1_resource_proto_msgTypes[23].OneofWrappers = []any{}
+	file_fairlead_v1_resource_proto_msgTypes[24].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_resource_proto_rawDesc), len(file_fairlead_v1_resource_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1896,22 +1896,22 @@ var File_fairlead_v1_route_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_route_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/route.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xd8\x01\n" +
+	"\x17fairlead/v1/route.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xde\x01\n" +
 	"\rHTTPRouteSpec\x129\n" +
 	"\vparent_refs\x18\x01 \x03(\v2\x18.fairlead.v1.RouteParentR\n" +
 	"parentRefs\x12\x1c\n" +
 	"\thostnames\x18\x02 \x03(\tR\thostnames\x120\n" +
-	"\x05rules\x18\x03 \x03(\v2\x1a.fairlead.v1.HTTPRouteRuleR\x05rules\x12<\n" +
+	"\x05rules\x18\x03 \x03(\v2\x1a.fairlead.v1.HTTPRouteRuleR\x05rules\x12B\n" +
 	"\n" +
-	"protection\x18\x04 \x01(\v2\x1c.fairlead.v1.RouteProtectionR\n" +
-	"protection\"\xd8\x01\n" +
+	"protection\x18\x04 \x01(\v2\x1c.fairlead.v1.RouteProtectionB\x04\xb2\xe1\x18\x00R\n" +
+	"protection\"\xde\x01\n" +
 	"\rGRPCRouteSpec\x129\n" +
 	"\vparent_refs\x18\x01 \x03(\v2\x18.fairlead.v1.RouteParentR\n" +
 	"parentRefs\x12\x1c\n" +
 	"\thostnames\x18\x02 \x03(\tR\thostnames\x120\n" +
-	"\x05rules\x18\x03 \x03(\v2\x1a.fairlead.v1.GRPCRouteRuleR\x05rules\x12<\n" +
+	"\x05rules\x18\x03 \x03(\v2\x1a.fairlead.v1.GRPCRouteRuleR\x05rules\x12B\n" +
 	"\n" +
-	"protection\x18\x04 \x01(\v2\x1c.fairlead.v1.RouteProtectionR\n" +
+	"protection\x18\x04 \x01(\v2\x1c.fairlead.v1.RouteProtectionB\x04\xb2\xe1\x18\x00R\n" +
 	"protection\"\xa0\x01\n" +
 	"\vRouteParent\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -1919,7 +1919,7 @@ const file_fairlead_v1_route_proto_rawDesc = "" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x1c\n" +
 	"\tnamespace\x18\x04 \x01(\tR\tnamespace\x12!\n" +
 	"\fsection_name\x18\x05 \x01(\tR\vsectionName\x12\x12\n" +
-	"\x04port\x18\x06 \x01(\x05R\x04port\"\xc8\x03\n" +
+	"\x04port\x18\x06 \x01(\x05R\x04port\"\xce\x03\n" +
 	"\rHTTPRouteRule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
 	"\amatches\x18\x02 \x03(\v2\x1b.fairlead.v1.HTTPRouteMatchR\amatches\x122\n" +
@@ -1927,18 +1927,18 @@ const file_fairlead_v1_route_proto_rawDesc = "" +
 	"\fbackend_refs\x18\x04 \x03(\v2\x19.fairlead.v1.RouteBackendR\vbackendRefs\x126\n" +
 	"\btimeouts\x18\x05 \x01(\v2\x1a.fairlead.v1.RouteTimeoutsR\btimeouts\x12-\n" +
 	"\x05retry\x18\x06 \x01(\v2\x17.fairlead.v1.RouteRetryR\x05retry\x12U\n" +
-	"\x13session_persistence\x18\a \x01(\v2$.fairlead.v1.RouteSessionPersistenceR\x12sessionPersistence\x12<\n" +
+	"\x13session_persistence\x18\a \x01(\v2$.fairlead.v1.RouteSessionPersistenceR\x12sessionPersistence\x12B\n" +
 	"\n" +
-	"protection\x18\b \x01(\v2\x1c.fairlead.v1.RouteProtectionR\n" +
-	"protection\"\xe1\x02\n" +
+	"protection\x18\b \x01(\v2\x1c.fairlead.v1.RouteProtectionB\x04\xb2\xe1\x18\x00R\n" +
+	"protection\"\xe7\x02\n" +
 	"\rGRPCRouteRule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
 	"\amatches\x18\x02 \x03(\v2\x1b.fairlead.v1.GRPCRouteMatchR\amatches\x122\n" +
 	"\afilters\x18\x03 \x03(\v2\x18.fairlead.v1.RouteFilterR\afilters\x12<\n" +
 	"\fbackend_refs\x18\x04 \x03(\v2\x19.fairlead.v1.RouteBackendR\vbackendRefs\x12U\n" +
-	"\x13session_persistence\x18\a \x01(\v2$.fairlead.v1.RouteSessionPersistenceR\x12sessionPersistence\x12<\n" +
+	"\x13session_persistence\x18\a \x01(\v2$.fairlead.v1.RouteSessionPersistenceR\x12sessionPersistence\x12B\n" +
 	"\n" +
-	"protection\x18\b \x01(\v2\x1c.fairlead.v1.RouteProtectionR\n" +
+	"protection\x18\b \x01(\v2\x1c.fairlead.v1.RouteProtectionB\x04\xb2\xe1\x18\x00R\n" +
 	"protection\"\xd2\x01\n" +
 	"\x0eHTTPRouteMatch\x12/\n" +
 	"\x04path\x18\x01 \x01(\v2\x1b.fairlead.v1.RoutePathMatchR\x04path\x126\n" +
@@ -2033,15 +2033,15 @@ const file_fairlead_v1_route_proto_rawDesc = "" +
 	"\x10absolute_timeout\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x0fabsoluteTimeout\x12C\n" +
 	"\rcookie_config\x18\x04 \x01(\v2\x1e.fairlead.v1.RouteCookieConfigR\fcookieConfig\"8\n" +
 	"\x11RouteCookieConfig\x12#\n" +
-	"\rlifetime_type\x18\x01 \x01(\tR\flifetimeType\"\x85\x03\n" +
-	"\x0fRouteProtection\x12\x1d\n" +
+	"\rlifetime_type\x18\x01 \x01(\tR\flifetimeType\"\x9d\x03\n" +
+	"\x0fRouteProtection\x12#\n" +
 	"\n" +
-	"allow_from\x18\x01 \x03(\tR\tallowFrom\x125\n" +
+	"allow_from\x18\x01 \x03(\tB\x04\xb2\xe1\x18\x00R\tallowFrom\x12;\n" +
 	"\n" +
-	"basic_auth\x18\x02 \x03(\v2\x16.fairlead.v1.RouteUserR\tbasicAuth\x12@\n" +
-	"\fforward_auth\x18\x03 \x01(\v2\x1d.fairlead.v1.RouteForwardAuthR\vforwardAuth\x12:\n" +
+	"basic_auth\x18\x02 \x03(\v2\x16.fairlead.v1.RouteUserB\x04\xb2\xe1\x18\x00R\tbasicAuth\x12F\n" +
+	"\fforward_auth\x18\x03 \x01(\v2\x1d.fairlead.v1.RouteForwardAuthB\x04\xb2\xe1\x18\x00R\vforwardAuth\x12@\n" +
 	"\n" +
-	"rate_limit\x18\x04 \x01(\v2\x1b.fairlead.v1.RouteRateLimitR\trateLimit\x12)\n" +
+	"rate_limit\x18\x04 \x01(\v2\x1b.fairlead.v1.RouteRateLimitB\x04\xb2\xe1\x18\x00R\trateLimit\x12)\n" +
 	"\x0emax_body_bytes\x18\x05 \x01(\x03H\x00R\fmaxBodyBytes\x88\x01\x01\x12%\n" +
 	"\vmaintenance\x18\x06 \x01(\bH\x01R\vmaintenance\x88\x01\x01\x12)\n" +
 	"\x10maintenance_page\x18\a \x01(\tR\x0fmaintenancePageB\x11\n" +

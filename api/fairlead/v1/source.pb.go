@@ -524,15 +524,16 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"kubernetes\x12*\n" +
 	"\x03ecs\x18\x02 \x01(\v2\x16.fairlead.v1.ECSSourceH\x00R\x03ecs\x12B\n" +
 	"\vautoscaling\x18\x03 \x01(\v2\x1e.fairlead.v1.AutoScalingSourceH\x00R\vautoscalingB\x06\n" +
-	"\x04type\"\xc3\x01\n" +
+	"\x04type\"\xe1\x01\n" +
 	"\x10KubernetesSource\x12'\n" +
 	"\n" +
 	"kubeconfig\x18\x01 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\n" +
 	"kubeconfig\x12'\n" +
 	"\x0fkubeconfig_path\x18\x02 \x01(\tR\x0ekubeconfigPath\x12\x18\n" +
-	"\acontext\x18\x03 \x01(\tR\acontext\x12\x1e\n" +
+	"\acontext\x18\x03 \x01(\tR\acontext\x12<\n" +
 	"\n" +
-	"namespaces\x18\x04 \x03(\tR\n" +
+	"namespaces\x18\x04 \x03(\tB\x1c\xb2\xe1\x18\x18\n" +
+	"\x16the list of namespacesR\n" +
 	"namespaces\x12#\n" +
 	"\rname_template\x18\x05 \x01(\tR\fnameTemplate\"\xa3\x01\n" +
 	"\tECSSource\x12(\n" +

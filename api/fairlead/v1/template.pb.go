@@ -1537,7 +1537,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x1egoogle/protobuf/duration.proto\"\xbd\x10\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xc9\x10\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
@@ -1565,8 +1565,8 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\x0eliveness_probe\x18\x15 \x01(\v2\x12.fairlead.v1.ProbeR\rlivenessProbe\x120\n" +
 	"\asecrets\x18\x16 \x03(\v2\x16.fairlead.v1.SecretRefR\asecrets\x12\x12\n" +
 	"\x04kind\x18\x17 \x01(\tR\x04kind\x12\x14\n" +
-	"\x05queue\x18\x18 \x01(\tR\x05queue\x12\x12\n" +
-	"\x04mtls\x18\x19 \x01(\bR\x04mtls\x12!\n" +
+	"\x05queue\x18\x18 \x01(\tR\x05queue\x12\x18\n" +
+	"\x04mtls\x18\x19 \x01(\bB\x04\xb2\xe1\x18\x00R\x04mtls\x12!\n" +
 	"\fservice_port\x18\x1a \x01(\x05R\vservicePort\x12)\n" +
 	"\x10session_affinity\x18\x1b \x01(\bR\x0fsessionAffinity\x12 \n" +
 	"\vapplication\x18\x1c \x01(\tR\vapplication\x12R\n" +
@@ -1582,8 +1582,8 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"kubernetes\x18% \x01(\v2\x1f.fairlead.v1.KubernetesSettingsR\n" +
 	"kubernetes\x12#\n" +
 	"\rfurther_ports\x18& \x03(\rR\ffurtherPorts\x12\x1b\n" +
-	"\tall_ports\x18' \x01(\bR\ballPorts\x12*\n" +
-	"\x11all_ports_callers\x18( \x03(\tR\x0fallPortsCallers\x12\x1f\n" +
+	"\tall_ports\x18' \x01(\bR\ballPorts\x120\n" +
+	"\x11all_ports_callers\x18( \x03(\tB\x04\xb2\xe1\x18\x00R\x0fallPortsCallers\x12\x1f\n" +
 	"\vhost_access\x18) \x03(\tR\n" +
 	"hostAccess\x12\x1d\n" +
 	"\n" +
@@ -1810,6 +1810,7 @@ func file_fairlead_v1_template_proto_init() {
 	if File_fairlead_v1_template_proto != nil {
 		return
 	}
+	file_fairlead_v1_options_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -1328,12 +1328,12 @@ var File_fairlead_v1_user_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_user_proto_rawDesc = "" +
 	"\n" +
-	"\x16fairlead/v1/user.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"m\n" +
+	"\x16fairlead/v1/user.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x7f\n" +
 	"\tRoleGrant\x12\x12\n" +
-	"\x04role\x18\x01 \x01(\tR\x04role\x12\x1a\n" +
-	"\bservices\x18\x02 \x03(\tR\bservices\x12\x16\n" +
-	"\x06owners\x18\x03 \x03(\tR\x06owners\x12\x18\n" +
-	"\adomains\x18\x04 \x03(\tR\adomains\":\n" +
+	"\x04role\x18\x01 \x01(\tR\x04role\x12 \n" +
+	"\bservices\x18\x02 \x03(\tB\x04\xb2\xe1\x18\x00R\bservices\x12\x1c\n" +
+	"\x06owners\x18\x03 \x03(\tB\x04\xb2\xe1\x18\x00R\x06owners\x12\x1e\n" +
+	"\adomains\x18\x04 \x03(\tB\x04\xb2\xe1\x18\x00R\adomains\":\n" +
 	"\bUserSpec\x12.\n" +
 	"\x06grants\x18\x01 \x03(\v2\x16.fairlead.v1.RoleGrantR\x06grants\"\xb8\x01\n" +
 	"\n" +

@@ -3481,10 +3481,14 @@ type ViewAttributes struct {
 	// Set if proxies forward request bodies as they arrive.
 	StreamRequests bool `protobuf:"varint,34,opt,name=stream_requests,json=streamRequests,proto3" json:"stream_requests,omitempty"`
 	// See ServicePolicy.
-	NoRehearsal   bool `protobuf:"varint,35,opt,name=no_rehearsal,json=noRehearsal,proto3" json:"no_rehearsal,omitempty"`
-	NoRescue      bool `protobuf:"varint,36,opt,name=no_rescue,json=noRescue,proto3" json:"no_rescue,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NoRehearsal bool `protobuf:"varint,35,opt,name=no_rehearsal,json=noRehearsal,proto3" json:"no_rehearsal,omitempty"`
+	NoRescue    bool `protobuf:"varint,36,opt,name=no_rescue,json=noRescue,proto3" json:"no_rescue,omitempty"`
+	// The callers of the service's restricted paths, in JSON. If there are any, allowed_callers has only those that may
+	// use every path, for the readers that cannot enforce them, and callers_with_paths replaces it.
+	CallerPaths      string   `protobuf:"bytes,37,opt,name=caller_paths,json=callerPaths,proto3" json:"caller_paths,omitempty"`
+	CallersWithPaths []string `protobuf:"bytes,38,rep,name=callers_with_paths,json=callersWithPaths,proto3" json:"callers_with_paths,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ViewAttributes) Reset() {
@@ -3769,6 +3773,20 @@ func (x *ViewAttributes) GetNoRescue() bool {
 	return false
 }
 
+func (x *ViewAttributes) GetCallerPaths() string {
+	if x != nil {
+		return x.CallerPaths
+	}
+	return ""
+}
+
+func (x *ViewAttributes) GetCallersWithPaths() []string {
+	if x != nil {
+		return x.CallersWithPaths
+	}
+	return nil
+}
+
 // ViewPort is a named port of a service.
 type ViewPort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3896,9 +3914,13 @@ type DirectoryEntry struct {
 	// As in ViewAttributes.
 	Application string `protobuf:"bytes,5,opt,name=application,proto3" json:"application,omitempty"`
 	// As in ViewAttributes.
-	Claimant      string `protobuf:"bytes,6,opt,name=claimant,proto3" json:"claimant,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Claimant string `protobuf:"bytes,6,opt,name=claimant,proto3" json:"claimant,omitempty"`
+	// As in ViewAttributes.
+	CallerPaths string `protobuf:"bytes,7,opt,name=caller_paths,json=callerPaths,proto3" json:"caller_paths,omitempty"`
+	// As in ViewAttributes.
+	CallersWithPaths []string `protobuf:"bytes,8,rep,name=callers_with_paths,json=callersWithPaths,proto3" json:"callers_with_paths,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *DirectoryEntry) Reset() {
@@ -3971,6 +3993,20 @@ func (x *DirectoryEntry) GetClaimant() string {
 		return x.Claimant
 	}
 	return ""
+}
+
+func (x *DirectoryEntry) GetCallerPaths() string {
+	if x != nil {
+		return x.CallerPaths
+	}
+	return ""
+}
+
+func (x *DirectoryEntry) GetCallersWithPaths() []string {
+	if x != nil {
+		return x.CallersWithPaths
+	}
+	return nil
 }
 
 // ViewFailureCodes lists the responses that count as failures of the instance that sent them.
@@ -5433,7 +5469,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xa5\v\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xf6\v\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -5475,7 +5511,9 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\vcompression\x18! \x01(\bR\vcompression\x12'\n" +
 	"\x0fstream_requests\x18\" \x01(\bR\x0estreamRequests\x12!\n" +
 	"\fno_rehearsal\x18# \x01(\bR\vnoRehearsal\x12\x1b\n" +
-	"\tno_rescue\x18$ \x01(\bR\bnoRescue\x1a9\n" +
+	"\tno_rescue\x18$ \x01(\bR\bnoRescue\x12!\n" +
+	"\fcaller_paths\x18% \x01(\tR\vcallerPaths\x12,\n" +
+	"\x12callers_with_paths\x18& \x03(\tR\x10callersWithPaths\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +
@@ -5485,14 +5523,16 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\bprotocol\x18\x03 \x01(\tR\bprotocol\"J\n" +
 	"\x10RevisionProtocol\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x1a\n" +
-	"\bprotocol\x18\x02 \x01(\tR\bprotocol\"\xb9\x01\n" +
+	"\bprotocol\x18\x02 \x01(\tR\bprotocol\"\x8a\x02\n" +
 	"\x0eDirectoryEntry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaliases\x18\x02 \x03(\tR\aaliases\x12\x12\n" +
 	"\x04tags\x18\x03 \x03(\tR\x04tags\x12'\n" +
 	"\x0fallowed_callers\x18\x04 \x03(\tR\x0eallowedCallers\x12 \n" +
 	"\vapplication\x18\x05 \x01(\tR\vapplication\x12\x1a\n" +
-	"\bclaimant\x18\x06 \x01(\tR\bclaimant\":\n" +
+	"\bclaimant\x18\x06 \x01(\tR\bclaimant\x12!\n" +
+	"\fcaller_paths\x18\a \x01(\tR\vcallerPaths\x12,\n" +
+	"\x12callers_with_paths\x18\b \x03(\tR\x10callersWithPaths\":\n" +
 	"\x10ViewFailureCodes\x12\x12\n" +
 	"\x04http\x18\x01 \x03(\rR\x04http\x12\x12\n" +
 	"\x04grpc\x18\x02 \x03(\rR\x04grpc\"w\n" +
