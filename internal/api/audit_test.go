@@ -28,6 +28,7 @@ var sensitiveName = regexp.MustCompile(`token|secret|password|jwt|authorization|
 
 var notSensitive = []string{
 	"SecretRef.key", "SecretRef.env", "FetchSecretRequest.key", "Container.pull_secret", "ApplyResourcesRequest.kept_secrets", // names
+	"PreviewSpec.shared_secrets", "PreviewSpec.shared_values", // names
 	"RoutePathMatch.value", "RouteForwardAuth.response_headers", "Toleration.key", "Toleration.value",
 	"OIDCProviderStatus.api_url", "ServiceSettingsStatus.url",
 	"PublishTasksRequest.idempotency_key", "KubernetesSource.kubeconfig_path", "ECSSource.queue_url", "AutoScalingSource.queue_url",

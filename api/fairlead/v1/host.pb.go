@@ -3106,6 +3106,51 @@ func (*SendLogResponse) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{33}
 }
 
+// DeleteLogsCommand deletes the logs of workloads that have been deleted. It fails while one of them still has an instance.
+type DeleteLogsCommand struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Workloads     []string               `protobuf:"bytes,1,rep,name=workloads,proto3" json:"workloads,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteLogsCommand) Reset() {
+	*x = DeleteLogsCommand{}
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteLogsCommand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteLogsCommand) ProtoMessage() {}
+
+func (x *DeleteLogsCommand) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteLogsCommand.ProtoReflect.Descriptor instead.
+func (*DeleteLogsCommand) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *DeleteLogsCommand) GetWorkloads() []string {
+	if x != nil {
+		return x.Workloads
+	}
+	return nil
+}
+
 // SessionStart asks the host to call Session with this ID, and to perform an action in that call.
 type SessionStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3114,6 +3159,7 @@ type SessionStart struct {
 	//
 	//	*SessionStart_Exec
 	//	*SessionStart_Volume
+	//	*SessionStart_DeleteLogs
 	Action isSessionStart_Action `protobuf_oneof:"action"`
 	// Ends the session with this ID.
 	Cancel bool `protobuf:"varint,4,opt,name=cancel,proto3" json:"cancel,omitempty"`
@@ -3130,7 +3176,7 @@ type SessionStart struct {
 
 func (x *SessionStart) Reset() {
 	*x = SessionStart{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	mi := &file_fairlead_v1_host_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3142,7 +3188,7 @@ func (x *SessionStart) String() string {
 func (*SessionStart) ProtoMessage() {}
 
 func (x *SessionStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[34]
+	mi := &file_fairlead_v1_host_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3155,7 +3201,7 @@ func (x *SessionStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionStart.ProtoReflect.Descriptor instead.
 func (*SessionStart) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{34}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SessionStart) GetId() string {
@@ -3185,6 +3231,15 @@ func (x *SessionStart) GetVolume() *VolumeCommand {
 	if x != nil {
 		if x, ok := x.Action.(*SessionStart_Volume); ok {
 			return x.Volume
+		}
+	}
+	return nil
+}
+
+func (x *SessionStart) GetDeleteLogs() *DeleteLogsCommand {
+	if x != nil {
+		if x, ok := x.Action.(*SessionStart_DeleteLogs); ok {
+			return x.DeleteLogs
 		}
 	}
 	return nil
@@ -3230,9 +3285,15 @@ type SessionStart_Volume struct {
 	Volume *VolumeCommand `protobuf:"bytes,3,opt,name=volume,proto3,oneof"`
 }
 
+type SessionStart_DeleteLogs struct {
+	DeleteLogs *DeleteLogsCommand `protobuf:"bytes,15,opt,name=delete_logs,json=deleteLogs,proto3,oneof"`
+}
+
 func (*SessionStart_Exec) isSessionStart_Action() {}
 
 func (*SessionStart_Volume) isSessionStart_Action() {}
+
+func (*SessionStart_DeleteLogs) isSessionStart_Action() {}
 
 // VolumeCommand acts on the data of a volume.
 type VolumeCommand struct {
@@ -3256,7 +3317,7 @@ type VolumeCommand struct {
 
 func (x *VolumeCommand) Reset() {
 	*x = VolumeCommand{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[35]
+	mi := &file_fairlead_v1_host_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3268,7 +3329,7 @@ func (x *VolumeCommand) String() string {
 func (*VolumeCommand) ProtoMessage() {}
 
 func (x *VolumeCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[35]
+	mi := &file_fairlead_v1_host_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3281,7 +3342,7 @@ func (x *VolumeCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeCommand.ProtoReflect.Descriptor instead.
 func (*VolumeCommand) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{35}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *VolumeCommand) GetLimitBytes() int64 {
@@ -3344,7 +3405,7 @@ type BackupCommandSource struct {
 
 func (x *BackupCommandSource) Reset() {
 	*x = BackupCommandSource{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[36]
+	mi := &file_fairlead_v1_host_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3356,7 +3417,7 @@ func (x *BackupCommandSource) String() string {
 func (*BackupCommandSource) ProtoMessage() {}
 
 func (x *BackupCommandSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[36]
+	mi := &file_fairlead_v1_host_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3369,7 +3430,7 @@ func (x *BackupCommandSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupCommandSource.ProtoReflect.Descriptor instead.
 func (*BackupCommandSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{36}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *BackupCommandSource) GetVolume() string {
@@ -3397,7 +3458,7 @@ type SessionRequest struct {
 
 func (x *SessionRequest) Reset() {
 	*x = SessionRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[37]
+	mi := &file_fairlead_v1_host_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3409,7 +3470,7 @@ func (x *SessionRequest) String() string {
 func (*SessionRequest) ProtoMessage() {}
 
 func (x *SessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[37]
+	mi := &file_fairlead_v1_host_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3422,7 +3483,7 @@ func (x *SessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionRequest.ProtoReflect.Descriptor instead.
 func (*SessionRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{37}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SessionRequest) GetId() string {
@@ -3448,7 +3509,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[38]
+	mi := &file_fairlead_v1_host_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3460,7 +3521,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[38]
+	mi := &file_fairlead_v1_host_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3473,7 +3534,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{38}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SessionResponse) GetInput() *SessionInput {
@@ -3496,7 +3557,7 @@ type FetchSecretRequest struct {
 
 func (x *FetchSecretRequest) Reset() {
 	*x = FetchSecretRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[39]
+	mi := &file_fairlead_v1_host_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3508,7 +3569,7 @@ func (x *FetchSecretRequest) String() string {
 func (*FetchSecretRequest) ProtoMessage() {}
 
 func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[39]
+	mi := &file_fairlead_v1_host_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3521,7 +3582,7 @@ func (x *FetchSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretRequest.ProtoReflect.Descriptor instead.
 func (*FetchSecretRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FetchSecretRequest) GetName() string {
@@ -3554,7 +3615,7 @@ type FetchSecretResponse struct {
 
 func (x *FetchSecretResponse) Reset() {
 	*x = FetchSecretResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[40]
+	mi := &file_fairlead_v1_host_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3566,7 +3627,7 @@ func (x *FetchSecretResponse) String() string {
 func (*FetchSecretResponse) ProtoMessage() {}
 
 func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[40]
+	mi := &file_fairlead_v1_host_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3579,7 +3640,7 @@ func (x *FetchSecretResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchSecretResponse.ProtoReflect.Descriptor instead.
 func (*FetchSecretResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FetchSecretResponse) GetValues() map[string][]byte {
@@ -3598,7 +3659,7 @@ type FetchArtifactRequest struct {
 
 func (x *FetchArtifactRequest) Reset() {
 	*x = FetchArtifactRequest{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[41]
+	mi := &file_fairlead_v1_host_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +3671,7 @@ func (x *FetchArtifactRequest) String() string {
 func (*FetchArtifactRequest) ProtoMessage() {}
 
 func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[41]
+	mi := &file_fairlead_v1_host_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +3684,7 @@ func (x *FetchArtifactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactRequest.ProtoReflect.Descriptor instead.
 func (*FetchArtifactRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FetchArtifactRequest) GetDigest() string {
@@ -3642,7 +3703,7 @@ type FetchArtifactResponse struct {
 
 func (x *FetchArtifactResponse) Reset() {
 	*x = FetchArtifactResponse{}
-	mi := &file_fairlead_v1_host_proto_msgTypes[42]
+	mi := &file_fairlead_v1_host_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +3715,7 @@ func (x *FetchArtifactResponse) String() string {
 func (*FetchArtifactResponse) ProtoMessage() {}
 
 func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_host_proto_msgTypes[42]
+	mi := &file_fairlead_v1_host_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3667,7 +3728,7 @@ func (x *FetchArtifactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchArtifactResponse.ProtoReflect.Descriptor instead.
 func (*FetchArtifactResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_host_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *FetchArtifactResponse) GetChunk() []byte {
@@ -3950,11 +4011,15 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x04time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x12\n" +
 	"\x04task\x18- \x01(\x05R\x04task\x12\x18\n" +
 	"\aattempt\x18. \x01(\x05R\aattempt\"\x11\n" +
-	"\x0fSendLogResponse\"\xac\x02\n" +
+	"\x0fSendLogResponse\"1\n" +
+	"\x11DeleteLogsCommand\x12\x1c\n" +
+	"\tworkloads\x18\x01 \x03(\tR\tworkloads\"\xef\x02\n" +
 	"\fSessionStart\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
 	"\x04exec\x18\x02 \x01(\v2\x18.fairlead.v1.ExecCommandH\x00R\x04exec\x124\n" +
-	"\x06volume\x18\x03 \x01(\v2\x1a.fairlead.v1.VolumeCommandH\x00R\x06volume\x12\x16\n" +
+	"\x06volume\x18\x03 \x01(\v2\x1a.fairlead.v1.VolumeCommandH\x00R\x06volume\x12A\n" +
+	"\vdelete_logs\x18\x0f \x01(\v2\x1e.fairlead.v1.DeleteLogsCommandH\x00R\n" +
+	"deleteLogs\x12\x16\n" +
 	"\x06cancel\x18\x04 \x01(\bR\x06cancel\x12=\n" +
 	"\fnew_instance\x18\x05 \x01(\v2\x1a.fairlead.v1.AssignCommandR\vnewInstance\x12'\n" +
 	"\x0fneeds_isolation\x18\x06 \x01(\bR\x0eneedsIsolation\x12\x1c\n" +
@@ -4013,7 +4078,7 @@ func file_fairlead_v1_host_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_host_proto_rawDescData
 }
 
-var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_fairlead_v1_host_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_fairlead_v1_host_proto_goTypes = []any{
 	(*AttachRequest)(nil),           // 0: fairlead.v1.AttachRequest
 	(*HostHello)(nil),               // 1: fairlead.v1.HostHello
@@ -4049,27 +4114,28 @@ var file_fairlead_v1_host_proto_goTypes = []any{
 	(*SendLogRequest)(nil),          // 31: fairlead.v1.SendLogRequest
 	(*LogLine)(nil),                 // 32: fairlead.v1.LogLine
 	(*SendLogResponse)(nil),         // 33: fairlead.v1.SendLogResponse
-	(*SessionStart)(nil),            // 34: fairlead.v1.SessionStart
-	(*VolumeCommand)(nil),           // 35: fairlead.v1.VolumeCommand
-	(*BackupCommandSource)(nil),     // 36: fairlead.v1.BackupCommandSource
-	(*SessionRequest)(nil),          // 37: fairlead.v1.SessionRequest
-	(*SessionResponse)(nil),         // 38: fairlead.v1.SessionResponse
-	(*FetchSecretRequest)(nil),      // 39: fairlead.v1.FetchSecretRequest
-	(*FetchSecretResponse)(nil),     // 40: fairlead.v1.FetchSecretResponse
-	(*FetchArtifactRequest)(nil),    // 41: fairlead.v1.FetchArtifactRequest
-	(*FetchArtifactResponse)(nil),   // 42: fairlead.v1.FetchArtifactResponse
-	nil,                             // 43: fairlead.v1.HostCapacity.LabelsEntry
-	nil,                             // 44: fairlead.v1.HostHeartbeat.UsageEntry
-	nil,                             // 45: fairlead.v1.FetchSecretResponse.ValuesEntry
-	(*Epoch)(nil),                   // 46: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),     // 47: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),   // 48: google.protobuf.Timestamp
-	(*Template)(nil),                // 49: fairlead.v1.Template
-	(*DisruptionBudget)(nil),        // 50: fairlead.v1.DisruptionBudget
-	(*ExecCommand)(nil),             // 51: fairlead.v1.ExecCommand
-	(*SessionOutput)(nil),           // 52: fairlead.v1.SessionOutput
-	(*SessionInput)(nil),            // 53: fairlead.v1.SessionInput
-	(*ResourceUsage)(nil),           // 54: fairlead.v1.ResourceUsage
+	(*DeleteLogsCommand)(nil),       // 34: fairlead.v1.DeleteLogsCommand
+	(*SessionStart)(nil),            // 35: fairlead.v1.SessionStart
+	(*VolumeCommand)(nil),           // 36: fairlead.v1.VolumeCommand
+	(*BackupCommandSource)(nil),     // 37: fairlead.v1.BackupCommandSource
+	(*SessionRequest)(nil),          // 38: fairlead.v1.SessionRequest
+	(*SessionResponse)(nil),         // 39: fairlead.v1.SessionResponse
+	(*FetchSecretRequest)(nil),      // 40: fairlead.v1.FetchSecretRequest
+	(*FetchSecretResponse)(nil),     // 41: fairlead.v1.FetchSecretResponse
+	(*FetchArtifactRequest)(nil),    // 42: fairlead.v1.FetchArtifactRequest
+	(*FetchArtifactResponse)(nil),   // 43: fairlead.v1.FetchArtifactResponse
+	nil,                             // 44: fairlead.v1.HostCapacity.LabelsEntry
+	nil,                             // 45: fairlead.v1.HostHeartbeat.UsageEntry
+	nil,                             // 46: fairlead.v1.FetchSecretResponse.ValuesEntry
+	(*Epoch)(nil),                   // 47: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),     // 48: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),   // 49: google.protobuf.Timestamp
+	(*Template)(nil),                // 50: fairlead.v1.Template
+	(*DisruptionBudget)(nil),        // 51: fairlead.v1.DisruptionBudget
+	(*ExecCommand)(nil),             // 52: fairlead.v1.ExecCommand
+	(*SessionOutput)(nil),           // 53: fairlead.v1.SessionOutput
+	(*SessionInput)(nil),            // 54: fairlead.v1.SessionInput
+	(*ResourceUsage)(nil),           // 55: fairlead.v1.ResourceUsage
 }
 var file_fairlead_v1_host_proto_depIdxs = []int32{
 	1,  // 0: fairlead.v1.AttachRequest.hello:type_name -> fairlead.v1.HostHello
@@ -4077,76 +4143,77 @@ var file_fairlead_v1_host_proto_depIdxs = []int32{
 	12, // 2: fairlead.v1.AttachRequest.result:type_name -> fairlead.v1.CommandResult
 	13, // 3: fairlead.v1.AttachRequest.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	6,  // 4: fairlead.v1.AttachRequest.leaving:type_name -> fairlead.v1.HostLeaving
-	46, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
+	47, // 5: fairlead.v1.HostHello.epoch:type_name -> fairlead.v1.Epoch
 	3,  // 6: fairlead.v1.HostHello.capacity:type_name -> fairlead.v1.HostCapacity
 	2,  // 7: fairlead.v1.HostHello.stored_slots:type_name -> fairlead.v1.StoredSlot
 	5,  // 8: fairlead.v1.HostCapacity.volume_writers:type_name -> fairlead.v1.VolumeWriter
-	43, // 9: fairlead.v1.HostCapacity.labels:type_name -> fairlead.v1.HostCapacity.LabelsEntry
+	44, // 9: fairlead.v1.HostCapacity.labels:type_name -> fairlead.v1.HostCapacity.LabelsEntry
 	4,  // 10: fairlead.v1.HostCapacity.problems:type_name -> fairlead.v1.HostProblem
 	8,  // 11: fairlead.v1.HostReport.instances:type_name -> fairlead.v1.InstanceReport
-	47, // 12: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
+	48, // 12: fairlead.v1.InstanceReport.live_for:type_name -> google.protobuf.Duration
 	9,  // 13: fairlead.v1.InstanceReport.stranded_credits:type_name -> fairlead.v1.InstanceStrandedCredits
 	10, // 14: fairlead.v1.InstanceReport.self_report:type_name -> fairlead.v1.SelfReport
 	11, // 15: fairlead.v1.SelfReport.dependencies:type_name -> fairlead.v1.DependencyReport
 	3,  // 16: fairlead.v1.HostHeartbeat.capacity:type_name -> fairlead.v1.HostCapacity
-	48, // 17: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
-	44, // 18: fairlead.v1.HostHeartbeat.usage:type_name -> fairlead.v1.HostHeartbeat.UsageEntry
+	49, // 17: fairlead.v1.HostHeartbeat.time:type_name -> google.protobuf.Timestamp
+	45, // 18: fairlead.v1.HostHeartbeat.usage:type_name -> fairlead.v1.HostHeartbeat.UsageEntry
 	15, // 19: fairlead.v1.AttachResponse.welcome:type_name -> fairlead.v1.HostWelcome
 	20, // 20: fairlead.v1.AttachResponse.command:type_name -> fairlead.v1.HostCommand
 	18, // 21: fairlead.v1.AttachResponse.gateways:type_name -> fairlead.v1.GatewayList
 	30, // 22: fairlead.v1.AttachResponse.log:type_name -> fairlead.v1.LogRequest
 	13, // 23: fairlead.v1.AttachResponse.heartbeat:type_name -> fairlead.v1.HostHeartbeat
 	17, // 24: fairlead.v1.AttachResponse.rejection:type_name -> fairlead.v1.HostRejection
-	34, // 25: fairlead.v1.AttachResponse.session:type_name -> fairlead.v1.SessionStart
-	46, // 26: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
+	35, // 25: fairlead.v1.AttachResponse.session:type_name -> fairlead.v1.SessionStart
+	47, // 26: fairlead.v1.HostWelcome.epoch:type_name -> fairlead.v1.Epoch
 	16, // 27: fairlead.v1.HostWelcome.unreadable_pods:type_name -> fairlead.v1.UnreadablePod
 	22, // 28: fairlead.v1.UnreadablePod.assignment:type_name -> fairlead.v1.AssignCommand
 	8,  // 29: fairlead.v1.UnreadablePod.report:type_name -> fairlead.v1.InstanceReport
-	46, // 30: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
+	47, // 30: fairlead.v1.GatewayList.epoch:type_name -> fairlead.v1.Epoch
 	19, // 31: fairlead.v1.GatewayList.gateways:type_name -> fairlead.v1.GatewayAddress
-	46, // 32: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
+	47, // 32: fairlead.v1.HostCommand.epoch:type_name -> fairlead.v1.Epoch
 	21, // 33: fairlead.v1.HostCommand.prepare:type_name -> fairlead.v1.PrepareCommand
 	22, // 34: fairlead.v1.HostCommand.assign:type_name -> fairlead.v1.AssignCommand
 	28, // 35: fairlead.v1.HostCommand.stop:type_name -> fairlead.v1.StopCommand
 	29, // 36: fairlead.v1.HostCommand.release:type_name -> fairlead.v1.ReleaseCommand
-	49, // 37: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
-	49, // 38: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
-	47, // 39: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
+	50, // 37: fairlead.v1.PrepareCommand.template:type_name -> fairlead.v1.Template
+	50, // 38: fairlead.v1.AssignCommand.template:type_name -> fairlead.v1.Template
+	48, // 39: fairlead.v1.AssignCommand.min_ready:type_name -> google.protobuf.Duration
 	23, // 40: fairlead.v1.AssignCommand.tasks:type_name -> fairlead.v1.TaskSource
 	28, // 41: fairlead.v1.AssignCommand.replaces:type_name -> fairlead.v1.StopCommand
-	50, // 42: fairlead.v1.AssignCommand.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
-	47, // 43: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
-	47, // 44: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
-	48, // 45: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
+	51, // 42: fairlead.v1.AssignCommand.disruption_budget:type_name -> fairlead.v1.DisruptionBudget
+	48, // 43: fairlead.v1.TaskSource.timeout:type_name -> google.protobuf.Duration
+	48, // 44: fairlead.v1.StopCommand.drain:type_name -> google.protobuf.Duration
+	49, // 45: fairlead.v1.LogRequest.since:type_name -> google.protobuf.Timestamp
 	32, // 46: fairlead.v1.SendLogRequest.lines:type_name -> fairlead.v1.LogLine
-	48, // 47: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
-	51, // 48: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
-	35, // 49: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
-	22, // 50: fairlead.v1.SessionStart.new_instance:type_name -> fairlead.v1.AssignCommand
-	36, // 51: fairlead.v1.VolumeCommand.backup_commands:type_name -> fairlead.v1.BackupCommandSource
-	52, // 52: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
-	53, // 53: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
-	45, // 54: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
-	54, // 55: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
-	0,  // 56: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
-	41, // 57: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
-	39, // 58: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
-	31, // 59: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
-	37, // 60: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
-	24, // 61: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
-	26, // 62: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
-	14, // 63: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
-	42, // 64: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
-	40, // 65: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
-	33, // 66: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
-	38, // 67: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
-	25, // 68: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
-	27, // 69: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
-	63, // [63:70] is the sub-list for method output_type
-	56, // [56:63] is the sub-list for method input_type
-	56, // [56:56] is the sub-list for extension type_name
-	56, // [56:56] is the sub-list for extension extendee
-	0,  // [0:56] is the sub-list for field type_name
+	49, // 47: fairlead.v1.LogLine.time:type_name -> google.protobuf.Timestamp
+	52, // 48: fairlead.v1.SessionStart.exec:type_name -> fairlead.v1.ExecCommand
+	36, // 49: fairlead.v1.SessionStart.volume:type_name -> fairlead.v1.VolumeCommand
+	34, // 50: fairlead.v1.SessionStart.delete_logs:type_name -> fairlead.v1.DeleteLogsCommand
+	22, // 51: fairlead.v1.SessionStart.new_instance:type_name -> fairlead.v1.AssignCommand
+	37, // 52: fairlead.v1.VolumeCommand.backup_commands:type_name -> fairlead.v1.BackupCommandSource
+	53, // 53: fairlead.v1.SessionRequest.output:type_name -> fairlead.v1.SessionOutput
+	54, // 54: fairlead.v1.SessionResponse.input:type_name -> fairlead.v1.SessionInput
+	46, // 55: fairlead.v1.FetchSecretResponse.values:type_name -> fairlead.v1.FetchSecretResponse.ValuesEntry
+	55, // 56: fairlead.v1.HostHeartbeat.UsageEntry.value:type_name -> fairlead.v1.ResourceUsage
+	0,  // 57: fairlead.v1.HostControlService.Attach:input_type -> fairlead.v1.AttachRequest
+	42, // 58: fairlead.v1.HostControlService.FetchArtifact:input_type -> fairlead.v1.FetchArtifactRequest
+	40, // 59: fairlead.v1.HostControlService.FetchSecret:input_type -> fairlead.v1.FetchSecretRequest
+	31, // 60: fairlead.v1.HostControlService.SendLog:input_type -> fairlead.v1.SendLogRequest
+	38, // 61: fairlead.v1.HostControlService.Session:input_type -> fairlead.v1.SessionRequest
+	24, // 62: fairlead.v1.HostControlService.LeaseJobTask:input_type -> fairlead.v1.LeaseJobTaskRequest
+	26, // 63: fairlead.v1.HostControlService.FinishJobTask:input_type -> fairlead.v1.FinishJobTaskRequest
+	14, // 64: fairlead.v1.HostControlService.Attach:output_type -> fairlead.v1.AttachResponse
+	43, // 65: fairlead.v1.HostControlService.FetchArtifact:output_type -> fairlead.v1.FetchArtifactResponse
+	41, // 66: fairlead.v1.HostControlService.FetchSecret:output_type -> fairlead.v1.FetchSecretResponse
+	33, // 67: fairlead.v1.HostControlService.SendLog:output_type -> fairlead.v1.SendLogResponse
+	39, // 68: fairlead.v1.HostControlService.Session:output_type -> fairlead.v1.SessionResponse
+	25, // 69: fairlead.v1.HostControlService.LeaseJobTask:output_type -> fairlead.v1.LeaseJobTaskResponse
+	27, // 70: fairlead.v1.HostControlService.FinishJobTask:output_type -> fairlead.v1.FinishJobTaskResponse
+	64, // [64:71] is the sub-list for method output_type
+	57, // [57:64] is the sub-list for method input_type
+	57, // [57:57] is the sub-list for extension type_name
+	57, // [57:57] is the sub-list for extension extendee
+	0,  // [0:57] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_host_proto_init() }
@@ -4182,9 +4249,10 @@ func file_fairlead_v1_host_proto_init() {
 		(*HostCommand_Release)(nil),
 	}
 	file_fairlead_v1_host_proto_msgTypes[30].OneofWrappers = []any{}
-	file_fairlead_v1_host_proto_msgTypes[34].OneofWrappers = []any{
+	file_fairlead_v1_host_proto_msgTypes[35].OneofWrappers = []any{
 		(*SessionStart_Exec)(nil),
 		(*SessionStart_Volume)(nil),
+		(*SessionStart_DeleteLogs)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4192,7 +4260,7 @@ func file_fairlead_v1_host_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_host_proto_rawDesc), len(file_fairlead_v1_host_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   46,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2053,7 +2053,9 @@ type ApplyResourcesRequest struct {
 	OpenedServices []string `protobuf:"bytes,20,rep,name=opened_services,json=openedServices,proto3" json:"opened_services,omitempty"`
 	// With merge, the set owns each of its resources as a whole, so a field that a spec omits is removed, whoever has set it.
 	// Removing a restriction on access then needs force, or the service in opened_services.
-	Exact         bool `protobuf:"varint,25,opt,name=exact,proto3" json:"exact,omitempty"`
+	Exact bool `protobuf:"varint,25,opt,name=exact,proto3" json:"exact,omitempty"`
+	// Makes the request create or renew a preview. It may then change only what belongs to that, and set must be preview/NAME.
+	Preview       *PreviewSpec `protobuf:"bytes,35,opt,name=preview,proto3" json:"preview,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2207,6 +2209,13 @@ func (x *ApplyResourcesRequest) GetExact() bool {
 	return false
 }
 
+func (x *ApplyResourcesRequest) GetPreview() *PreviewSpec {
+	if x != nil {
+		return x.Preview
+	}
+	return nil
+}
+
 type ApplyResourcesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// For the resources and secrets, and for everything that is pruned.
@@ -2217,7 +2226,9 @@ type ApplyResourcesResponse struct {
 	// See defer_prune.
 	PruneToken string `protobuf:"bytes,4,opt,name=prune_token,json=pruneToken,proto3" json:"prune_token,omitempty"`
 	// See inspect_images. Each key is a workload's name.
-	Images        map[string]*InspectedImage `protobuf:"bytes,5,rep,name=images,proto3" json:"images,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Images map[string]*InspectedImage `protobuf:"bytes,5,rep,name=images,proto3" json:"images,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Set if the request has a preview.
+	Preview       *Preview `protobuf:"bytes,15,opt,name=preview,proto3" json:"preview,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2283,6 +2294,13 @@ func (x *ApplyResourcesResponse) GetPruneToken() string {
 func (x *ApplyResourcesResponse) GetImages() map[string]*InspectedImage {
 	if x != nil {
 		return x.Images
+	}
+	return nil
+}
+
+func (x *ApplyResourcesResponse) GetPreview() *Preview {
+	if x != nil {
+		return x.Preview
 	}
 	return nil
 }
@@ -2583,7 +2601,7 @@ var File_fairlead_v1_resource_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x18fairlead/v1/backup.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x17fairlead/v1/route.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x81\"\n" +
+	"\x1afairlead/v1/resource.proto\x12\vfairlead.v1\x1a\x17fairlead/v1/alert.proto\x1a\x18fairlead/v1/attest.proto\x1a\x18fairlead/v1/backup.proto\x1a\x19fairlead/v1/callers.proto\x1a\x1bfairlead/v1/discovery.proto\x1a\x15fairlead/v1/job.proto\x1a\x1afairlead/v1/operator.proto\x1a\x19fairlead/v1/options.proto\x1a\x19fairlead/v1/peering.proto\x1a\x19fairlead/v1/preview.proto\x1a\x17fairlead/v1/queue.proto\x1a\x19fairlead/v1/rebuild.proto\x1a\x19fairlead/v1/rollout.proto\x1a\x17fairlead/v1/route.proto\x1a\x18fairlead/v1/secret.proto\x1a\x18fairlead/v1/signal.proto\x1a\x16fairlead/v1/sink.proto\x1a\x18fairlead/v1/source.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/user.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x81\"\n" +
 	"\bResource\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x02R\aversion\x88\x01\x01\x12\x1d\n" +
@@ -2772,7 +2790,7 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\"g\n" +
 	"\x16WatchResourcesResponse\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x12\x18\n" +
-	"\adeleted\x18\x02 \x03(\tR\adeleted\"\xd2\x04\n" +
+	"\adeleted\x18\x02 \x03(\tR\adeleted\"\x86\x05\n" +
 	"\x15ApplyResourcesRequest\x123\n" +
 	"\tresources\x18\x01 \x03(\v2\x15.fairlead.v1.ResourceR\tresources\x127\n" +
 	"\asecrets\x18\x02 \x03(\v2\x1d.fairlead.v1.SetSecretRequestR\asecrets\x121\n" +
@@ -2793,14 +2811,16 @@ const file_fairlead_v1_resource_proto_rawDesc = "" +
 	"pruneToken\x12%\n" +
 	"\x0einspect_images\x18\x0f \x01(\bR\rinspectImages\x12'\n" +
 	"\x0fopened_services\x18\x14 \x03(\tR\x0eopenedServices\x12\x14\n" +
-	"\x05exact\x18\x19 \x01(\bR\x05exact\"\xfc\x02\n" +
+	"\x05exact\x18\x19 \x01(\bR\x05exact\x122\n" +
+	"\apreview\x18# \x01(\v2\x18.fairlead.v1.PreviewSpecR\apreview\"\xac\x03\n" +
 	"\x16ApplyResourcesResponse\x125\n" +
 	"\aresults\x18\x01 \x03(\v2\x1b.fairlead.v1.ResourceResultR\aresults\x122\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x1e.fairlead.v1.DeployJobResponseR\x04jobs\x125\n" +
 	"\adeploys\x18\x03 \x03(\v2\x1b.fairlead.v1.DeployResponseR\adeploys\x12\x1f\n" +
 	"\vprune_token\x18\x04 \x01(\tR\n" +
 	"pruneToken\x12G\n" +
-	"\x06images\x18\x05 \x03(\v2/.fairlead.v1.ApplyResourcesResponse.ImagesEntryR\x06images\x1aV\n" +
+	"\x06images\x18\x05 \x03(\v2/.fairlead.v1.ApplyResourcesResponse.ImagesEntryR\x06images\x12.\n" +
+	"\apreview\x18\x0f \x01(\v2\x14.fairlead.v1.PreviewR\apreview\x1aV\n" +
 	"\vImagesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x121\n" +
 	"\x05value\x18\x02 \x01(\v2\x1b.fairlead.v1.InspectedImageR\x05value:\x028\x01\"E\n" +
@@ -2924,8 +2944,10 @@ var file_fairlead_v1_resource_proto_goTypes = []any{
 	(*SetSecretRequest)(nil),         // 67: fairlead.v1.SetSecretRequest
 	(*DeployJobRequest)(nil),         // 68: fairlead.v1.DeployJobRequest
 	(*DeployRequest)(nil),            // 69: fairlead.v1.DeployRequest
-	(*DeployJobResponse)(nil),        // 70: fairlead.v1.DeployJobResponse
-	(*DeployResponse)(nil),           // 71: fairlead.v1.DeployResponse
+	(*PreviewSpec)(nil),              // 70: fairlead.v1.PreviewSpec
+	(*DeployJobResponse)(nil),        // 71: fairlead.v1.DeployJobResponse
+	(*DeployResponse)(nil),           // 72: fairlead.v1.DeployResponse
+	(*Preview)(nil),                  // 73: fairlead.v1.Preview
 }
 var file_fairlead_v1_resource_proto_depIdxs = []int32{
 	31, // 0: fairlead.v1.Resource.updated_at:type_name -> google.protobuf.Timestamp
@@ -2992,32 +3014,34 @@ var file_fairlead_v1_resource_proto_depIdxs = []int32{
 	67, // 61: fairlead.v1.ApplyResourcesRequest.secrets:type_name -> fairlead.v1.SetSecretRequest
 	68, // 62: fairlead.v1.ApplyResourcesRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
 	69, // 63: fairlead.v1.ApplyResourcesRequest.deploys:type_name -> fairlead.v1.DeployRequest
-	14, // 64: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
-	70, // 65: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
-	71, // 66: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
-	30, // 67: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
-	68, // 68: fairlead.v1.CompareWorkloadsRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
-	69, // 69: fairlead.v1.CompareWorkloadsRequest.deploys:type_name -> fairlead.v1.DeployRequest
-	14, // 70: fairlead.v1.CompareWorkloadsResponse.results:type_name -> fairlead.v1.ResourceResult
-	14, // 71: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
-	23, // 72: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
-	15, // 73: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
-	17, // 74: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
-	19, // 75: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
-	21, // 76: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
-	24, // 77: fairlead.v1.ResourceService.CompareWorkloads:input_type -> fairlead.v1.CompareWorkloadsRequest
-	26, // 78: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
-	16, // 79: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
-	18, // 80: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
-	20, // 81: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
-	22, // 82: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
-	25, // 83: fairlead.v1.ResourceService.CompareWorkloads:output_type -> fairlead.v1.CompareWorkloadsResponse
-	27, // 84: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
-	79, // [79:85] is the sub-list for method output_type
-	73, // [73:79] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	70, // 64: fairlead.v1.ApplyResourcesRequest.preview:type_name -> fairlead.v1.PreviewSpec
+	14, // 65: fairlead.v1.ApplyResourcesResponse.results:type_name -> fairlead.v1.ResourceResult
+	71, // 66: fairlead.v1.ApplyResourcesResponse.jobs:type_name -> fairlead.v1.DeployJobResponse
+	72, // 67: fairlead.v1.ApplyResourcesResponse.deploys:type_name -> fairlead.v1.DeployResponse
+	30, // 68: fairlead.v1.ApplyResourcesResponse.images:type_name -> fairlead.v1.ApplyResourcesResponse.ImagesEntry
+	73, // 69: fairlead.v1.ApplyResourcesResponse.preview:type_name -> fairlead.v1.Preview
+	68, // 70: fairlead.v1.CompareWorkloadsRequest.jobs:type_name -> fairlead.v1.DeployJobRequest
+	69, // 71: fairlead.v1.CompareWorkloadsRequest.deploys:type_name -> fairlead.v1.DeployRequest
+	14, // 72: fairlead.v1.CompareWorkloadsResponse.results:type_name -> fairlead.v1.ResourceResult
+	14, // 73: fairlead.v1.DeleteResourceResponse.result:type_name -> fairlead.v1.ResourceResult
+	23, // 74: fairlead.v1.ApplyResourcesResponse.ImagesEntry.value:type_name -> fairlead.v1.InspectedImage
+	15, // 75: fairlead.v1.ResourceService.GetResource:input_type -> fairlead.v1.GetResourceRequest
+	17, // 76: fairlead.v1.ResourceService.ListResources:input_type -> fairlead.v1.ListResourcesRequest
+	19, // 77: fairlead.v1.ResourceService.WatchResources:input_type -> fairlead.v1.WatchResourcesRequest
+	21, // 78: fairlead.v1.ResourceService.ApplyResources:input_type -> fairlead.v1.ApplyResourcesRequest
+	24, // 79: fairlead.v1.ResourceService.CompareWorkloads:input_type -> fairlead.v1.CompareWorkloadsRequest
+	26, // 80: fairlead.v1.ResourceService.DeleteResource:input_type -> fairlead.v1.DeleteResourceRequest
+	16, // 81: fairlead.v1.ResourceService.GetResource:output_type -> fairlead.v1.GetResourceResponse
+	18, // 82: fairlead.v1.ResourceService.ListResources:output_type -> fairlead.v1.ListResourcesResponse
+	20, // 83: fairlead.v1.ResourceService.WatchResources:output_type -> fairlead.v1.WatchResourcesResponse
+	22, // 84: fairlead.v1.ResourceService.ApplyResources:output_type -> fairlead.v1.ApplyResourcesResponse
+	25, // 85: fairlead.v1.ResourceService.CompareWorkloads:output_type -> fairlead.v1.CompareWorkloadsResponse
+	27, // 86: fairlead.v1.ResourceService.DeleteResource:output_type -> fairlead.v1.DeleteResourceResponse
+	81, // [81:87] is the sub-list for method output_type
+	75, // [75:81] is the sub-list for method input_type
+	75, // [75:75] is the sub-list for extension type_name
+	75, // [75:75] is the sub-list for extension extendee
+	0,  // [0:75] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_resource_proto_init() }
@@ -3034,6 +3058,7 @@ func file_fairlead_v1_resource_proto_init() {
 	file_fairlead_v1_operator_proto_init()
 	file_fairlead_v1_options_proto_init()
 	file_fairlead_v1_peering_proto_init()
+	file_fairlead_v1_preview_proto_init()
 	file_fairlead_v1_queue_proto_init()
 	file_fairlead_v1_rebuild_proto_init()
 	file_fairlead_v1_rollout_proto_init()

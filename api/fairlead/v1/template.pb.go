@@ -82,6 +82,8 @@ type Template struct {
 	SmokeTestTimeout *durationpb.Duration `protobuf:"bytes,43,opt,name=smoke_test_timeout,json=smokeTestTimeout,proto3" json:"smoke_test_timeout,omitempty"` // Unset means five minutes.
 	// Limits the instances to calling the services of their application.
 	BlockOutbound bool `protobuf:"varint,44,opt,name=block_outbound,json=blockOutbound,proto3" json:"block_outbound,omitempty"`
+	// The application is a preview, so the instances can call only its services by name.
+	Preview       bool `protobuf:"varint,45,opt,name=preview,proto3" json:"preview,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -420,6 +422,13 @@ func (x *Template) GetSmokeTestTimeout() *durationpb.Duration {
 func (x *Template) GetBlockOutbound() bool {
 	if x != nil {
 		return x.BlockOutbound
+	}
+	return false
+}
+
+func (x *Template) GetPreview() bool {
+	if x != nil {
+		return x.Preview
 	}
 	return false
 }
@@ -1537,7 +1546,7 @@ var File_fairlead_v1_template_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xc9\x10\n" +
+	"\x1afairlead/v1/template.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xe3\x10\n" +
 	"\bTemplate\x12\x18\n" +
 	"\acommand\x18\x01 \x03(\tR\acommand\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x125\n" +
@@ -1589,7 +1598,8 @@ const file_fairlead_v1_template_proto_rawDesc = "" +
 	"\n" +
 	"smoke_test\x18* \x03(\tR\tsmokeTest\x12G\n" +
 	"\x12smoke_test_timeout\x18+ \x01(\v2\x19.google.protobuf.DurationR\x10smokeTestTimeout\x12%\n" +
-	"\x0eblock_outbound\x18, \x01(\bR\rblockOutbound\x1a6\n" +
+	"\x0eblock_outbound\x18, \x01(\bR\rblockOutbound\x12\x18\n" +
+	"\apreview\x18- \x01(\bR\apreview\x1a6\n" +
 	"\bEnvEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +

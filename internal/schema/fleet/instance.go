@@ -186,6 +186,8 @@ type Attachment struct {
 	Aliases     map[string]string `json:"aliases,omitempty"`
 	// BlockOutbound means that only the names of the application's services resolve.
 	BlockOutbound bool `json:"blockOutbound,omitempty"`
+	// Preview hides the services of other applications too, but leaves other names alone.
+	Preview bool `json:"preview,omitempty"`
 	// Tunnel says where else than to Backend the mutual TLS connections may lead.
 	Tunnel Tunnel `json:"tunnel,omitzero"`
 }

@@ -58,6 +58,7 @@ func TemplateProto(v workload.Template) *pb.Template {
 		SmokeTest:        v.SmokeTest,
 		SmokeTestTimeout: wire.DurationProto(v.SmokeTestTimeout),
 		BlockOutbound:    v.BlockOutbound,
+		Preview:          v.Preview,
 	}
 }
 
@@ -107,6 +108,7 @@ func TemplateFromProto(p *pb.Template) (v workload.Template) {
 	v.SmokeTest = p.GetSmokeTest()
 	v.SmokeTestTimeout = p.GetSmokeTestTimeout().AsDuration()
 	v.BlockOutbound = p.GetBlockOutbound()
+	v.Preview = p.GetPreview()
 	return v
 }
 

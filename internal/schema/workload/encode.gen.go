@@ -55,6 +55,7 @@ func appendTemplate(m canonical.Message, v *Template) canonical.Message {
 	m = m.List(42, v.SmokeTest)
 	m = m.Duration(43, v.SmokeTestTimeout)
 	m = m.Bool(44, v.BlockOutbound)
+	m = m.Bool(45, v.Preview)
 	return m
 }
 

@@ -98,6 +98,8 @@ type Template struct {
 	HostAccess []string `json:"hostAccess,omitempty" label:"host access"`
 	// BlockOutbound limits the instances to calling the services of their application.
 	BlockOutbound bool `json:"blockOutbound,omitempty" label:"block outbound"`
+	// Preview means that the application is a temporary copy of another. Its instances can call only its services by name.
+	Preview bool `json:"preview,omitempty" label:"preview"`
 	// Runtime is [RuntimeHosts], or the name of a Kubernetes runtime. A stored template has "" for the former. In a
 	// request, that keeps the current runtime.
 	Runtime    string             `json:"runtime,omitempty"`
