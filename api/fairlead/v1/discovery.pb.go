@@ -540,9 +540,11 @@ type ListInstancesResponse struct {
 	// Unset unless the service lists sources.
 	SourceTraffic *SourceTraffic `protobuf:"bytes,9,opt,name=source_traffic,json=sourceTraffic,proto3" json:"source_traffic,omitempty"`
 	// One for each name of the routing rules that lead to the service, sorted by name.
-	Routes        []*RouteHealth `protobuf:"bytes,10,rep,name=routes,proto3" json:"routes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Routes []*RouteHealth `protobuf:"bytes,10,rep,name=routes,proto3" json:"routes,omitempty"`
+	// The latest change of the pod template of a Kubernetes Deployment behind the service.
+	TemplateRollout *Rollout `protobuf:"bytes,20,opt,name=template_rollout,json=templateRollout,proto3" json:"template_rollout,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ListInstancesResponse) Reset() {
@@ -641,6 +643,13 @@ func (x *ListInstancesResponse) GetSourceTraffic() *SourceTraffic {
 func (x *ListInstancesResponse) GetRoutes() []*RouteHealth {
 	if x != nil {
 		return x.Routes
+	}
+	return nil
+}
+
+func (x *ListInstancesResponse) GetTemplateRollout() *Rollout {
+	if x != nil {
+		return x.TemplateRollout
 	}
 	return nil
 }
@@ -6143,7 +6152,7 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\bverdicts\x18\x03 \x03(\v2(.fairlead.v1.ZoneInstances.VerdictsEntryR\bverdicts\x1a;\n" +
 	"\rVerdictsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xf1\x03\n" +
+	"\x05value\x18\x02 \x01(\x05R\x05value:\x028\x01\"\xb2\x04\n" +
 	"\x15ListInstancesResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x129\n" +
 	"\tinstances\x18\x02 \x03(\v2\x1b.fairlead.v1.InstanceHealthR\tinstances\x12\x1c\n" +
@@ -6155,7 +6164,8 @@ const file_fairlead_v1_discovery_proto_rawDesc = "" +
 	"\x05zones\x18\b \x03(\v2\x1a.fairlead.v1.ZoneInstancesR\x05zones\x12A\n" +
 	"\x0esource_traffic\x18\t \x01(\v2\x1a.fairlead.v1.SourceTrafficR\rsourceTraffic\x120\n" +
 	"\x06routes\x18\n" +
-	" \x03(\v2\x18.fairlead.v1.RouteHealthR\x06routes\"\x90\x02\n" +
+	" \x03(\v2\x18.fairlead.v1.RouteHealthR\x06routes\x12?\n" +
+	"\x10template_rollout\x18\x14 \x01(\v2\x14.fairlead.v1.RolloutR\x0ftemplateRollout\"\x90\x02\n" +
 	"\vRouteHealth\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
 	"\brequests\x18\x02 \x01(\v2\x19.fairlead.v1.RequestRatesR\brequests\x12\x1f\n" +
@@ -6807,11 +6817,12 @@ var file_fairlead_v1_discovery_proto_goTypes = []any{
 	(*RequestRates)(nil),               // 79: fairlead.v1.RequestRates
 	(*ServiceHealth)(nil),              // 80: fairlead.v1.ServiceHealth
 	(*SourceTraffic)(nil),              // 81: fairlead.v1.SourceTraffic
-	(*ResourceUsage)(nil),              // 82: fairlead.v1.ResourceUsage
-	(*ViewSubscriber)(nil),             // 83: fairlead.v1.ViewSubscriber
-	(*structpb.Value)(nil),             // 84: google.protobuf.Value
-	(*Condition)(nil),                  // 85: fairlead.v1.Condition
-	(*PendingStop)(nil),                // 86: fairlead.v1.PendingStop
+	(*Rollout)(nil),                    // 82: fairlead.v1.Rollout
+	(*ResourceUsage)(nil),              // 83: fairlead.v1.ResourceUsage
+	(*ViewSubscriber)(nil),             // 84: fairlead.v1.ViewSubscriber
+	(*structpb.Value)(nil),             // 85: google.protobuf.Value
+	(*Condition)(nil),                  // 86: fairlead.v1.Condition
+	(*PendingStop)(nil),                // 87: fairlead.v1.PendingStop
 }
 var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	77,  // 0: fairlead.v1.GetEvidenceHistoryRequest.since:type_name -> google.protobuf.Duration
@@ -6829,142 +6840,143 @@ var file_fairlead_v1_discovery_proto_depIdxs = []int32{
 	8,   // 12: fairlead.v1.ListInstancesResponse.zones:type_name -> fairlead.v1.ZoneInstances
 	81,  // 13: fairlead.v1.ListInstancesResponse.source_traffic:type_name -> fairlead.v1.SourceTraffic
 	10,  // 14: fairlead.v1.ListInstancesResponse.routes:type_name -> fairlead.v1.RouteHealth
-	79,  // 15: fairlead.v1.RouteHealth.requests:type_name -> fairlead.v1.RequestRates
-	78,  // 16: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
-	78,  // 17: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
-	14,  // 18: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
-	82,  // 19: fairlead.v1.InstanceHealth.usage:type_name -> fairlead.v1.ResourceUsage
-	77,  // 20: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
-	13,  // 21: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
-	83,  // 22: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
-	12,  // 23: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
-	17,  // 24: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
-	74,  // 25: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
-	77,  // 26: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
-	77,  // 27: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
-	77,  // 28: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
-	21,  // 29: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
-	20,  // 30: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
-	78,  // 31: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
-	73,  // 32: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
-	78,  // 33: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
-	26,  // 34: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
-	27,  // 35: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
-	25,  // 36: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
-	23,  // 37: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
-	24,  // 38: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
-	84,  // 39: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
-	30,  // 40: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
-	77,  // 41: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	77,  // 42: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
-	78,  // 43: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
-	77,  // 44: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
-	77,  // 45: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
-	85,  // 46: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
-	77,  // 47: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
-	39,  // 48: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
-	39,  // 49: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
-	78,  // 50: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
-	77,  // 51: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
-	77,  // 52: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
-	41,  // 53: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
-	42,  // 54: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
-	85,  // 55: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
-	40,  // 56: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
-	77,  // 57: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
-	85,  // 58: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
-	77,  // 59: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
-	77,  // 60: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
-	85,  // 61: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
-	85,  // 62: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
-	77,  // 63: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
-	77,  // 64: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
-	77,  // 65: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
-	45,  // 66: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
-	46,  // 67: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
-	77,  // 68: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
-	77,  // 69: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
-	77,  // 70: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
-	77,  // 71: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
-	0,   // 72: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
-	49,  // 73: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
-	86,  // 74: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
-	77,  // 75: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
-	0,   // 76: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
-	52,  // 77: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
-	53,  // 78: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
-	46,  // 79: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
-	77,  // 80: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
-	77,  // 81: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
-	77,  // 82: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
-	77,  // 83: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
-	77,  // 84: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
-	77,  // 85: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
-	56,  // 86: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
-	78,  // 87: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
-	77,  // 88: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
-	21,  // 89: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
-	59,  // 90: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
-	60,  // 91: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
-	77,  // 92: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
-	22,  // 93: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
-	77,  // 94: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
-	78,  // 95: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
-	78,  // 96: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
-	63,  // 97: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
-	63,  // 98: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
-	64,  // 99: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
-	78,  // 100: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
-	78,  // 101: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
-	69,  // 102: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
-	70,  // 103: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
-	76,  // 104: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
-	67,  // 105: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
-	12,  // 106: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
-	77,  // 107: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
-	77,  // 108: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
-	77,  // 109: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
-	77,  // 110: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
-	77,  // 111: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
-	7,   // 112: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
-	15,  // 113: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
-	1,   // 114: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:input_type -> fairlead.v1.GetEvidenceHistoryRequest
-	4,   // 115: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:input_type -> fairlead.v1.GetTrafficHistoryRequest
-	18,  // 116: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
-	28,  // 117: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
-	54,  // 118: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
-	57,  // 119: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
-	61,  // 120: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
-	71,  // 121: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
-	43,  // 122: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
-	47,  // 123: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
-	50,  // 124: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
-	31,  // 125: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
-	33,  // 126: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
-	35,  // 127: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
-	37,  // 128: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
-	9,   // 129: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
-	16,  // 130: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
-	2,   // 131: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:output_type -> fairlead.v1.GetEvidenceHistoryResponse
-	5,   // 132: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:output_type -> fairlead.v1.GetTrafficHistoryResponse
-	19,  // 133: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
-	29,  // 134: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
-	55,  // 135: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
-	58,  // 136: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
-	62,  // 137: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
-	72,  // 138: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
-	44,  // 139: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
-	48,  // 140: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
-	51,  // 141: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
-	32,  // 142: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
-	34,  // 143: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
-	36,  // 144: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
-	38,  // 145: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
-	129, // [129:146] is the sub-list for method output_type
-	112, // [112:129] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	82,  // 15: fairlead.v1.ListInstancesResponse.template_rollout:type_name -> fairlead.v1.Rollout
+	79,  // 16: fairlead.v1.RouteHealth.requests:type_name -> fairlead.v1.RequestRates
+	78,  // 17: fairlead.v1.FractionGuardStatus.since:type_name -> google.protobuf.Timestamp
+	78,  // 18: fairlead.v1.InstanceHealth.since:type_name -> google.protobuf.Timestamp
+	14,  // 19: fairlead.v1.InstanceHealth.confidence:type_name -> fairlead.v1.Confidence
+	83,  // 20: fairlead.v1.InstanceHealth.usage:type_name -> fairlead.v1.ResourceUsage
+	77,  // 21: fairlead.v1.Confidence.age:type_name -> google.protobuf.Duration
+	13,  // 22: fairlead.v1.ExplainInstanceResponse.instance:type_name -> fairlead.v1.InstanceHealth
+	84,  // 23: fairlead.v1.ExplainInstanceResponse.subscribers:type_name -> fairlead.v1.ViewSubscriber
+	12,  // 24: fairlead.v1.ExplainInstanceResponse.guards:type_name -> fairlead.v1.FractionGuardStatus
+	17,  // 25: fairlead.v1.ExplainInstanceResponse.request_stats:type_name -> fairlead.v1.RequestStats
+	74,  // 26: fairlead.v1.ExplainInstanceResponse.evidence_summary:type_name -> fairlead.v1.EvidenceSummary
+	77,  // 27: fairlead.v1.RequestStats.p50:type_name -> google.protobuf.Duration
+	77,  // 28: fairlead.v1.RequestStats.p99:type_name -> google.protobuf.Duration
+	77,  // 29: fairlead.v1.RequestStats.busy:type_name -> google.protobuf.Duration
+	21,  // 30: fairlead.v1.ListTransitionsResponse.transitions:type_name -> fairlead.v1.Transition
+	20,  // 31: fairlead.v1.ListTransitionsResponse.policies:type_name -> fairlead.v1.PolicyChange
+	78,  // 32: fairlead.v1.PolicyChange.at:type_name -> google.protobuf.Timestamp
+	73,  // 33: fairlead.v1.PolicyChange.changes:type_name -> fairlead.v1.FieldChange
+	78,  // 34: fairlead.v1.Transition.at:type_name -> google.protobuf.Timestamp
+	26,  // 35: fairlead.v1.HealthContract.profile:type_name -> fairlead.v1.HealthProfile
+	27,  // 36: fairlead.v1.HealthContract.dependencies:type_name -> fairlead.v1.HealthDependency
+	25,  // 37: fairlead.v1.HealthContract.check:type_name -> fairlead.v1.HealthCheck
+	23,  // 38: fairlead.v1.HealthContract.latency:type_name -> fairlead.v1.HealthLatency
+	24,  // 39: fairlead.v1.HealthContract.failure_codes:type_name -> fairlead.v1.HealthFailureCodes
+	85,  // 40: fairlead.v1.HealthFailureCodes.http:type_name -> google.protobuf.Value
+	30,  // 41: fairlead.v1.ListProbersResponse.probers:type_name -> fairlead.v1.ProberStatus
+	77,  // 42: fairlead.v1.ProberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	77,  // 43: fairlead.v1.ProberStatus.last_probe_age:type_name -> google.protobuf.Duration
+	78,  // 44: fairlead.v1.ProberStatus.suspect_since:type_name -> google.protobuf.Timestamp
+	77,  // 45: fairlead.v1.PrepareDrillRequest.duration:type_name -> google.protobuf.Duration
+	77,  // 46: fairlead.v1.PrepareDrillResponse.duration:type_name -> google.protobuf.Duration
+	86,  // 47: fairlead.v1.PrepareDrillResponse.warnings:type_name -> fairlead.v1.Condition
+	77,  // 48: fairlead.v1.StartDrillRequest.duration:type_name -> google.protobuf.Duration
+	39,  // 49: fairlead.v1.StartDrillResponse.drill:type_name -> fairlead.v1.Drill
+	39,  // 50: fairlead.v1.GetDrillResponse.drill:type_name -> fairlead.v1.Drill
+	78,  // 51: fairlead.v1.Drill.at:type_name -> google.protobuf.Timestamp
+	77,  // 52: fairlead.v1.Drill.duration:type_name -> google.protobuf.Duration
+	77,  // 53: fairlead.v1.Drill.elapsed:type_name -> google.protobuf.Duration
+	41,  // 54: fairlead.v1.Drill.participant_details:type_name -> fairlead.v1.DrillParticipant
+	42,  // 55: fairlead.v1.Drill.verdict:type_name -> fairlead.v1.DrillVerdict
+	86,  // 56: fairlead.v1.Drill.warnings:type_name -> fairlead.v1.Condition
+	40,  // 57: fairlead.v1.Drill.routers:type_name -> fairlead.v1.DrillRouter
+	77,  // 58: fairlead.v1.DrillRouter.last_seen_age:type_name -> google.protobuf.Duration
+	86,  // 59: fairlead.v1.DrillRouter.violations:type_name -> fairlead.v1.Condition
+	77,  // 60: fairlead.v1.DrillParticipant.reconnected_after:type_name -> google.protobuf.Duration
+	77,  // 61: fairlead.v1.DrillParticipant.disconnected_for:type_name -> google.protobuf.Duration
+	86,  // 62: fairlead.v1.DrillVerdict.violations:type_name -> fairlead.v1.Condition
+	86,  // 63: fairlead.v1.DrillVerdict.notes:type_name -> fairlead.v1.Condition
+	77,  // 64: fairlead.v1.DrillVerdict.max_staleness:type_name -> google.protobuf.Duration
+	77,  // 65: fairlead.v1.DrillVerdict.recovery_time:type_name -> google.protobuf.Duration
+	77,  // 66: fairlead.v1.DrillVerdict.max_last_seen_age:type_name -> google.protobuf.Duration
+	45,  // 67: fairlead.v1.ListSubscribersResponse.versions:type_name -> fairlead.v1.AcknowledgedVersion
+	46,  // 68: fairlead.v1.ListSubscribersResponse.subscribers:type_name -> fairlead.v1.SubscriberStatus
+	77,  // 69: fairlead.v1.AcknowledgedVersion.behind:type_name -> google.protobuf.Duration
+	77,  // 70: fairlead.v1.SubscriberStatus.behind:type_name -> google.protobuf.Duration
+	77,  // 71: fairlead.v1.SubscriberStatus.last_seen_age:type_name -> google.protobuf.Duration
+	77,  // 72: fairlead.v1.SubscriberStatus.denied_for:type_name -> google.protobuf.Duration
+	0,   // 73: fairlead.v1.SubscriberStatus.state:type_name -> fairlead.v1.SyncState
+	49,  // 74: fairlead.v1.ListRoutersResponse.routers:type_name -> fairlead.v1.Router
+	87,  // 75: fairlead.v1.ListRoutersResponse.stops:type_name -> fairlead.v1.PendingStop
+	77,  // 76: fairlead.v1.Router.last_seen_age:type_name -> google.protobuf.Duration
+	0,   // 77: fairlead.v1.Router.state:type_name -> fairlead.v1.SyncState
+	52,  // 78: fairlead.v1.GetPropagationResponse.latencies:type_name -> fairlead.v1.PropagationLatency
+	53,  // 79: fairlead.v1.GetPropagationResponse.objectives:type_name -> fairlead.v1.PropagationObjective
+	46,  // 80: fairlead.v1.GetPropagationResponse.behind:type_name -> fairlead.v1.SubscriberStatus
+	77,  // 81: fairlead.v1.GetPropagationResponse.shed_delay:type_name -> google.protobuf.Duration
+	77,  // 82: fairlead.v1.GetPropagationResponse.expected_within:type_name -> google.protobuf.Duration
+	77,  // 83: fairlead.v1.PropagationLatency.p50:type_name -> google.protobuf.Duration
+	77,  // 84: fairlead.v1.PropagationLatency.p99:type_name -> google.protobuf.Duration
+	77,  // 85: fairlead.v1.PropagationLatency.p999:type_name -> google.protobuf.Duration
+	77,  // 86: fairlead.v1.PropagationObjective.within:type_name -> google.protobuf.Duration
+	56,  // 87: fairlead.v1.ListFlapsResponse.quarantines:type_name -> fairlead.v1.Quarantine
+	78,  // 88: fairlead.v1.Quarantine.at:type_name -> google.protobuf.Timestamp
+	77,  // 89: fairlead.v1.Quarantine.duration:type_name -> google.protobuf.Duration
+	21,  // 90: fairlead.v1.Quarantine.caused_by:type_name -> fairlead.v1.Transition
+	59,  // 91: fairlead.v1.DiffRuntimeResponse.sources:type_name -> fairlead.v1.RuntimeSource
+	60,  // 92: fairlead.v1.DiffRuntimeResponse.differences:type_name -> fairlead.v1.RuntimeDifference
+	77,  // 93: fairlead.v1.RuntimeSource.lag:type_name -> google.protobuf.Duration
+	22,  // 94: fairlead.v1.TestContractRequest.contract:type_name -> fairlead.v1.HealthContract
+	77,  // 95: fairlead.v1.TestContractRequest.since:type_name -> google.protobuf.Duration
+	78,  // 96: fairlead.v1.TestContractResponse.from:type_name -> google.protobuf.Timestamp
+	78,  // 97: fairlead.v1.TestContractResponse.to:type_name -> google.protobuf.Timestamp
+	63,  // 98: fairlead.v1.TestContractResponse.removals:type_name -> fairlead.v1.ReplayedEjection
+	63,  // 99: fairlead.v1.TestContractResponse.avoided_removals:type_name -> fairlead.v1.ReplayedEjection
+	64,  // 100: fairlead.v1.TestContractResponse.trips:type_name -> fairlead.v1.GuardActivation
+	78,  // 101: fairlead.v1.ReplayedEjection.at:type_name -> google.protobuf.Timestamp
+	78,  // 102: fairlead.v1.GuardActivation.at:type_name -> google.protobuf.Timestamp
+	69,  // 103: fairlead.v1.ServicePolicy.guard:type_name -> fairlead.v1.GuardPolicy
+	70,  // 104: fairlead.v1.ServicePolicy.ramp:type_name -> fairlead.v1.RampPolicy
+	76,  // 105: fairlead.v1.ServicePolicy.labels:type_name -> fairlead.v1.ServicePolicy.LabelsEntry
+	67,  // 106: fairlead.v1.ServicePolicy.failover:type_name -> fairlead.v1.FailoverPolicy
+	12,  // 107: fairlead.v1.DecideGuardResponse.decided:type_name -> fairlead.v1.FractionGuardStatus
+	77,  // 108: fairlead.v1.EvidenceSummary.probe_age:type_name -> google.protobuf.Duration
+	77,  // 109: fairlead.v1.EvidenceSummary.self_report_age:type_name -> google.protobuf.Duration
+	77,  // 110: fairlead.v1.EvidenceSummary.outcome_age:type_name -> google.protobuf.Duration
+	77,  // 111: fairlead.v1.EvidenceSummary.latency:type_name -> google.protobuf.Duration
+	77,  // 112: fairlead.v1.EvidenceSummary.peer_latency:type_name -> google.protobuf.Duration
+	7,   // 113: fairlead.v1.DiscoveryAPIService.ListInstances:input_type -> fairlead.v1.ListInstancesRequest
+	15,  // 114: fairlead.v1.DiscoveryAPIService.ExplainInstance:input_type -> fairlead.v1.ExplainInstanceRequest
+	1,   // 115: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:input_type -> fairlead.v1.GetEvidenceHistoryRequest
+	4,   // 116: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:input_type -> fairlead.v1.GetTrafficHistoryRequest
+	18,  // 117: fairlead.v1.DiscoveryAPIService.ListTransitions:input_type -> fairlead.v1.ListTransitionsRequest
+	28,  // 118: fairlead.v1.DiscoveryAPIService.ListProbers:input_type -> fairlead.v1.ListProbersRequest
+	54,  // 119: fairlead.v1.DiscoveryAPIService.ListFlaps:input_type -> fairlead.v1.ListFlapsRequest
+	57,  // 120: fairlead.v1.DiscoveryAPIService.DiffRuntime:input_type -> fairlead.v1.DiffRuntimeRequest
+	61,  // 121: fairlead.v1.DiscoveryAPIService.TestContract:input_type -> fairlead.v1.TestContractRequest
+	71,  // 122: fairlead.v1.DiscoveryAPIService.DecideGuard:input_type -> fairlead.v1.DecideGuardRequest
+	43,  // 123: fairlead.v1.DiscoveryAPIService.ListSubscribers:input_type -> fairlead.v1.ListSubscribersRequest
+	47,  // 124: fairlead.v1.DiscoveryAPIService.ListRouters:input_type -> fairlead.v1.ListRoutersRequest
+	50,  // 125: fairlead.v1.DiscoveryAPIService.GetPropagation:input_type -> fairlead.v1.GetPropagationRequest
+	31,  // 126: fairlead.v1.DiscoveryAPIService.PrepareDrill:input_type -> fairlead.v1.PrepareDrillRequest
+	33,  // 127: fairlead.v1.DiscoveryAPIService.StartDrill:input_type -> fairlead.v1.StartDrillRequest
+	35,  // 128: fairlead.v1.DiscoveryAPIService.GetDrill:input_type -> fairlead.v1.GetDrillRequest
+	37,  // 129: fairlead.v1.DiscoveryAPIService.StopDrill:input_type -> fairlead.v1.StopDrillRequest
+	9,   // 130: fairlead.v1.DiscoveryAPIService.ListInstances:output_type -> fairlead.v1.ListInstancesResponse
+	16,  // 131: fairlead.v1.DiscoveryAPIService.ExplainInstance:output_type -> fairlead.v1.ExplainInstanceResponse
+	2,   // 132: fairlead.v1.DiscoveryAPIService.GetEvidenceHistory:output_type -> fairlead.v1.GetEvidenceHistoryResponse
+	5,   // 133: fairlead.v1.DiscoveryAPIService.GetTrafficHistory:output_type -> fairlead.v1.GetTrafficHistoryResponse
+	19,  // 134: fairlead.v1.DiscoveryAPIService.ListTransitions:output_type -> fairlead.v1.ListTransitionsResponse
+	29,  // 135: fairlead.v1.DiscoveryAPIService.ListProbers:output_type -> fairlead.v1.ListProbersResponse
+	55,  // 136: fairlead.v1.DiscoveryAPIService.ListFlaps:output_type -> fairlead.v1.ListFlapsResponse
+	58,  // 137: fairlead.v1.DiscoveryAPIService.DiffRuntime:output_type -> fairlead.v1.DiffRuntimeResponse
+	62,  // 138: fairlead.v1.DiscoveryAPIService.TestContract:output_type -> fairlead.v1.TestContractResponse
+	72,  // 139: fairlead.v1.DiscoveryAPIService.DecideGuard:output_type -> fairlead.v1.DecideGuardResponse
+	44,  // 140: fairlead.v1.DiscoveryAPIService.ListSubscribers:output_type -> fairlead.v1.ListSubscribersResponse
+	48,  // 141: fairlead.v1.DiscoveryAPIService.ListRouters:output_type -> fairlead.v1.ListRoutersResponse
+	51,  // 142: fairlead.v1.DiscoveryAPIService.GetPropagation:output_type -> fairlead.v1.GetPropagationResponse
+	32,  // 143: fairlead.v1.DiscoveryAPIService.PrepareDrill:output_type -> fairlead.v1.PrepareDrillResponse
+	34,  // 144: fairlead.v1.DiscoveryAPIService.StartDrill:output_type -> fairlead.v1.StartDrillResponse
+	36,  // 145: fairlead.v1.DiscoveryAPIService.GetDrill:output_type -> fairlead.v1.GetDrillResponse
+	38,  // 146: fairlead.v1.DiscoveryAPIService.StopDrill:output_type -> fairlead.v1.StopDrillResponse
+	130, // [130:147] is the sub-list for method output_type
+	113, // [113:130] is the sub-list for method input_type
+	113, // [113:113] is the sub-list for extension type_name
+	113, // [113:113] is the sub-list for extension extendee
+	0,   // [0:113] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_discovery_proto_init() }

@@ -115,6 +115,9 @@ type ResolveResponse struct {
 	OverCapacity bool        `protobuf:"varint,21,opt,name=over_capacity,json=overCapacity,proto3" json:"over_capacity,omitempty"`
 	Ports        []*ViewPort `protobuf:"bytes,22,rep,name=ports,proto3" json:"ports,omitempty"`
 	Aliases      []string    `protobuf:"bytes,23,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	// Set on an agent while its view is not being updated, and the address of a Kubernetes Service stands in for the
+	// pods that have left it.
+	Degraded bool `protobuf:"varint,24,opt,name=degraded,proto3" json:"degraded,omitempty"`
 	// The division of requests between regions, starting with the local one. It is empty unless the
 	// service's policy lists other regions.
 	RegionShares []*RegionShare `protobuf:"bytes,160,rep,name=region_shares,json=regionShares,proto3" json:"region_shares,omitempty"`
@@ -316,6 +319,13 @@ func (x *ResolveResponse) GetAliases() []string {
 		return x.Aliases
 	}
 	return nil
+}
+
+func (x *ResolveResponse) GetDegraded() bool {
+	if x != nil {
+		return x.Degraded
+	}
+	return false
 }
 
 func (x *ResolveResponse) GetRegionShares() []*RegionShare {
@@ -593,7 +603,7 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x19fairlead/v1/resolve.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"Y\n" +
 	"\x0eResolveRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12-\n" +
-	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xe0\b\n" +
+	"\x04wait\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xfc\b\n" +
 	"\x0fResolveResponse\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12 \n" +
@@ -619,7 +629,8 @@ const file_fairlead_v1_resolve_proto_rawDesc = "" +
 	"\x06region\x18\x14 \x01(\tR\x06region\x12#\n" +
 	"\rover_capacity\x18\x15 \x01(\bR\foverCapacity\x12+\n" +
 	"\x05ports\x18\x16 \x03(\v2\x15.fairlead.v1.ViewPortR\x05ports\x12\x18\n" +
-	"\aaliases\x18\x17 \x03(\tR\aaliases\x12>\n" +
+	"\aaliases\x18\x17 \x03(\tR\aaliases\x12\x1a\n" +
+	"\bdegraded\x18\x18 \x01(\bR\bdegraded\x12>\n" +
 	"\rregion_shares\x18\xa0\x01 \x03(\v2\x18.fairlead.v1.RegionShareR\fregionShares\x12,\n" +
 	"\x11failover_gateways\x18\xa1\x01 \x03(\tR\x10failoverGateways\x12C\n" +
 	"\rfailure_codes\x18\xfa\x01 \x01(\v2\x1d.fairlead.v1.ViewFailureCodesR\ffailureCodes\x123\n" +

@@ -137,7 +137,10 @@ type KubernetesSource struct {
 	Namespaces []string `protobuf:"bytes,4,rep,name=namespaces,proto3" json:"namespaces,omitempty"`
 	// Forms a service's name from {name}, the value of the annotation, and {namespace}. With
 	// "{name}-{namespace}", one chart can be installed in several namespaces. The default is "{name}".
-	NameTemplate  string `protobuf:"bytes,5,opt,name=name_template,json=nameTemplate,proto3" json:"name_template,omitempty"`
+	NameTemplate string `protobuf:"bytes,5,opt,name=name_template,json=nameTemplate,proto3" json:"name_template,omitempty"`
+	// The cluster's DNS domain, in which its clients look up Services while the control plane is down. The default
+	// is cluster.local.
+	ClusterDomain string `protobuf:"bytes,20,opt,name=cluster_domain,json=clusterDomain,proto3" json:"cluster_domain,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -203,6 +206,13 @@ func (x *KubernetesSource) GetNamespaces() []string {
 func (x *KubernetesSource) GetNameTemplate() string {
 	if x != nil {
 		return x.NameTemplate
+	}
+	return ""
+}
+
+func (x *KubernetesSource) GetClusterDomain() string {
+	if x != nil {
+		return x.ClusterDomain
 	}
 	return ""
 }
@@ -524,7 +534,7 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"kubernetes\x12*\n" +
 	"\x03ecs\x18\x02 \x01(\v2\x16.fairlead.v1.ECSSourceH\x00R\x03ecs\x12B\n" +
 	"\vautoscaling\x18\x03 \x01(\v2\x1e.fairlead.v1.AutoScalingSourceH\x00R\vautoscalingB\x06\n" +
-	"\x04type\"\xe1\x01\n" +
+	"\x04type\"\x88\x02\n" +
 	"\x10KubernetesSource\x12'\n" +
 	"\n" +
 	"kubeconfig\x18\x01 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\n" +
@@ -535,7 +545,8 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"namespaces\x18\x04 \x03(\tB\x1c\xb2\xe1\x18\x18\n" +
 	"\x16the list of namespacesR\n" +
 	"namespaces\x12#\n" +
-	"\rname_template\x18\x05 \x01(\tR\fnameTemplate\"\xa3\x01\n" +
+	"\rname_template\x18\x05 \x01(\tR\fnameTemplate\x12%\n" +
+	"\x0ecluster_domain\x18\x14 \x01(\tR\rclusterDomain\"\xa3\x01\n" +
 	"\tECSSource\x12(\n" +
 	"\x03aws\x18\x01 \x01(\v2\x16.fairlead.v1.AWSAccessR\x03aws\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1b\n" +

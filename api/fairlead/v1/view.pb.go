@@ -3487,8 +3487,10 @@ type ViewAttributes struct {
 	// use every path, for the readers that cannot enforce them, and callers_with_paths replaces it.
 	CallerPaths      string   `protobuf:"bytes,37,opt,name=caller_paths,json=callerPaths,proto3" json:"caller_paths,omitempty"`
 	CallersWithPaths []string `protobuf:"bytes,38,rep,name=callers_with_paths,json=callersWithPaths,proto3" json:"callers_with_paths,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Set while a Kubernetes Deployment has pods of two templates.
+	TemplateTrial *TemplateTrial `protobuf:"bytes,39,opt,name=template_trial,json=templateTrial,proto3" json:"template_trial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ViewAttributes) Reset() {
@@ -3787,6 +3789,67 @@ func (x *ViewAttributes) GetCallersWithPaths() []string {
 	return nil
 }
 
+func (x *ViewAttributes) GetTemplateTrial() *TemplateTrial {
+	if x != nil {
+		return x.TemplateTrial
+	}
+	return nil
+}
+
+// TemplateTrial names the revision of a Deployment's new pods, and that of the old ones, which answer the requests
+// that the new ones fail.
+type TemplateTrial struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      string                 `protobuf:"bytes,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Baseline      string                 `protobuf:"bytes,2,opt,name=baseline,proto3" json:"baseline,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TemplateTrial) Reset() {
+	*x = TemplateTrial{}
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TemplateTrial) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TemplateTrial) ProtoMessage() {}
+
+func (x *TemplateTrial) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TemplateTrial.ProtoReflect.Descriptor instead.
+func (*TemplateTrial) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *TemplateTrial) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *TemplateTrial) GetBaseline() string {
+	if x != nil {
+		return x.Baseline
+	}
+	return ""
+}
+
 // ViewPort is a named port of a service.
 type ViewPort struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3800,7 +3863,7 @@ type ViewPort struct {
 
 func (x *ViewPort) Reset() {
 	*x = ViewPort{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3812,7 +3875,7 @@ func (x *ViewPort) String() string {
 func (*ViewPort) ProtoMessage() {}
 
 func (x *ViewPort) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[39]
+	mi := &file_fairlead_v1_view_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3825,7 +3888,7 @@ func (x *ViewPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewPort.ProtoReflect.Descriptor instead.
 func (*ViewPort) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{39}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ViewPort) GetName() string {
@@ -3860,7 +3923,7 @@ type RevisionProtocol struct {
 
 func (x *RevisionProtocol) Reset() {
 	*x = RevisionProtocol{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +3935,7 @@ func (x *RevisionProtocol) String() string {
 func (*RevisionProtocol) ProtoMessage() {}
 
 func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[40]
+	mi := &file_fairlead_v1_view_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,7 +3948,7 @@ func (x *RevisionProtocol) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionProtocol.ProtoReflect.Descriptor instead.
 func (*RevisionProtocol) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{40}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RevisionProtocol) GetRevision() string {
@@ -3925,7 +3988,7 @@ type DirectoryEntry struct {
 
 func (x *DirectoryEntry) Reset() {
 	*x = DirectoryEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3937,7 +4000,7 @@ func (x *DirectoryEntry) String() string {
 func (*DirectoryEntry) ProtoMessage() {}
 
 func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[41]
+	mi := &file_fairlead_v1_view_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3950,7 +4013,7 @@ func (x *DirectoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DirectoryEntry.ProtoReflect.Descriptor instead.
 func (*DirectoryEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{41}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DirectoryEntry) GetName() string {
@@ -4023,7 +4086,7 @@ type ViewFailureCodes struct {
 
 func (x *ViewFailureCodes) Reset() {
 	*x = ViewFailureCodes{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4035,7 +4098,7 @@ func (x *ViewFailureCodes) String() string {
 func (*ViewFailureCodes) ProtoMessage() {}
 
 func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[42]
+	mi := &file_fairlead_v1_view_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4048,7 +4111,7 @@ func (x *ViewFailureCodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailureCodes.ProtoReflect.Descriptor instead.
 func (*ViewFailureCodes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{42}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ViewFailureCodes) GetHttp() []uint32 {
@@ -4080,7 +4143,7 @@ type ViewSlowThreshold struct {
 
 func (x *ViewSlowThreshold) Reset() {
 	*x = ViewSlowThreshold{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4092,7 +4155,7 @@ func (x *ViewSlowThreshold) String() string {
 func (*ViewSlowThreshold) ProtoMessage() {}
 
 func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[43]
+	mi := &file_fairlead_v1_view_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4105,7 +4168,7 @@ func (x *ViewSlowThreshold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewSlowThreshold.ProtoReflect.Descriptor instead.
 func (*ViewSlowThreshold) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{43}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ViewSlowThreshold) GetDisabled() bool {
@@ -4144,7 +4207,7 @@ type ViewFailover struct {
 
 func (x *ViewFailover) Reset() {
 	*x = ViewFailover{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4156,7 +4219,7 @@ func (x *ViewFailover) String() string {
 func (*ViewFailover) ProtoMessage() {}
 
 func (x *ViewFailover) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[44]
+	mi := &file_fairlead_v1_view_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4169,7 +4232,7 @@ func (x *ViewFailover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ViewFailover.ProtoReflect.Descriptor instead.
 func (*ViewFailover) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{44}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ViewFailover) GetRegions() []*RegionStatus {
@@ -4209,7 +4272,7 @@ type RegionStatus struct {
 
 func (x *RegionStatus) Reset() {
 	*x = RegionStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4221,7 +4284,7 @@ func (x *RegionStatus) String() string {
 func (*RegionStatus) ProtoMessage() {}
 
 func (x *RegionStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[45]
+	mi := &file_fairlead_v1_view_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4234,7 +4297,7 @@ func (x *RegionStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionStatus.ProtoReflect.Descriptor instead.
 func (*RegionStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{45}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RegionStatus) GetName() string {
@@ -4277,7 +4340,7 @@ type EndpointRemoval struct {
 
 func (x *EndpointRemoval) Reset() {
 	*x = EndpointRemoval{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4289,7 +4352,7 @@ func (x *EndpointRemoval) String() string {
 func (*EndpointRemoval) ProtoMessage() {}
 
 func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[46]
+	mi := &file_fairlead_v1_view_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4302,7 +4365,7 @@ func (x *EndpointRemoval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndpointRemoval.ProtoReflect.Descriptor instead.
 func (*EndpointRemoval) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{46}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *EndpointRemoval) GetId() string {
@@ -4330,7 +4393,7 @@ type RouteTag struct {
 
 func (x *RouteTag) Reset() {
 	*x = RouteTag{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4342,7 +4405,7 @@ func (x *RouteTag) String() string {
 func (*RouteTag) ProtoMessage() {}
 
 func (x *RouteTag) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[47]
+	mi := &file_fairlead_v1_view_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4355,7 +4418,7 @@ func (x *RouteTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTag.ProtoReflect.Descriptor instead.
 func (*RouteTag) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{47}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RouteTag) GetName() string {
@@ -4389,7 +4452,7 @@ type RouteShare struct {
 
 func (x *RouteShare) Reset() {
 	*x = RouteShare{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4401,7 +4464,7 @@ func (x *RouteShare) String() string {
 func (*RouteShare) ProtoMessage() {}
 
 func (x *RouteShare) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[48]
+	mi := &file_fairlead_v1_view_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4414,7 +4477,7 @@ func (x *RouteShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShare.ProtoReflect.Descriptor instead.
 func (*RouteShare) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{48}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RouteShare) GetPercent() uint32 {
@@ -4466,7 +4529,7 @@ type RelayTally struct {
 
 func (x *RelayTally) Reset() {
 	*x = RelayTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[49]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4478,7 +4541,7 @@ func (x *RelayTally) String() string {
 func (*RelayTally) ProtoMessage() {}
 
 func (x *RelayTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[49]
+	mi := &file_fairlead_v1_view_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4491,7 +4554,7 @@ func (x *RelayTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayTally.ProtoReflect.Descriptor instead.
 func (*RelayTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{49}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RelayTally) GetServices() []*SubscriberCounts {
@@ -4535,7 +4598,7 @@ type SubscriberCounts struct {
 
 func (x *SubscriberCounts) Reset() {
 	*x = SubscriberCounts{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[50]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4547,7 +4610,7 @@ func (x *SubscriberCounts) String() string {
 func (*SubscriberCounts) ProtoMessage() {}
 
 func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[50]
+	mi := &file_fairlead_v1_view_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4560,7 +4623,7 @@ func (x *SubscriberCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscriberCounts.ProtoReflect.Descriptor instead.
 func (*SubscriberCounts) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{50}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SubscriberCounts) GetService() string {
@@ -4638,7 +4701,7 @@ type VersionTally struct {
 
 func (x *VersionTally) Reset() {
 	*x = VersionTally{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[51]
+	mi := &file_fairlead_v1_view_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4650,7 +4713,7 @@ func (x *VersionTally) String() string {
 func (*VersionTally) ProtoMessage() {}
 
 func (x *VersionTally) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[51]
+	mi := &file_fairlead_v1_view_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4663,7 +4726,7 @@ func (x *VersionTally) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionTally.ProtoReflect.Descriptor instead.
 func (*VersionTally) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{51}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *VersionTally) GetEpoch() uint64 {
@@ -4701,7 +4764,7 @@ type RosterRequest struct {
 
 func (x *RosterRequest) Reset() {
 	*x = RosterRequest{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[52]
+	mi := &file_fairlead_v1_view_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4713,7 +4776,7 @@ func (x *RosterRequest) String() string {
 func (*RosterRequest) ProtoMessage() {}
 
 func (x *RosterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[52]
+	mi := &file_fairlead_v1_view_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4726,7 +4789,7 @@ func (x *RosterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterRequest.ProtoReflect.Descriptor instead.
 func (*RosterRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{52}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RosterRequest) GetRequestId() uint64 {
@@ -4765,7 +4828,7 @@ type Roster struct {
 
 func (x *Roster) Reset() {
 	*x = Roster{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[53]
+	mi := &file_fairlead_v1_view_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4777,7 +4840,7 @@ func (x *Roster) String() string {
 func (*Roster) ProtoMessage() {}
 
 func (x *Roster) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[53]
+	mi := &file_fairlead_v1_view_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4790,7 +4853,7 @@ func (x *Roster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Roster.ProtoReflect.Descriptor instead.
 func (*Roster) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{53}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Roster) GetRequestId() uint64 {
@@ -4846,7 +4909,7 @@ type RosterEntry struct {
 
 func (x *RosterEntry) Reset() {
 	*x = RosterEntry{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[54]
+	mi := &file_fairlead_v1_view_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4858,7 +4921,7 @@ func (x *RosterEntry) String() string {
 func (*RosterEntry) ProtoMessage() {}
 
 func (x *RosterEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[54]
+	mi := &file_fairlead_v1_view_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4871,7 +4934,7 @@ func (x *RosterEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RosterEntry.ProtoReflect.Descriptor instead.
 func (*RosterEntry) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{54}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RosterEntry) GetRole() string {
@@ -4983,7 +5046,8 @@ type Endpoint struct {
 	// The instance is stopping or has exited, and its successor is to take over the address.
 	Stopped bool `protobuf:"varint,13,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// What few endpoints have, as a URL query with sorted keys: host (the DNS name that resolved to the
-	// address), name, node, tag (repeated), label.KEY, port.NAME and tunnel.
+	// address), name, node, tag (repeated), label.KEY, port.NAME, tunnel, and the keys of a pod's Kubernetes
+	// Service, which start with service.
 	Metadata string `protobuf:"bytes,14,opt,name=metadata,proto3" json:"metadata,omitempty"`
 	// The names of the routing rules whose requests should go to other endpoints, sorted and separated by commas.
 	FailingRoutes string `protobuf:"bytes,15,opt,name=failing_routes,json=failingRoutes,proto3" json:"failing_routes,omitempty"`
@@ -4993,7 +5057,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[55]
+	mi := &file_fairlead_v1_view_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5005,7 +5069,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[55]
+	mi := &file_fairlead_v1_view_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5018,7 +5082,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{55}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Endpoint) GetId() string {
@@ -5142,7 +5206,7 @@ type ZoneStatus struct {
 
 func (x *ZoneStatus) Reset() {
 	*x = ZoneStatus{}
-	mi := &file_fairlead_v1_view_proto_msgTypes[56]
+	mi := &file_fairlead_v1_view_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5154,7 +5218,7 @@ func (x *ZoneStatus) String() string {
 func (*ZoneStatus) ProtoMessage() {}
 
 func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_view_proto_msgTypes[56]
+	mi := &file_fairlead_v1_view_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5167,7 +5231,7 @@ func (x *ZoneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneStatus.ProtoReflect.Descriptor instead.
 func (*ZoneStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{56}
+	return file_fairlead_v1_view_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ZoneStatus) GetGroup() string {
@@ -5469,7 +5533,7 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\n" +
 	"attributes\x18\x0e \x01(\v2\x1b.fairlead.v1.ViewAttributesR\n" +
 	"attributes\x12(\n" +
-	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xf6\v\n" +
+	"\x05epoch\x18\x0f \x01(\v2\x12.fairlead.v1.EpochR\x05epoch\"\xb9\f\n" +
 	"\x0eViewAttributes\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12?\n" +
@@ -5513,10 +5577,14 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\fno_rehearsal\x18# \x01(\bR\vnoRehearsal\x12\x1b\n" +
 	"\tno_rescue\x18$ \x01(\bR\bnoRescue\x12!\n" +
 	"\fcaller_paths\x18% \x01(\tR\vcallerPaths\x12,\n" +
-	"\x12callers_with_paths\x18& \x03(\tR\x10callersWithPaths\x1a9\n" +
+	"\x12callers_with_paths\x18& \x03(\tR\x10callersWithPaths\x12A\n" +
+	"\x0etemplate_trial\x18' \x01(\v2\x1a.fairlead.v1.TemplateTrialR\rtemplateTrial\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"R\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"G\n" +
+	"\rTemplateTrial\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\tR\brevision\x12\x1a\n" +
+	"\bbaseline\x18\x02 \x01(\tR\bbaseline\"R\n" +
 	"\bViewPort\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x1a\n" +
@@ -5662,7 +5730,7 @@ func file_fairlead_v1_view_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_view_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_fairlead_v1_view_proto_msgTypes = make([]protoimpl.MessageInfo, 59)
 var file_fairlead_v1_view_proto_goTypes = []any{
 	(RemovalReason)(0),            // 0: fairlead.v1.RemovalReason
 	(Verdict)(0),                  // 1: fairlead.v1.Verdict
@@ -5705,31 +5773,32 @@ var file_fairlead_v1_view_proto_goTypes = []any{
 	(*SubscriptionsRejected)(nil), // 38: fairlead.v1.SubscriptionsRejected
 	(*ViewChange)(nil),            // 39: fairlead.v1.ViewChange
 	(*ViewAttributes)(nil),        // 40: fairlead.v1.ViewAttributes
-	(*ViewPort)(nil),              // 41: fairlead.v1.ViewPort
-	(*RevisionProtocol)(nil),      // 42: fairlead.v1.RevisionProtocol
-	(*DirectoryEntry)(nil),        // 43: fairlead.v1.DirectoryEntry
-	(*ViewFailureCodes)(nil),      // 44: fairlead.v1.ViewFailureCodes
-	(*ViewSlowThreshold)(nil),     // 45: fairlead.v1.ViewSlowThreshold
-	(*ViewFailover)(nil),          // 46: fairlead.v1.ViewFailover
-	(*RegionStatus)(nil),          // 47: fairlead.v1.RegionStatus
-	(*EndpointRemoval)(nil),       // 48: fairlead.v1.EndpointRemoval
-	(*RouteTag)(nil),              // 49: fairlead.v1.RouteTag
-	(*RouteShare)(nil),            // 50: fairlead.v1.RouteShare
-	(*RelayTally)(nil),            // 51: fairlead.v1.RelayTally
-	(*SubscriberCounts)(nil),      // 52: fairlead.v1.SubscriberCounts
-	(*VersionTally)(nil),          // 53: fairlead.v1.VersionTally
-	(*RosterRequest)(nil),         // 54: fairlead.v1.RosterRequest
-	(*Roster)(nil),                // 55: fairlead.v1.Roster
-	(*RosterEntry)(nil),           // 56: fairlead.v1.RosterEntry
-	(*Endpoint)(nil),              // 57: fairlead.v1.Endpoint
-	(*ZoneStatus)(nil),            // 58: fairlead.v1.ZoneStatus
-	nil,                           // 59: fairlead.v1.ViewAttributes.LabelsEntry
-	(*Route)(nil),                 // 60: fairlead.v1.Route
-	(*Epoch)(nil),                 // 61: fairlead.v1.Epoch
-	(*Version)(nil),               // 62: fairlead.v1.Version
-	(*durationpb.Duration)(nil),   // 63: google.protobuf.Duration
-	(*TCPPort)(nil),               // 64: fairlead.v1.TCPPort
-	(*timestamppb.Timestamp)(nil), // 65: google.protobuf.Timestamp
+	(*TemplateTrial)(nil),         // 41: fairlead.v1.TemplateTrial
+	(*ViewPort)(nil),              // 42: fairlead.v1.ViewPort
+	(*RevisionProtocol)(nil),      // 43: fairlead.v1.RevisionProtocol
+	(*DirectoryEntry)(nil),        // 44: fairlead.v1.DirectoryEntry
+	(*ViewFailureCodes)(nil),      // 45: fairlead.v1.ViewFailureCodes
+	(*ViewSlowThreshold)(nil),     // 46: fairlead.v1.ViewSlowThreshold
+	(*ViewFailover)(nil),          // 47: fairlead.v1.ViewFailover
+	(*RegionStatus)(nil),          // 48: fairlead.v1.RegionStatus
+	(*EndpointRemoval)(nil),       // 49: fairlead.v1.EndpointRemoval
+	(*RouteTag)(nil),              // 50: fairlead.v1.RouteTag
+	(*RouteShare)(nil),            // 51: fairlead.v1.RouteShare
+	(*RelayTally)(nil),            // 52: fairlead.v1.RelayTally
+	(*SubscriberCounts)(nil),      // 53: fairlead.v1.SubscriberCounts
+	(*VersionTally)(nil),          // 54: fairlead.v1.VersionTally
+	(*RosterRequest)(nil),         // 55: fairlead.v1.RosterRequest
+	(*Roster)(nil),                // 56: fairlead.v1.Roster
+	(*RosterEntry)(nil),           // 57: fairlead.v1.RosterEntry
+	(*Endpoint)(nil),              // 58: fairlead.v1.Endpoint
+	(*ZoneStatus)(nil),            // 59: fairlead.v1.ZoneStatus
+	nil,                           // 60: fairlead.v1.ViewAttributes.LabelsEntry
+	(*Route)(nil),                 // 61: fairlead.v1.Route
+	(*Epoch)(nil),                 // 62: fairlead.v1.Epoch
+	(*Version)(nil),               // 63: fairlead.v1.Version
+	(*durationpb.Duration)(nil),   // 64: google.protobuf.Duration
+	(*TCPPort)(nil),               // 65: fairlead.v1.TCPPort
+	(*timestamppb.Timestamp)(nil), // 66: google.protobuf.Timestamp
 }
 var file_fairlead_v1_view_proto_depIdxs = []int32{
 	5,  // 0: fairlead.v1.WatchRoutesRequest.hello:type_name -> fairlead.v1.RouteHello
@@ -5737,47 +5806,47 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	10, // 2: fairlead.v1.WatchRoutesRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
 	19, // 3: fairlead.v1.WatchRoutesRequest.goodbye:type_name -> fairlead.v1.RouteGoodbye
 	4,  // 4: fairlead.v1.WatchRoutesRequest.served:type_name -> fairlead.v1.ServedRoutes
-	60, // 5: fairlead.v1.ServedRoutes.routes:type_name -> fairlead.v1.Route
+	61, // 5: fairlead.v1.ServedRoutes.routes:type_name -> fairlead.v1.Route
 	6,  // 6: fairlead.v1.RouteHello.serving:type_name -> fairlead.v1.SnapshotRef
 	6,  // 7: fairlead.v1.RouteHello.persisted:type_name -> fairlead.v1.SnapshotRef
-	61, // 8: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
-	62, // 9: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
+	62, // 8: fairlead.v1.RouteHello.epoch:type_name -> fairlead.v1.Epoch
+	63, // 9: fairlead.v1.SnapshotRef.version:type_name -> fairlead.v1.Version
 	6,  // 10: fairlead.v1.RouteAck.serving:type_name -> fairlead.v1.SnapshotRef
 	6,  // 11: fairlead.v1.RouteAck.persisted:type_name -> fairlead.v1.SnapshotRef
 	9,  // 12: fairlead.v1.RouteAck.rejected:type_name -> fairlead.v1.ServiceRejection
 	8,  // 13: fairlead.v1.RouteAck.lost_addresses:type_name -> fairlead.v1.LostAddress
-	62, // 14: fairlead.v1.RouteAck.lost_tables:type_name -> fairlead.v1.Version
-	63, // 15: fairlead.v1.LostAddress.age:type_name -> google.protobuf.Duration
-	62, // 16: fairlead.v1.LostAddress.listed:type_name -> fairlead.v1.Version
-	63, // 17: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
+	63, // 14: fairlead.v1.RouteAck.lost_tables:type_name -> fairlead.v1.Version
+	64, // 15: fairlead.v1.LostAddress.age:type_name -> google.protobuf.Duration
+	63, // 16: fairlead.v1.LostAddress.listed:type_name -> fairlead.v1.Version
+	64, // 17: fairlead.v1.ServiceRejection.retry:type_name -> google.protobuf.Duration
 	18, // 18: fairlead.v1.Heartbeat.waiting:type_name -> fairlead.v1.WaitingRequests
-	63, // 19: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
+	64, // 19: fairlead.v1.Heartbeat.age:type_name -> google.protobuf.Duration
 	13, // 20: fairlead.v1.Heartbeat.https:type_name -> fairlead.v1.HTTPSReport
 	16, // 21: fairlead.v1.Heartbeat.saturated:type_name -> fairlead.v1.Saturation
 	17, // 22: fairlead.v1.Heartbeat.handshake_failures:type_name -> fairlead.v1.HandshakeFailure
 	12, // 23: fairlead.v1.Heartbeat.region_traffic:type_name -> fairlead.v1.RegionTraffic
 	11, // 24: fairlead.v1.Heartbeat.tcp_ports:type_name -> fairlead.v1.TCPPortState
 	15, // 25: fairlead.v1.Heartbeat.convictions:type_name -> fairlead.v1.Conviction
-	64, // 26: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
+	65, // 26: fairlead.v1.TCPPortState.port:type_name -> fairlead.v1.TCPPort
 	14, // 27: fairlead.v1.HTTPSReport.certificates:type_name -> fairlead.v1.HostCertificate
-	65, // 28: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
+	66, // 28: fairlead.v1.HostCertificate.not_after:type_name -> google.protobuf.Timestamp
 	21, // 29: fairlead.v1.WatchRoutesResponse.welcome:type_name -> fairlead.v1.RouteWelcome
 	23, // 30: fairlead.v1.WatchRoutesResponse.routes:type_name -> fairlead.v1.RouteDelta
 	10, // 31: fairlead.v1.WatchRoutesResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
 	22, // 32: fairlead.v1.WatchRoutesResponse.rejection:type_name -> fairlead.v1.StreamRejection
 	3,  // 33: fairlead.v1.WatchRoutesResponse.served_wanted:type_name -> fairlead.v1.ServedRoutesWanted
-	61, // 34: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
-	63, // 35: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
-	62, // 36: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
-	62, // 37: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
-	61, // 38: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
-	60, // 39: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
+	62, // 34: fairlead.v1.RouteWelcome.epoch:type_name -> fairlead.v1.Epoch
+	64, // 35: fairlead.v1.StreamRejection.retry:type_name -> google.protobuf.Duration
+	63, // 36: fairlead.v1.RouteDelta.base:type_name -> fairlead.v1.Version
+	63, // 37: fairlead.v1.RouteDelta.to:type_name -> fairlead.v1.Version
+	62, // 38: fairlead.v1.RouteDelta.epoch:type_name -> fairlead.v1.Epoch
+	61, // 39: fairlead.v1.RouteDelta.changed:type_name -> fairlead.v1.Route
 	26, // 40: fairlead.v1.SubscribeRequest.hello:type_name -> fairlead.v1.SubscribeHello
 	28, // 41: fairlead.v1.SubscribeRequest.edit:type_name -> fairlead.v1.SubscriptionEdit
 	30, // 42: fairlead.v1.SubscribeRequest.applied:type_name -> fairlead.v1.ViewsApplied
 	10, // 43: fairlead.v1.SubscribeRequest.heartbeat:type_name -> fairlead.v1.Heartbeat
-	51, // 44: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
-	55, // 45: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
+	52, // 44: fairlead.v1.SubscribeRequest.tally:type_name -> fairlead.v1.RelayTally
+	56, // 45: fairlead.v1.SubscribeRequest.roster:type_name -> fairlead.v1.Roster
 	25, // 46: fairlead.v1.SubscribeRequest.relay:type_name -> fairlead.v1.RelayState
 	27, // 47: fairlead.v1.SubscribeHello.outage:type_name -> fairlead.v1.OutageReport
 	29, // 48: fairlead.v1.SubscriptionEdit.add:type_name -> fairlead.v1.Subscription
@@ -5791,48 +5860,49 @@ var file_fairlead_v1_view_proto_depIdxs = []int32{
 	38, // 56: fairlead.v1.SubscribeResponse.rejected:type_name -> fairlead.v1.SubscriptionsRejected
 	10, // 57: fairlead.v1.SubscribeResponse.heartbeat:type_name -> fairlead.v1.Heartbeat
 	22, // 58: fairlead.v1.SubscribeResponse.rejection:type_name -> fairlead.v1.StreamRejection
-	54, // 59: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
+	55, // 59: fairlead.v1.SubscribeResponse.roster_request:type_name -> fairlead.v1.RosterRequest
 	36, // 60: fairlead.v1.SubscribeResponse.admission:type_name -> fairlead.v1.AdmissionParams
 	35, // 61: fairlead.v1.SubscribeResponse.changes:type_name -> fairlead.v1.ViewChanges
 	39, // 62: fairlead.v1.ViewChanges.changes:type_name -> fairlead.v1.ViewChange
-	63, // 63: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
-	61, // 64: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
-	63, // 65: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
+	64, // 63: fairlead.v1.AdmissionParams.spread:type_name -> google.protobuf.Duration
+	62, // 64: fairlead.v1.SubscribeWelcome.epoch:type_name -> fairlead.v1.Epoch
+	64, // 65: fairlead.v1.SubscribeWelcome.age:type_name -> google.protobuf.Duration
 	36, // 66: fairlead.v1.SubscribeWelcome.admission:type_name -> fairlead.v1.AdmissionParams
 	9,  // 67: fairlead.v1.SubscriptionsRejected.services:type_name -> fairlead.v1.ServiceRejection
-	57, // 68: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
-	48, // 69: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
-	58, // 70: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
+	58, // 68: fairlead.v1.ViewChange.put:type_name -> fairlead.v1.Endpoint
+	49, // 69: fairlead.v1.ViewChange.removed:type_name -> fairlead.v1.EndpointRemoval
+	59, // 70: fairlead.v1.ViewChange.zones:type_name -> fairlead.v1.ZoneStatus
 	40, // 71: fairlead.v1.ViewChange.attributes:type_name -> fairlead.v1.ViewAttributes
-	61, // 72: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
-	59, // 73: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
-	49, // 74: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
-	50, // 75: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
-	46, // 76: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
-	44, // 77: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
-	45, // 78: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
-	41, // 79: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
-	42, // 80: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
-	43, // 81: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
-	47, // 82: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
-	0,  // 83: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
-	52, // 84: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
-	63, // 85: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
-	53, // 86: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
-	33, // 87: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
-	56, // 88: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
-	27, // 89: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
-	1,  // 90: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
-	0,  // 91: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
-	2,  // 92: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
-	24, // 93: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
-	20, // 94: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
-	34, // 95: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
-	94, // [94:96] is the sub-list for method output_type
-	92, // [92:94] is the sub-list for method input_type
-	92, // [92:92] is the sub-list for extension type_name
-	92, // [92:92] is the sub-list for extension extendee
-	0,  // [0:92] is the sub-list for field type_name
+	62, // 72: fairlead.v1.ViewChange.epoch:type_name -> fairlead.v1.Epoch
+	60, // 73: fairlead.v1.ViewAttributes.labels:type_name -> fairlead.v1.ViewAttributes.LabelsEntry
+	50, // 74: fairlead.v1.ViewAttributes.tags:type_name -> fairlead.v1.RouteTag
+	51, // 75: fairlead.v1.ViewAttributes.shares:type_name -> fairlead.v1.RouteShare
+	47, // 76: fairlead.v1.ViewAttributes.failover:type_name -> fairlead.v1.ViewFailover
+	45, // 77: fairlead.v1.ViewAttributes.failure_codes:type_name -> fairlead.v1.ViewFailureCodes
+	46, // 78: fairlead.v1.ViewAttributes.slow:type_name -> fairlead.v1.ViewSlowThreshold
+	42, // 79: fairlead.v1.ViewAttributes.ports:type_name -> fairlead.v1.ViewPort
+	43, // 80: fairlead.v1.ViewAttributes.protocols:type_name -> fairlead.v1.RevisionProtocol
+	44, // 81: fairlead.v1.ViewAttributes.directory:type_name -> fairlead.v1.DirectoryEntry
+	41, // 82: fairlead.v1.ViewAttributes.template_trial:type_name -> fairlead.v1.TemplateTrial
+	48, // 83: fairlead.v1.ViewFailover.regions:type_name -> fairlead.v1.RegionStatus
+	0,  // 84: fairlead.v1.EndpointRemoval.reason:type_name -> fairlead.v1.RemovalReason
+	53, // 85: fairlead.v1.RelayTally.services:type_name -> fairlead.v1.SubscriberCounts
+	64, // 86: fairlead.v1.RelayTally.deferred_for:type_name -> google.protobuf.Duration
+	54, // 87: fairlead.v1.SubscriberCounts.versions:type_name -> fairlead.v1.VersionTally
+	33, // 88: fairlead.v1.SubscriberCounts.held:type_name -> fairlead.v1.AppliedView
+	57, // 89: fairlead.v1.Roster.entries:type_name -> fairlead.v1.RosterEntry
+	27, // 90: fairlead.v1.RosterEntry.outage:type_name -> fairlead.v1.OutageReport
+	1,  // 91: fairlead.v1.Endpoint.verdict:type_name -> fairlead.v1.Verdict
+	0,  // 92: fairlead.v1.Endpoint.removal_reason:type_name -> fairlead.v1.RemovalReason
+	2,  // 93: fairlead.v1.RouteService.WatchRoutes:input_type -> fairlead.v1.WatchRoutesRequest
+	24, // 94: fairlead.v1.SubscriptionService.Subscribe:input_type -> fairlead.v1.SubscribeRequest
+	20, // 95: fairlead.v1.RouteService.WatchRoutes:output_type -> fairlead.v1.WatchRoutesResponse
+	34, // 96: fairlead.v1.SubscriptionService.Subscribe:output_type -> fairlead.v1.SubscribeResponse
+	95, // [95:97] is the sub-list for method output_type
+	93, // [93:95] is the sub-list for method input_type
+	93, // [93:93] is the sub-list for extension type_name
+	93, // [93:93] is the sub-list for extension extendee
+	0,  // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_view_proto_init() }
@@ -5881,7 +5951,7 @@ func file_fairlead_v1_view_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_view_proto_rawDesc), len(file_fairlead_v1_view_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   58,
+			NumMessages:   59,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
