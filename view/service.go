@@ -181,6 +181,8 @@ type Share struct {
 	Source    string   `json:"source,omitempty"` // the weighted source that has it; empty if deployed
 	// SessionsOnly marks the 0% share of a replaced revision whose healthy instances keep their sessions.
 	SessionsOnly bool `json:"sessionsOnly,omitempty"`
+	// AssetsOnly marks the 0% share of a revision that has lost its traffic, and still supplies its content-hashed files.
+	AssetsOnly bool `json:"assetsOnly,omitempty"`
 	// Baseline is set while the revisions are unverified. It names the one that may answer the requests which they fail.
 	Baseline     string    `json:"baseline,omitempty"`
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
@@ -189,6 +191,14 @@ type Share struct {
 // IsSessionsOnly reports whether the revision has a share with [Share.SessionsOnly].
 func (a *Attributes) IsSessionsOnly(revision string) bool {
 	return slices.ContainsFunc(a.Shares, func(s Share) bool { return s.SessionsOnly && slices.Contains(s.Revisions, revision) })
+}
+
+// Replaced reports whether the share only keeps a revision that has lost its traffic within reach.
+func (s Share) Replaced() bool { return s.SessionsOnly || s.AssetsOnly }
+
+// IsReplaced reports whether the revision has a share that is [Share.Replaced].
+func (a *Attributes) IsReplaced(revision string) bool {
+	return slices.ContainsFunc(a.Shares, func(s Share) bool { return s.Replaced() && slices.Contains(s.Revisions, revision) })
 }
 
 // Trial returns the unverified revision that has traffic, and its [Share.Baseline]. Both are empty if there is none.

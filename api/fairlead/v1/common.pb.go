@@ -480,7 +480,9 @@ type Split struct {
 	// that it gets as another split's baseline.
 	SessionsOnly bool `protobuf:"varint,8,opt,name=sessions_only,json=sessionsOnly,proto3" json:"sessions_only,omitempty"`
 	// Set while the revision is unverified. It names the revision that answers the requests which this one fails.
-	Baseline      string `protobuf:"bytes,9,opt,name=baseline,proto3" json:"baseline,omitempty"`
+	Baseline string `protobuf:"bytes,9,opt,name=baseline,proto3" json:"baseline,omitempty"`
+	// The split has no percentage or tag. It serves only the content-hashed files that the others lack.
+	AssetsOnly    bool `protobuf:"varint,10,opt,name=assets_only,json=assetsOnly,proto3" json:"assets_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -576,6 +578,13 @@ func (x *Split) GetBaseline() string {
 		return x.Baseline
 	}
 	return ""
+}
+
+func (x *Split) GetAssetsOnly() bool {
+	if x != nil {
+		return x.AssetsOnly
+	}
+	return false
 }
 
 // Limits holds a route's queue limit and timeouts. Unset fields use the defaults.
@@ -684,7 +693,7 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\tSlotRange\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\x05R\x05start\x12\x10\n" +
-	"\x03end\x18\x03 \x01(\x05R\x03end\"\xf9\x01\n" +
+	"\x03end\x18\x03 \x01(\x05R\x03end\"\x9a\x02\n" +
 	"\x05Split\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\tR\brevision\x12\x18\n" +
 	"\apercent\x18\x02 \x01(\x05R\apercent\x12\x14\n" +
@@ -694,7 +703,10 @@ const file_fairlead_v1_common_proto_rawDesc = "" +
 	"\x04hold\x18\x06 \x01(\bR\x04hold\x12#\n" +
 	"\rrevision_uids\x18\a \x03(\tR\frevisionUids\x12#\n" +
 	"\rsessions_only\x18\b \x01(\bR\fsessionsOnly\x12\x1a\n" +
-	"\bbaseline\x18\t \x01(\tR\bbaseline\"\xb4\x01\n" +
+	"\bbaseline\x18\t \x01(\tR\bbaseline\x12\x1f\n" +
+	"\vassets_only\x18\n" +
+	" \x01(\bR\n" +
+	"assetsOnly\"\xb4\x01\n" +
 	"\x06Limits\x12\x1f\n" +
 	"\vmax_waiting\x18\x01 \x01(\x05R\n" +
 	"maxWaiting\x128\n" +

@@ -95,7 +95,9 @@ type ReportOutcomesRequest struct {
 	// Set only by gateways and node proxies.
 	Requests []*RequestReport `protobuf:"bytes,20,rep,name=requests,proto3" json:"requests,omitempty"`
 	// A caller's findings against unverified revisions. Each is repeated for as long as its breaker is open.
-	Convictions   []*Conviction `protobuf:"bytes,30,rep,name=convictions,proto3" json:"convictions,omitempty"`
+	Convictions []*Conviction `protobuf:"bytes,30,rep,name=convictions,proto3" json:"convictions,omitempty"`
+	// Set only by node proxies. Each is repeated until it has been reported as finished.
+	Rehearsals    []*Rehearsal `protobuf:"bytes,31,rep,name=rehearsals,proto3" json:"rehearsals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -193,6 +195,75 @@ func (x *ReportOutcomesRequest) GetConvictions() []*Conviction {
 	return nil
 }
 
+func (x *ReportOutcomesRequest) GetRehearsals() []*Rehearsal {
+	if x != nil {
+		return x.Rehearsals
+	}
+	return nil
+}
+
+// Rehearsal says how far a caller's proxy has got with trying a new revision.
+type Rehearsal struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Service  string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Revision string                 `protobuf:"bytes,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The proxy has no more to try. If it has convicted the revision, the same batch says so.
+	Finished      bool `protobuf:"varint,3,opt,name=finished,proto3" json:"finished,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Rehearsal) Reset() {
+	*x = Rehearsal{}
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Rehearsal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Rehearsal) ProtoMessage() {}
+
+func (x *Rehearsal) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Rehearsal.ProtoReflect.Descriptor instead.
+func (*Rehearsal) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Rehearsal) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Rehearsal) GetRevision() string {
+	if x != nil {
+		return x.Revision
+	}
+	return ""
+}
+
+func (x *Rehearsal) GetFinished() bool {
+	if x != nil {
+		return x.Finished
+	}
+	return false
+}
+
 // UnsentCalls counts a proxy's calls to a service that no instance answered. They appear in the map
 // of calls, and are never evidence about an instance.
 type UnsentCalls struct {
@@ -210,7 +281,7 @@ type UnsentCalls struct {
 
 func (x *UnsentCalls) Reset() {
 	*x = UnsentCalls{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -222,7 +293,7 @@ func (x *UnsentCalls) String() string {
 func (*UnsentCalls) ProtoMessage() {}
 
 func (x *UnsentCalls) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[1]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -235,7 +306,7 @@ func (x *UnsentCalls) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsentCalls.ProtoReflect.Descriptor instead.
 func (*UnsentCalls) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{1}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *UnsentCalls) GetService() string {
@@ -292,7 +363,7 @@ type RevisionLoad struct {
 
 func (x *RevisionLoad) Reset() {
 	*x = RevisionLoad{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -304,7 +375,7 @@ func (x *RevisionLoad) String() string {
 func (*RevisionLoad) ProtoMessage() {}
 
 func (x *RevisionLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[2]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -317,7 +388,7 @@ func (x *RevisionLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevisionLoad.ProtoReflect.Descriptor instead.
 func (*RevisionLoad) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *RevisionLoad) GetService() string {
@@ -407,7 +478,7 @@ type InstanceOutcomes struct {
 
 func (x *InstanceOutcomes) Reset() {
 	*x = InstanceOutcomes{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -419,7 +490,7 @@ func (x *InstanceOutcomes) String() string {
 func (*InstanceOutcomes) ProtoMessage() {}
 
 func (x *InstanceOutcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[3]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -432,7 +503,7 @@ func (x *InstanceOutcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceOutcomes.ProtoReflect.Descriptor instead.
 func (*InstanceOutcomes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *InstanceOutcomes) GetInstance() string {
@@ -526,7 +597,7 @@ type RouteOutcomes struct {
 
 func (x *RouteOutcomes) Reset() {
 	*x = RouteOutcomes{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -538,7 +609,7 @@ func (x *RouteOutcomes) String() string {
 func (*RouteOutcomes) ProtoMessage() {}
 
 func (x *RouteOutcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[4]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -551,7 +622,7 @@ func (x *RouteOutcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteOutcomes.ProtoReflect.Descriptor instead.
 func (*RouteOutcomes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RouteOutcomes) GetRoute() string {
@@ -597,7 +668,7 @@ type ReportOutcomesResponse struct {
 
 func (x *ReportOutcomesResponse) Reset() {
 	*x = ReportOutcomesResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -609,7 +680,7 @@ func (x *ReportOutcomesResponse) String() string {
 func (*ReportOutcomesResponse) ProtoMessage() {}
 
 func (x *ReportOutcomesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[5]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -622,7 +693,7 @@ func (x *ReportOutcomesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportOutcomesResponse.ProtoReflect.Descriptor instead.
 func (*ReportOutcomesResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
 }
 
 // ReportMergedRequest is a batch of merged outcomes. Dropped batches are not resent.
@@ -643,7 +714,7 @@ type ReportMergedRequest struct {
 
 func (x *ReportMergedRequest) Reset() {
 	*x = ReportMergedRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -655,7 +726,7 @@ func (x *ReportMergedRequest) String() string {
 func (*ReportMergedRequest) ProtoMessage() {}
 
 func (x *ReportMergedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[6]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -668,7 +739,7 @@ func (x *ReportMergedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedRequest.ProtoReflect.Descriptor instead.
 func (*ReportMergedRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{6}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReportMergedRequest) GetSequence() uint64 {
@@ -722,7 +793,7 @@ type ServiceOutcomes struct {
 
 func (x *ServiceOutcomes) Reset() {
 	*x = ServiceOutcomes{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -734,7 +805,7 @@ func (x *ServiceOutcomes) String() string {
 func (*ServiceOutcomes) ProtoMessage() {}
 
 func (x *ServiceOutcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[7]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -747,7 +818,7 @@ func (x *ServiceOutcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceOutcomes.ProtoReflect.Descriptor instead.
 func (*ServiceOutcomes) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{7}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ServiceOutcomes) GetService() string {
@@ -786,7 +857,7 @@ type ReportMergedResponse struct {
 
 func (x *ReportMergedResponse) Reset() {
 	*x = ReportMergedResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -798,7 +869,7 @@ func (x *ReportMergedResponse) String() string {
 func (*ReportMergedResponse) ProtoMessage() {}
 
 func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[8]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -811,7 +882,7 @@ func (x *ReportMergedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMergedResponse.ProtoReflect.Descriptor instead.
 func (*ReportMergedResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{8}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
 }
 
 type ProbeRequest struct {
@@ -828,7 +899,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +911,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[9]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +924,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{9}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ProbeRequest) GetMessage() isProbeRequest_Message {
@@ -926,7 +997,7 @@ type ProberHello struct {
 
 func (x *ProberHello) Reset() {
 	*x = ProberHello{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -938,7 +1009,7 @@ func (x *ProberHello) String() string {
 func (*ProberHello) ProtoMessage() {}
 
 func (x *ProberHello) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[10]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -951,7 +1022,7 @@ func (x *ProberHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHello.ProtoReflect.Descriptor instead.
 func (*ProberHello) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{10}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ProberHello) GetName() string {
@@ -998,7 +1069,7 @@ type ProbeBatch struct {
 
 func (x *ProbeBatch) Reset() {
 	*x = ProbeBatch{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1010,7 +1081,7 @@ func (x *ProbeBatch) String() string {
 func (*ProbeBatch) ProtoMessage() {}
 
 func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[11]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1023,7 +1094,7 @@ func (x *ProbeBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeBatch.ProtoReflect.Descriptor instead.
 func (*ProbeBatch) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{11}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ProbeBatch) GetSequence() uint64 {
@@ -1075,7 +1146,7 @@ type ProbeSample struct {
 
 func (x *ProbeSample) Reset() {
 	*x = ProbeSample{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1087,7 +1158,7 @@ func (x *ProbeSample) String() string {
 func (*ProbeSample) ProtoMessage() {}
 
 func (x *ProbeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[12]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1100,7 +1171,7 @@ func (x *ProbeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeSample.ProtoReflect.Descriptor instead.
 func (*ProbeSample) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{12}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ProbeSample) GetInstance() uint32 {
@@ -1160,7 +1231,7 @@ type ProberHeartbeat struct {
 
 func (x *ProberHeartbeat) Reset() {
 	*x = ProberHeartbeat{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1172,7 +1243,7 @@ func (x *ProberHeartbeat) String() string {
 func (*ProberHeartbeat) ProtoMessage() {}
 
 func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[13]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1185,7 +1256,7 @@ func (x *ProberHeartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProberHeartbeat.ProtoReflect.Descriptor instead.
 func (*ProberHeartbeat) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{13}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
 }
 
 type ProbeResponse struct {
@@ -1202,7 +1273,7 @@ type ProbeResponse struct {
 
 func (x *ProbeResponse) Reset() {
 	*x = ProbeResponse{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1285,7 @@ func (x *ProbeResponse) String() string {
 func (*ProbeResponse) ProtoMessage() {}
 
 func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[14]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1298,7 @@ func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResponse.ProtoReflect.Descriptor instead.
 func (*ProbeResponse) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{14}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ProbeResponse) GetMessage() isProbeResponse_Message {
@@ -1303,7 +1374,7 @@ type ProbeAssignment struct {
 
 func (x *ProbeAssignment) Reset() {
 	*x = ProbeAssignment{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1315,7 +1386,7 @@ func (x *ProbeAssignment) String() string {
 func (*ProbeAssignment) ProtoMessage() {}
 
 func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[15]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1328,7 +1399,7 @@ func (x *ProbeAssignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeAssignment.ProtoReflect.Descriptor instead.
 func (*ProbeAssignment) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{15}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ProbeAssignment) GetEpoch() *Epoch {
@@ -1383,7 +1454,7 @@ type ProbeTarget struct {
 
 func (x *ProbeTarget) Reset() {
 	*x = ProbeTarget{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1395,7 +1466,7 @@ func (x *ProbeTarget) String() string {
 func (*ProbeTarget) ProtoMessage() {}
 
 func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[16]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1408,7 +1479,7 @@ func (x *ProbeTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeTarget.ProtoReflect.Descriptor instead.
 func (*ProbeTarget) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{16}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ProbeTarget) GetInstance() uint32 {
@@ -1471,7 +1542,7 @@ type ProbeCheck struct {
 
 func (x *ProbeCheck) Reset() {
 	*x = ProbeCheck{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1483,7 +1554,7 @@ func (x *ProbeCheck) String() string {
 func (*ProbeCheck) ProtoMessage() {}
 
 func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[17]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1496,7 +1567,7 @@ func (x *ProbeCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeCheck.ProtoReflect.Descriptor instead.
 func (*ProbeCheck) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{17}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ProbeCheck) GetProbe() *Probe {
@@ -1543,7 +1614,7 @@ type ProbeNow struct {
 
 func (x *ProbeNow) Reset() {
 	*x = ProbeNow{}
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1626,7 @@ func (x *ProbeNow) String() string {
 func (*ProbeNow) ProtoMessage() {}
 
 func (x *ProbeNow) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_evidence_proto_msgTypes[18]
+	mi := &file_fairlead_v1_evidence_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1639,7 @@ func (x *ProbeNow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeNow.ProtoReflect.Descriptor instead.
 func (*ProbeNow) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{18}
+	return file_fairlead_v1_evidence_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ProbeNow) GetInstances() []uint32 {
@@ -1582,7 +1653,7 @@ var File_fairlead_v1_evidence_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\n" +
-	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a fairlead/v1/request_report.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"\x88\x03\n" +
+	"\x1afairlead/v1/evidence.proto\x12\vfairlead.v1\x1a\x18fairlead/v1/common.proto\x1a fairlead/v1/request_report.proto\x1a\x1afairlead/v1/template.proto\x1a\x16fairlead/v1/view.proto\x1a\x1egoogle/protobuf/duration.proto\"\xc0\x03\n" +
 	"\x15ReportOutcomesRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x121\n" +
 	"\x04rows\x18\x02 \x03(\v2\x1d.fairlead.v1.InstanceOutcomesR\x04rows\x12\x12\n" +
@@ -1592,7 +1663,14 @@ const file_fairlead_v1_evidence_proto_rawDesc = "" +
 	"\x05loads\x18\x06 \x03(\v2\x19.fairlead.v1.RevisionLoadR\x05loads\x120\n" +
 	"\x06unsent\x18\a \x03(\v2\x18.fairlead.v1.UnsentCallsR\x06unsent\x126\n" +
 	"\brequests\x18\x14 \x03(\v2\x1a.fairlead.v1.RequestReportR\brequests\x129\n" +
-	"\vconvictions\x18\x1e \x03(\v2\x17.fairlead.v1.ConvictionR\vconvictions\"}\n" +
+	"\vconvictions\x18\x1e \x03(\v2\x17.fairlead.v1.ConvictionR\vconvictions\x126\n" +
+	"\n" +
+	"rehearsals\x18\x1f \x03(\v2\x16.fairlead.v1.RehearsalR\n" +
+	"rehearsals\"]\n" +
+	"\tRehearsal\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\tR\brevision\x12\x1a\n" +
+	"\bfinished\x18\x03 \x01(\bR\bfinished\"}\n" +
 	"\vUnsentCalls\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1e\n" +
 	"\n" +
@@ -1726,68 +1804,70 @@ func file_fairlead_v1_evidence_proto_rawDescGZIP() []byte {
 }
 
 var file_fairlead_v1_evidence_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_fairlead_v1_evidence_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_fairlead_v1_evidence_proto_goTypes = []any{
 	(ProbeResult)(0),               // 0: fairlead.v1.ProbeResult
 	(*ReportOutcomesRequest)(nil),  // 1: fairlead.v1.ReportOutcomesRequest
-	(*UnsentCalls)(nil),            // 2: fairlead.v1.UnsentCalls
-	(*RevisionLoad)(nil),           // 3: fairlead.v1.RevisionLoad
-	(*InstanceOutcomes)(nil),       // 4: fairlead.v1.InstanceOutcomes
-	(*RouteOutcomes)(nil),          // 5: fairlead.v1.RouteOutcomes
-	(*ReportOutcomesResponse)(nil), // 6: fairlead.v1.ReportOutcomesResponse
-	(*ReportMergedRequest)(nil),    // 7: fairlead.v1.ReportMergedRequest
-	(*ServiceOutcomes)(nil),        // 8: fairlead.v1.ServiceOutcomes
-	(*ReportMergedResponse)(nil),   // 9: fairlead.v1.ReportMergedResponse
-	(*ProbeRequest)(nil),           // 10: fairlead.v1.ProbeRequest
-	(*ProberHello)(nil),            // 11: fairlead.v1.ProberHello
-	(*ProbeBatch)(nil),             // 12: fairlead.v1.ProbeBatch
-	(*ProbeSample)(nil),            // 13: fairlead.v1.ProbeSample
-	(*ProberHeartbeat)(nil),        // 14: fairlead.v1.ProberHeartbeat
-	(*ProbeResponse)(nil),          // 15: fairlead.v1.ProbeResponse
-	(*ProbeAssignment)(nil),        // 16: fairlead.v1.ProbeAssignment
-	(*ProbeTarget)(nil),            // 17: fairlead.v1.ProbeTarget
-	(*ProbeCheck)(nil),             // 18: fairlead.v1.ProbeCheck
-	(*ProbeNow)(nil),               // 19: fairlead.v1.ProbeNow
-	(*RequestReport)(nil),          // 20: fairlead.v1.RequestReport
-	(*Conviction)(nil),             // 21: fairlead.v1.Conviction
-	(*Epoch)(nil),                  // 22: fairlead.v1.Epoch
-	(*durationpb.Duration)(nil),    // 23: google.protobuf.Duration
-	(*Probe)(nil),                  // 24: fairlead.v1.Probe
+	(*Rehearsal)(nil),              // 2: fairlead.v1.Rehearsal
+	(*UnsentCalls)(nil),            // 3: fairlead.v1.UnsentCalls
+	(*RevisionLoad)(nil),           // 4: fairlead.v1.RevisionLoad
+	(*InstanceOutcomes)(nil),       // 5: fairlead.v1.InstanceOutcomes
+	(*RouteOutcomes)(nil),          // 6: fairlead.v1.RouteOutcomes
+	(*ReportOutcomesResponse)(nil), // 7: fairlead.v1.ReportOutcomesResponse
+	(*ReportMergedRequest)(nil),    // 8: fairlead.v1.ReportMergedRequest
+	(*ServiceOutcomes)(nil),        // 9: fairlead.v1.ServiceOutcomes
+	(*ReportMergedResponse)(nil),   // 10: fairlead.v1.ReportMergedResponse
+	(*ProbeRequest)(nil),           // 11: fairlead.v1.ProbeRequest
+	(*ProberHello)(nil),            // 12: fairlead.v1.ProberHello
+	(*ProbeBatch)(nil),             // 13: fairlead.v1.ProbeBatch
+	(*ProbeSample)(nil),            // 14: fairlead.v1.ProbeSample
+	(*ProberHeartbeat)(nil),        // 15: fairlead.v1.ProberHeartbeat
+	(*ProbeResponse)(nil),          // 16: fairlead.v1.ProbeResponse
+	(*ProbeAssignment)(nil),        // 17: fairlead.v1.ProbeAssignment
+	(*ProbeTarget)(nil),            // 18: fairlead.v1.ProbeTarget
+	(*ProbeCheck)(nil),             // 19: fairlead.v1.ProbeCheck
+	(*ProbeNow)(nil),               // 20: fairlead.v1.ProbeNow
+	(*RequestReport)(nil),          // 21: fairlead.v1.RequestReport
+	(*Conviction)(nil),             // 22: fairlead.v1.Conviction
+	(*Epoch)(nil),                  // 23: fairlead.v1.Epoch
+	(*durationpb.Duration)(nil),    // 24: google.protobuf.Duration
+	(*Probe)(nil),                  // 25: fairlead.v1.Probe
 }
 var file_fairlead_v1_evidence_proto_depIdxs = []int32{
-	4,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
-	3,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
-	2,  // 2: fairlead.v1.ReportOutcomesRequest.unsent:type_name -> fairlead.v1.UnsentCalls
-	20, // 3: fairlead.v1.ReportOutcomesRequest.requests:type_name -> fairlead.v1.RequestReport
-	21, // 4: fairlead.v1.ReportOutcomesRequest.convictions:type_name -> fairlead.v1.Conviction
-	5,  // 5: fairlead.v1.InstanceOutcomes.routes:type_name -> fairlead.v1.RouteOutcomes
-	8,  // 6: fairlead.v1.ReportMergedRequest.services:type_name -> fairlead.v1.ServiceOutcomes
-	20, // 7: fairlead.v1.ReportMergedRequest.requests:type_name -> fairlead.v1.RequestReport
-	11, // 8: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
-	12, // 9: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
-	14, // 10: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	22, // 11: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
-	13, // 12: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
-	0,  // 13: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
-	16, // 14: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
-	19, // 15: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
-	14, // 16: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
-	22, // 17: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
-	17, // 18: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
-	18, // 19: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
-	23, // 20: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
-	24, // 21: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
-	1,  // 22: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
-	7,  // 23: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
-	10, // 24: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
-	6,  // 25: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
-	9,  // 26: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
-	15, // 27: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
-	25, // [25:28] is the sub-list for method output_type
-	22, // [22:25] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	5,  // 0: fairlead.v1.ReportOutcomesRequest.rows:type_name -> fairlead.v1.InstanceOutcomes
+	4,  // 1: fairlead.v1.ReportOutcomesRequest.loads:type_name -> fairlead.v1.RevisionLoad
+	3,  // 2: fairlead.v1.ReportOutcomesRequest.unsent:type_name -> fairlead.v1.UnsentCalls
+	21, // 3: fairlead.v1.ReportOutcomesRequest.requests:type_name -> fairlead.v1.RequestReport
+	22, // 4: fairlead.v1.ReportOutcomesRequest.convictions:type_name -> fairlead.v1.Conviction
+	2,  // 5: fairlead.v1.ReportOutcomesRequest.rehearsals:type_name -> fairlead.v1.Rehearsal
+	6,  // 6: fairlead.v1.InstanceOutcomes.routes:type_name -> fairlead.v1.RouteOutcomes
+	9,  // 7: fairlead.v1.ReportMergedRequest.services:type_name -> fairlead.v1.ServiceOutcomes
+	21, // 8: fairlead.v1.ReportMergedRequest.requests:type_name -> fairlead.v1.RequestReport
+	12, // 9: fairlead.v1.ProbeRequest.hello:type_name -> fairlead.v1.ProberHello
+	13, // 10: fairlead.v1.ProbeRequest.batch:type_name -> fairlead.v1.ProbeBatch
+	15, // 11: fairlead.v1.ProbeRequest.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	23, // 12: fairlead.v1.ProberHello.epoch:type_name -> fairlead.v1.Epoch
+	14, // 13: fairlead.v1.ProbeBatch.samples:type_name -> fairlead.v1.ProbeSample
+	0,  // 14: fairlead.v1.ProbeSample.result:type_name -> fairlead.v1.ProbeResult
+	17, // 15: fairlead.v1.ProbeResponse.assignment:type_name -> fairlead.v1.ProbeAssignment
+	20, // 16: fairlead.v1.ProbeResponse.now:type_name -> fairlead.v1.ProbeNow
+	15, // 17: fairlead.v1.ProbeResponse.heartbeat:type_name -> fairlead.v1.ProberHeartbeat
+	23, // 18: fairlead.v1.ProbeAssignment.epoch:type_name -> fairlead.v1.Epoch
+	18, // 19: fairlead.v1.ProbeAssignment.targets:type_name -> fairlead.v1.ProbeTarget
+	19, // 20: fairlead.v1.ProbeTarget.check:type_name -> fairlead.v1.ProbeCheck
+	24, // 21: fairlead.v1.ProbeTarget.interval:type_name -> google.protobuf.Duration
+	25, // 22: fairlead.v1.ProbeCheck.probe:type_name -> fairlead.v1.Probe
+	1,  // 23: fairlead.v1.EvidenceService.ReportOutcomes:input_type -> fairlead.v1.ReportOutcomesRequest
+	8,  // 24: fairlead.v1.EvidenceService.ReportMerged:input_type -> fairlead.v1.ReportMergedRequest
+	11, // 25: fairlead.v1.ProbeService.Probe:input_type -> fairlead.v1.ProbeRequest
+	7,  // 26: fairlead.v1.EvidenceService.ReportOutcomes:output_type -> fairlead.v1.ReportOutcomesResponse
+	10, // 27: fairlead.v1.EvidenceService.ReportMerged:output_type -> fairlead.v1.ReportMergedResponse
+	16, // 28: fairlead.v1.ProbeService.Probe:output_type -> fairlead.v1.ProbeResponse
+	26, // [26:29] is the sub-list for method output_type
+	23, // [23:26] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_evidence_proto_init() }
@@ -1799,12 +1879,12 @@ func file_fairlead_v1_evidence_proto_init() {
 	file_fairlead_v1_request_report_proto_init()
 	file_fairlead_v1_template_proto_init()
 	file_fairlead_v1_view_proto_init()
-	file_fairlead_v1_evidence_proto_msgTypes[9].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[10].OneofWrappers = []any{
 		(*ProbeRequest_Hello)(nil),
 		(*ProbeRequest_Batch)(nil),
 		(*ProbeRequest_Heartbeat)(nil),
 	}
-	file_fairlead_v1_evidence_proto_msgTypes[14].OneofWrappers = []any{
+	file_fairlead_v1_evidence_proto_msgTypes[15].OneofWrappers = []any{
 		(*ProbeResponse_Assignment)(nil),
 		(*ProbeResponse_Now)(nil),
 		(*ProbeResponse_Heartbeat)(nil),
@@ -1815,7 +1895,7 @@ func file_fairlead_v1_evidence_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_evidence_proto_rawDesc), len(file_fairlead_v1_evidence_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

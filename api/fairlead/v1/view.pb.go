@@ -4445,7 +4445,9 @@ type RouteShare struct {
 	// The share is 0%, and its revisions serve only the sessions that their instances already have.
 	SessionsOnly bool `protobuf:"varint,4,opt,name=sessions_only,json=sessionsOnly,proto3" json:"sessions_only,omitempty"`
 	// See Split.baseline.
-	Baseline      string `protobuf:"bytes,5,opt,name=baseline,proto3" json:"baseline,omitempty"`
+	Baseline string `protobuf:"bytes,5,opt,name=baseline,proto3" json:"baseline,omitempty"`
+	// See Split.assets_only.
+	AssetsOnly    bool `protobuf:"varint,6,opt,name=assets_only,json=assetsOnly,proto3" json:"assets_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4513,6 +4515,13 @@ func (x *RouteShare) GetBaseline() string {
 		return x.Baseline
 	}
 	return ""
+}
+
+func (x *RouteShare) GetAssetsOnly() bool {
+	if x != nil {
+		return x.AssetsOnly
+	}
+	return false
 }
 
 // RelayTally reports the versions that a relay's subscribers have acknowledged. It omits unchanged
@@ -5622,14 +5631,16 @@ const file_fairlead_v1_view_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\x0e2\x1a.fairlead.v1.RemovalReasonR\x06reason\"<\n" +
 	"\bRouteTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\trevisions\x18\x02 \x03(\tR\trevisions\"\x9d\x01\n" +
+	"\trevisions\x18\x02 \x03(\tR\trevisions\"\xbe\x01\n" +
 	"\n" +
 	"RouteShare\x12\x18\n" +
 	"\apercent\x18\x01 \x01(\rR\apercent\x12\x1c\n" +
 	"\trevisions\x18\x02 \x03(\tR\trevisions\x12\x16\n" +
 	"\x06source\x18\x03 \x01(\tR\x06source\x12#\n" +
 	"\rsessions_only\x18\x04 \x01(\bR\fsessionsOnly\x12\x1a\n" +
-	"\bbaseline\x18\x05 \x01(\tR\bbaseline\"\x85\x01\n" +
+	"\bbaseline\x18\x05 \x01(\tR\bbaseline\x12\x1f\n" +
+	"\vassets_only\x18\x06 \x01(\bR\n" +
+	"assetsOnly\"\x85\x01\n" +
 	"\n" +
 	"RelayTally\x129\n" +
 	"\bservices\x18\x01 \x03(\v2\x1d.fairlead.v1.SubscriberCountsR\bservices\x12<\n" +

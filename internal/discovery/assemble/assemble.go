@@ -99,7 +99,7 @@ func (a *Assembler) Assemble(r routing.Route, instances []Instance) Result {
 	}
 	for _, group := range groups {
 		indexes := limits.withoutEvacuated(indexesForRevisions(instances, group.revisions), instances, weights)
-		if group.sessionsOnly {
+		if group.replaced {
 			listWithoutGuard(indexes, instances, weights)
 			continue
 		}
@@ -239,9 +239,9 @@ func (inst *Instance) ejected() bool {
 
 // requestGroup names a request group and the revisions that may serve it.
 type requestGroup struct {
-	name         string
-	revisions    []string
-	sessionsOnly bool // see [routing.Split.SessionsOnly]
+	name      string
+	revisions []string
+	replaced  bool // see [routing.Role.Replaced]
 }
 
 // requestGroups returns the distinct request groups of a route.
@@ -249,11 +249,11 @@ func requestGroups(r routing.Route) (groups []requestGroup) {
 	for _, s := range r.Splits {
 		i := slices.IndexFunc(groups, func(x requestGroup) bool { return x.name == s.Group })
 		if i < 0 {
-			groups = append(groups, requestGroup{s.Group, s.Allowed, s.SessionsOnly})
+			groups = append(groups, requestGroup{s.Group, s.Allowed, s.Role().Replaced()})
 			continue
 		}
 		groups[i].revisions = slices.Concat(groups[i].revisions, s.Allowed)
-		groups[i].sessionsOnly = groups[i].sessionsOnly && s.SessionsOnly
+		groups[i].replaced = groups[i].replaced && s.Role().Replaced()
 	}
 	return groups
 }

@@ -15,7 +15,7 @@ const emptyViewTicks = 5
 
 // isServing reports whether v, which may be nil, has an endpoint in rotation that takes new sessions.
 func isServing(v *view.Service) bool {
-	return v != nil && slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.InRotation() && !v.IsSessionsOnly(e.Revision) })
+	return v != nil && slices.ContainsFunc(v.Endpoints, func(e view.Endpoint) bool { return e.InRotation() && !v.IsReplaced(e.Revision) })
 }
 
 // checkEmptyView counts the ticks for which a service has had nothing to serve its requests, whatever

@@ -70,7 +70,7 @@ func (set *overrideSet) explain(x *registry.Instance, rule eligibility.Rule, rea
 // The fraction guard does not count overridden instances, so NoneHealthy is false if all of them are.
 func (set *overrideSet) outageOverride(service string, v evaluate.PublishResult) (policy.Override, bool) {
 	serving := func(e view.Endpoint) bool {
-		return e.Weight > 0 && (v.View == nil || !v.View.IsSessionsOnly(e.Revision))
+		return e.Weight > 0 && (v.View == nil || !v.View.IsReplaced(e.Revision))
 	}
 	if len(set.active[service]) == 0 {
 		return policy.Override{}, false

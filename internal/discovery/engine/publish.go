@@ -250,7 +250,7 @@ func (g firstViewGate) lacksInstances(name string) bool {
 	}
 	return slices.ContainsFunc(g.services.get(name).route.Splits, func(s routing.Split) bool {
 		desired, _, _ := g.leader.InstanceCounts(name, s.Revision)
-		return ready[s.Revision] < desired && !s.SessionsOnly
+		return ready[s.Revision] < desired && !s.Role().Replaced()
 	})
 }
 

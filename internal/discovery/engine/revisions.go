@@ -94,8 +94,8 @@ func (e *Engine) SlowStart(service string) (percents []int, total time.Duration)
 // analyze passes a group's requests to the analysis of rollouts. counted is true if they are also passed as part of
 // [canary.Relayed].
 func (s *serviceState) analyze(revision string, g canary.Group, c canary.Counts, counted bool) {
-	// The sessions that stay on a replaced revision are no sample of the traffic, and must not change its record.
-	if slices.ContainsFunc(s.route.Splits, func(x routing.Split) bool { return x.SessionsOnly && x.Revision == revision }) {
+	// The requests that a replaced revision still gets are no sample of the traffic, and must not change its record.
+	if slices.ContainsFunc(s.route.Splits, func(x routing.Split) bool { return x.Role().Replaced() && x.Revision == revision }) {
 		return
 	}
 	add := (*canary.Monitor).Add

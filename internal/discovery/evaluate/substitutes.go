@@ -111,7 +111,7 @@ func (s *service) substituteActivators(r *assemble.Result, region string) bool {
 	before := s.usesActivators
 	unserved := func(share view.Share) bool {
 		serves := func(e view.Endpoint) bool { return e.InRotation() && slices.Contains(share.Revisions, e.Revision) }
-		return !share.SessionsOnly && !slices.ContainsFunc(r.View.Endpoints, serves)
+		return !share.Replaced() && !slices.ContainsFunc(r.View.Endpoints, serves)
 	}
 	s.usesActivators = len(s.activators) > 0 && len(s.shares) > 0 && !r.View.Deleted &&
 		(s.policyAttrs.ScaledToZero || before && slices.ContainsFunc(s.shares, unserved))

@@ -44,6 +44,7 @@ type convictions map[uint64]reportedConviction
 // trials is what is known about those of a service's callers.
 type trials struct {
 	convictions groups[convictions]
+	rehearsals  groups[rehearsal]
 	// reports counts the clients' reports in each of the latest ticks. Its index is the tick, modulo its length.
 	reports [standingTicks]int
 }
@@ -76,6 +77,7 @@ func (f convictions) stalest() (id uint64) {
 // begin starts a tick.
 func (t *trials) begin(tick int) {
 	t.reports[tick%standingTicks] = 0
+	maps.DeleteFunc(t.rehearsals, func(_ Group, r *rehearsal) bool { return tick-r.reportedAt > countedTicks })
 	maps.DeleteFunc(t.convictions, func(_ Group, own *convictions) bool {
 		maps.DeleteFunc(*own, func(_ uint64, f reportedConviction) bool { return tick-f.reportedAt > countedTicks })
 		return len(*own) == 0
@@ -109,7 +111,7 @@ func (m *Monitor) Accusation(revision, baseline string) (a Accusation) {
 	a.Conviction = latest.Conviction
 	a.Conviction.Rescued, a.Conviction.Unrescued = rescued, unrescued
 	a.Lapsed = m.ticks-latest.reportedAt > standingTicks
-	a.Corroborated = len(a.Accusers) > 1 || !m.hasCallerBesides(Group(a.Accusers[0]))
+	a.Corroborated = len(a.Accusers) > 1 || !m.hasCaller(func(g Group) bool { return g != Relayed && g != Group(a.Accusers[0]) })
 	return a
 }
 
@@ -127,11 +129,11 @@ func convictionsNeeded(proxies int) int {
 	}
 }
 
-// hasCallerBesides reports whether another group has called the service in the last currentTicks.
-func (m *Monitor) hasCallerBesides(accuser Group) bool {
+// hasCaller reports whether a matching group has called the service in the last currentTicks.
+func (m *Monitor) hasCaller(match func(Group) bool) bool {
 	for _, callers := range m.past {
 		for g, h := range callers {
-			if g != accuser && g != Relayed && m.ticks-h.calledAt < currentTicks {
+			if match(g) && m.ticks-h.calledAt < currentTicks {
 				return true
 			}
 		}

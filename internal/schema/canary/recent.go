@@ -59,12 +59,16 @@ func (m *Monitor) Callers() []string {
 	names := map[string]bool{}
 	for _, groups := range m.past {
 		for g := range groups {
-			if !slices.Contains([]Group{Gateways, Relayed, agents, others}, g) {
+			if g.isWorkload() {
 				names[string(g)] = true
 			}
 		}
 	}
 	return slices.Sorted(maps.Keys(names))
+}
+
+func (g Group) isWorkload() bool {
+	return !slices.Contains([]Group{Gateways, Relayed, agents, others}, g)
 }
 
 // A period fails more than another if its error rate is twice as high plus minExcessRate, and the log-likelihood ratio

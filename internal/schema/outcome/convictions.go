@@ -41,7 +41,7 @@ func (m *Merger) addConvictions(stream *Stream, convictions []Conviction) {
 			m.discarded.Add(UnknownRevision, 1)
 		case !c.Valid():
 			m.discarded.Add(OutOfRange, 1)
-		case stream.group == "" || stream.isGateway || authz.Check(stream.caller, c.Service, info.Callers) != nil:
+		case !stream.mayTry(c.Service, info):
 			m.discarded.Add(NotAllowed, 1)
 		default:
 			c.Group = stream.group
@@ -49,6 +49,11 @@ func (m *Merger) addConvictions(stream *Stream, convictions []Conviction) {
 			m.result.Failing = append(m.result.Failing, c.Service)
 		}
 	}
+}
+
+// mayTry reports whether the stream is that of a caller whose proxy can hold a trial of the service's revisions.
+func (s *Stream) mayTry(service string, info *ServiceInfo) bool {
+	return s.group != "" && !s.isGateway && authz.Check(s.caller, service, info.Callers) == nil
 }
 
 func (s *serviceTotals) addConviction(c Conviction) {

@@ -19,6 +19,7 @@ type Report struct {
 	Unsent   []Unsent
 
 	Convictions []Conviction
+	Rehearsals  []Rehearsal
 }
 
 // Catalog tells a [Merger] which instances and services exist.
@@ -81,6 +82,7 @@ type serviceTotals struct {
 	routesBy  map[uint64]int // the number of routes that each identity has added
 
 	convictions []Conviction
+	rehearsals  []Rehearsal
 
 	// The remaining fields describe the report that passID identifies.
 	passID  uint64
@@ -197,6 +199,7 @@ func (m *Merger) Add(stream *Stream, r Report) *Accepted {
 	m.addRows(stream, r.Rows)
 	m.addLoads(stream, r.Loads)
 	m.addConvictions(stream, r.Convictions)
+	m.addRehearsals(stream, r.Rehearsals)
 	for _, u := range r.Unsent {
 		if info := m.catalog.Describe(u.Service); info != nil {
 			m.result.Calls = m.result.Calls.WithUnsent(stream.caller, u, info.Callers)
@@ -415,7 +418,7 @@ func (m *Merger) flush(s *serviceTotals, withStats bool, emit func(EncodedReport
 	} else {
 		stats = nil
 	}
-	for reports := r.Reports; len(called)+len(stats)+len(r.Revisions)+len(r.Loads)+len(r.Calls)+len(r.Routes)+len(r.Convictions) > 0; {
+	for reports := r.Reports; len(called)+len(stats)+len(r.Revisions)+len(r.Loads)+len(r.Calls)+len(r.Routes)+len(r.Convictions)+len(r.Rehearsals) > 0; {
 		refused := false
 		n := min(len(called), maxReportElements)
 		for _, x := range prefetch.All(called[:n]) {
@@ -455,6 +458,7 @@ func (s *serviceTotals) takeTotals(r *ServiceReport) {
 		r.Groups = append(r.Groups, RevisionStats{g.revision.name, g.group, g.stats.take(&r.histograms)})
 	}
 	r.Convictions, s.convictions = s.convictions, nil
+	r.Rehearsals, s.rehearsals = s.rehearsals, nil
 	r.Reports, r.Calls = s.reports, append(r.Calls, s.calls...)
 	s.reports, s.calls, s.groups, s.numGroups = 0, s.calls[:0], s.groups[:0], 0
 }

@@ -33,6 +33,7 @@ type ServiceReport struct {
 	Routes    []RouteReport
 
 	Convictions []Conviction
+	Rehearsals  []Rehearsal
 
 	// They hold the elements of the rows' samples, of the histograms and of the routes.
 	samples    SampleSet
@@ -88,6 +89,7 @@ const (
 	callsSection
 	routesSection
 	convictionsSection
+	rehearsalsSection
 )
 
 // maxReportElements limits each list in a report. A Merger divides the rows of a larger service.
@@ -121,6 +123,7 @@ func (r *ServiceReport) Append(b []byte) []byte {
 	})
 	b = appendSection(b, routesSection, r.Routes, appendRouteReport)
 	b = appendSection(b, convictionsSection, r.Convictions, appendConviction)
+	b = appendSection(b, rehearsalsSection, r.Rehearsals, appendRehearsal)
 	return appendSection(b, callsSection, r.Calls, func(b []byte, c *Calls) []byte {
 		return AppendNumbers(AppendText(b, c.Caller.String()), c.Requests, c.Errors, c.Denied)
 	})
@@ -220,6 +223,8 @@ func (r *ServiceReport) decodeElement(kind byte, d *Decoder, service string) int
 		return push(&r.Routes, r.decodeRoute(d))
 	case convictionsSection:
 		return push(&r.Convictions, d.conviction(service))
+	case rehearsalsSection:
+		return push(&r.Rehearsals, d.rehearsal(service))
 	case callsSection:
 		return push(&r.Calls, Calls{Caller: authz.ParseCaller(d.Text()), Service: service, Requests: d.Uint32(), Errors: d.Uint32(), Denied: d.Uint32()})
 	}

@@ -23,7 +23,7 @@ func SameRouting(a, b Route) bool {
 
 func equalSplits(a, b Split) bool {
 	return a.Revision == b.Revision && a.Percent == b.Percent && a.Group == b.Group && a.Tag == b.Tag &&
-		a.Hold == b.Hold && a.SessionsOnly == b.SessionsOnly && a.Baseline == b.Baseline &&
+		a.Hold == b.Hold && a.Role() == b.Role() && a.Baseline == b.Baseline &&
 		slices.Equal(a.Allowed, b.Allowed) && slices.Equal(a.RevisionUIDs, b.RevisionUIDs)
 }
 
@@ -34,7 +34,8 @@ func DigestOf(r Route) viewdiff.Digest {
 		Text(1, r.Service).Int(2, int64(r.Sequence)).Bool(3, r.Deleted).List(4, r.Hosts)
 	for _, s := range r.Splits {
 		m = m.Nested(5, buf.Text(1, s.Revision).Int(2, int64(s.Percent)).Text(3, s.Group).
-			List(4, s.Allowed).Text(5, s.Tag).Bool(6, s.Hold).List(7, s.RevisionUIDs).Bool(8, s.SessionsOnly).Text(9, s.Baseline).Raw(s.Unrecognized))
+			List(4, s.Allowed).Text(5, s.Tag).Bool(6, s.Hold).List(7, s.RevisionUIDs).Bool(8, s.SessionsOnly).Text(9, s.Baseline).
+			Bool(10, s.AssetsOnly).Raw(s.Unrecognized))
 	}
 	if l := r.Limits; l != (Limits{}) {
 		m = m.Nested(6, buf.Int(1, int64(l.MaxWaiting)).Duration(2, l.FirstByte).Duration(3, l.Drain).
@@ -134,7 +135,7 @@ func (v Visibility) String() string {
 type Split struct {
 	// Revision is the revision that the percentage was assigned to.
 	Revision string `json:"revision"`
-	// Percent is 0 to 100. A split with 0 is reachable only by tag, or by sessions; see SessionsOnly.
+	// Percent is 0 to 100. [Split.Role] says which requests a split with 0 gets.
 	Percent int `json:"percent"`
 	// Group names the request group in which the requests are queued.
 	Group string `json:"group"`
@@ -148,9 +149,10 @@ type Split struct {
 	// Hold keeps all requests queued. It is set during a handover between revisions that cannot run
 	// concurrently, and Allowed then also lists the outgoing ones. See [Route.Released].
 	Hold bool `json:"hold,omitempty"`
-	// SessionsOnly marks a split without a percentage or tag, for a replaced revision on standby. It gets only the
-	// untagged requests whose session token names one of its healthy instances, and those that it gets as a Baseline.
+	// SessionsOnly and AssetsOnly encode the roles [Standby] and [Assets], so that a proxy which does not know a role
+	// sends its split nothing. Use [Split.Role] and [Split.ReducedTo].
 	SessionsOnly bool `json:"sessionsOnly,omitempty"`
+	AssetsOnly   bool `json:"assetsOnly,omitempty"`
 	// Baseline is set while Revision is unverified. It names the revision that answers the requests which that fails.
 	Baseline     string         `json:"baseline,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
@@ -206,8 +208,8 @@ const (
 func (r Route) Shares() (shares []view.Share) {
 	for _, s := range r.Splits {
 		shares = append(shares, view.Share{
-			Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed)), Source: SourceOfGroup(s.Group), SessionsOnly: s.SessionsOnly,
-			Baseline: s.Baseline,
+			Percent: s.Percent, Revisions: slices.Sorted(slices.Values(s.Allowed)), Source: SourceOfGroup(s.Group),
+			SessionsOnly: s.SessionsOnly, AssetsOnly: s.AssetsOnly, Baseline: s.Baseline,
 		})
 	}
 	return shares

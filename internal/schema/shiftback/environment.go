@@ -194,7 +194,7 @@ func confinedToZone(l *Ledger, v *view.Service, zone string) bool {
 		return inZone
 	}
 	return confined(nil) ||
-		slices.ContainsFunc(v.Shares, func(s view.Share) bool { return !s.SessionsOnly && confined(s.Revisions) }) ||
+		slices.ContainsFunc(v.Shares, func(s view.Share) bool { return !s.Replaced() && confined(s.Revisions) }) ||
 		slices.ContainsFunc(v.Tags, func(t view.Tag) bool { return confined(t.Revisions) })
 }
 

@@ -144,6 +144,7 @@ func equalTag(a, b view.Tag) bool {
 }
 
 func equalShare(a, b view.Share) bool {
-	return a.Percent == b.Percent && a.Source == b.Source && a.SessionsOnly == b.SessionsOnly && a.Baseline == b.Baseline &&
+	sameRole := a.SessionsOnly == b.SessionsOnly && a.AssetsOnly == b.AssetsOnly
+	return a.Percent == b.Percent && a.Source == b.Source && sameRole && a.Baseline == b.Baseline &&
 		slices.Equal(a.Revisions, b.Revisions) && a.Unrecognized == b.Unrecognized
 }

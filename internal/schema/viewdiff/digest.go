@@ -111,7 +111,7 @@ func attributesDigest(a *view.Attributes) Digest {
 	}
 	for _, s := range a.Shares {
 		m = m.Nested(8, canonical.Message{}.Int(1, int64(s.Percent)).List(2, s.Revisions).Text(3, s.Source).
-			Bool(4, s.SessionsOnly).Text(5, s.Baseline).Raw(s.Unrecognized))
+			Bool(4, s.SessionsOnly).Text(5, s.Baseline).Bool(6, s.AssetsOnly).Raw(s.Unrecognized))
 	}
 	m = m.Bool(9, a.Deployed).List(10, a.Gateways).Bool(11, a.ScaledToZero).List(12, a.Revoked)
 	codes, slow := &a.FailureCodes, &a.Slow

@@ -152,13 +152,14 @@ func decodeTag(p *pb.RouteTag) view.Tag {
 func shareProto(s view.Share) *pb.RouteShare {
 	return withUnknownFields(s.Unrecognized, &pb.RouteShare{
 		Percent: clampUint32(s.Percent), Revisions: s.Revisions, Source: s.Source, SessionsOnly: s.SessionsOnly, Baseline: s.Baseline,
+		AssetsOnly: s.AssetsOnly,
 	})
 }
 
 func decodeShare(p *pb.RouteShare) view.Share {
 	return view.Share{
 		Percent: int(min(p.Percent, 100)), Revisions: p.Revisions, Source: p.Source, SessionsOnly: p.SessionsOnly, Baseline: p.Baseline,
-		Unrecognized: unknownFields(p),
+		AssetsOnly: p.AssetsOnly, Unrecognized: unknownFields(p),
 	}
 }
 

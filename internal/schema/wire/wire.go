@@ -71,6 +71,7 @@ func RouteProto(r routing.Route) *pb.Route {
 		p.Splits = append(p.Splits, withUnknownFields(s.Unrecognized, &pb.Split{
 			Revision: s.Revision, Percent: ClampInt32(s.Percent), Group: s.Group,
 			Allowed: s.Allowed, RevisionUids: s.RevisionUIDs, Tag: s.Tag, Hold: s.Hold, SessionsOnly: s.SessionsOnly, Baseline: s.Baseline,
+			AssetsOnly: s.AssetsOnly,
 		}))
 	}
 	return p
@@ -105,7 +106,7 @@ func Route(p *pb.Route) routing.Route {
 		r.Splits = append(r.Splits, routing.Split{
 			Revision: s.GetRevision(), Percent: int(s.GetPercent()), Group: s.GetGroup(),
 			Allowed: NilIfEmpty(s.GetAllowed()), RevisionUIDs: NilIfEmpty(s.GetRevisionUids()), Tag: s.GetTag(), Hold: s.GetHold(),
-			SessionsOnly: s.GetSessionsOnly(), Baseline: s.GetBaseline(), Unrecognized: unknownFields(s),
+			SessionsOnly: s.GetSessionsOnly(), AssetsOnly: s.GetAssetsOnly(), Baseline: s.GetBaseline(), Unrecognized: unknownFields(s),
 		})
 	}
 	return r

@@ -55,7 +55,7 @@ func Submit(m *pb.ReportOutcomesRequest, s Sink) bool {
 	return s.Submit(outcome.Report{
 		Sequence: m.GetSequence(), Caller: outcome.Caller{Zone: m.GetZone(), Revision: m.GetRevision()},
 		Rows: rows, Loads: decodeLoads(m.GetLoads()), Unsent: decodeUnsent(m.GetUnsent()),
-		Convictions: wire.MapSlice(m.GetConvictions(), decodeConviction),
+		Convictions: wire.MapSlice(m.GetConvictions(), decodeConviction), Rehearsals: wire.MapSlice(m.GetRehearsals(), decodeRehearsal),
 	})
 }
 
@@ -104,6 +104,10 @@ func decodeLoads(messages []*pb.RevisionLoad) []outcome.Load {
 
 func decodeConviction(m *pb.Conviction) outcome.Conviction {
 	return outcome.Conviction{Service: m.GetService(), Conviction: wire.Conviction(m)}
+}
+
+func decodeRehearsal(m *pb.Rehearsal) outcome.Rehearsal {
+	return outcome.Rehearsal{Service: m.GetService(), Revision: m.GetRevision(), Finished: m.GetFinished()}
 }
 
 // decodeUnsent decodes the counts of calls that reached no instance, up to the limit of a batch.

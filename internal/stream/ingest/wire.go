@@ -174,7 +174,9 @@ func (d *Decoder) header() (*pb.ReportOutcomesRequest, error) {
 		return m, nil
 	}
 	m := &pb.ReportOutcomesRequest{}
-	if err := d.outline.decodeOthers(m); err != nil || len(m.GetLoads())+len(m.GetUnsent())+len(m.GetRequests())+len(m.GetConvictions()) > 0 || len(d.outline.others) > maxHeaderBytes {
+	err := d.outline.decodeOthers(m)
+	hasLists := len(m.GetLoads())+len(m.GetUnsent())+len(m.GetRequests())+len(m.GetConvictions())+len(m.GetRehearsals()) > 0
+	if err != nil || hasLists || len(d.outline.others) > maxHeaderBytes {
 		return m, err
 	}
 	if d.headers == nil || len(d.headers) == maxHeaders {
@@ -196,7 +198,7 @@ func (d *Decoder) Decode(report []byte) (*pb.ReportOutcomesRequest, error) {
 	}
 	m, n := &d.report, len(d.outline.rows)
 	m.Sequence, m.Zone, m.Revision, m.Workload, m.Loads, m.Unsent = d.outline.sequence, h.Zone, h.Revision, h.Workload, h.Loads, h.Unsent
-	m.Requests, m.Convictions = h.Requests, h.Convictions
+	m.Requests, m.Convictions, m.Rehearsals = h.Requests, h.Convictions, h.Rehearsals
 	m.Rows, d.rows, d.latencies = m.Rows[:0], slices.Grow(d.rows[:0], n)[:n], d.latencies[:0]
 	clear(d.rows)
 	d.routes = d.routes[:0]

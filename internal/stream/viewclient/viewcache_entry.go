@@ -111,7 +111,7 @@ func (entry *CacheEntry) limitEndpointRemovals(oldEntry *CacheEntry, change *vie
 	}
 	in := 0
 	for _, e := range entry.received.Endpoints {
-		if e.InRotation() && !entry.received.IsSessionsOnly(e.Revision) {
+		if e.InRotation() && !entry.received.IsReplaced(e.Revision) {
 			in++
 		}
 	}
@@ -189,7 +189,7 @@ func (entry *CacheEntry) trackRemovals(oldEntry *CacheEntry, change *viewdiff.Ch
 		// A listed endpoint with a missing or unrecognized reason counts as a health removal.
 		e, listed := entry.received.Endpoint(id)
 		return e.IsForbidden() || e.RemovalReason == view.RemovedByEvacuation || !listed && !entry.orphans[id] ||
-			entry.received.IsSessionsOnly(e.Revision)
+			entry.received.IsReplaced(e.Revision)
 	}
 	for id, at := range oldEntry.removedAt {
 		if t, _ := entry.received.Endpoint(id); !t.InRotation() && !exempt(id) && uptime-at <= removalLimitWindow {
