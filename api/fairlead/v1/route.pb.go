@@ -31,9 +31,11 @@ type HTTPRouteSpec struct {
 	Hostnames []string         `protobuf:"bytes,2,rep,name=hostnames,proto3" json:"hostnames,omitempty"`
 	Rules     []*HTTPRouteRule `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
 	// The default for each field of the rules' protection.
-	Protection    *RouteProtection `protobuf:"bytes,4,opt,name=protection,proto3" json:"protection,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Protection *RouteProtection `protobuf:"bytes,4,opt,name=protection,proto3" json:"protection,omitempty"`
+	// If set, only the gateways that have this name as --dedicated apply the route. It is Fairlead's extension.
+	DedicatedGateway string `protobuf:"bytes,10,opt,name=dedicated_gateway,json=dedicatedGateway,proto3" json:"dedicated_gateway,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *HTTPRouteSpec) Reset() {
@@ -94,15 +96,23 @@ func (x *HTTPRouteSpec) GetProtection() *RouteProtection {
 	return nil
 }
 
+func (x *HTTPRouteSpec) GetDedicatedGateway() string {
+	if x != nil {
+		return x.DedicatedGateway
+	}
+	return ""
+}
+
 // GRPCRouteSpec directs gRPC calls to services. Its fields are those of HTTPRouteSpec.
 type GRPCRouteSpec struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ParentRefs    []*RouteParent         `protobuf:"bytes,1,rep,name=parent_refs,json=parentRefs,proto3" json:"parent_refs,omitempty"`
-	Hostnames     []string               `protobuf:"bytes,2,rep,name=hostnames,proto3" json:"hostnames,omitempty"`
-	Rules         []*GRPCRouteRule       `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
-	Protection    *RouteProtection       `protobuf:"bytes,4,opt,name=protection,proto3" json:"protection,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	ParentRefs       []*RouteParent         `protobuf:"bytes,1,rep,name=parent_refs,json=parentRefs,proto3" json:"parent_refs,omitempty"`
+	Hostnames        []string               `protobuf:"bytes,2,rep,name=hostnames,proto3" json:"hostnames,omitempty"`
+	Rules            []*GRPCRouteRule       `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
+	Protection       *RouteProtection       `protobuf:"bytes,4,opt,name=protection,proto3" json:"protection,omitempty"`
+	DedicatedGateway string                 `protobuf:"bytes,10,opt,name=dedicated_gateway,json=dedicatedGateway,proto3" json:"dedicated_gateway,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *GRPCRouteSpec) Reset() {
@@ -161,6 +171,13 @@ func (x *GRPCRouteSpec) GetProtection() *RouteProtection {
 		return x.Protection
 	}
 	return nil
+}
+
+func (x *GRPCRouteSpec) GetDedicatedGateway() string {
+	if x != nil {
+		return x.DedicatedGateway
+	}
+	return ""
 }
 
 // RouteParent attaches a route to the gateways, or to the internal callers of a service.
@@ -1312,9 +1329,11 @@ type RouteBackend struct {
 	Kind      string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`           // Service.
 	Namespace string                 `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"` // Ignored.
 	// The number of one of the service's further ports selects it. Any other selects the first port.
-	Port          int32          `protobuf:"varint,5,opt,name=port,proto3" json:"port,omitempty"`
-	Weight        *int32         `protobuf:"varint,6,opt,name=weight,proto3,oneof" json:"weight,omitempty"` // Default: 1.
-	Filters       []*RouteFilter `protobuf:"bytes,7,rep,name=filters,proto3" json:"filters,omitempty"`      // Only header modifiers.
+	Port    int32          `protobuf:"varint,5,opt,name=port,proto3" json:"port,omitempty"`
+	Weight  *int32         `protobuf:"varint,6,opt,name=weight,proto3,oneof" json:"weight,omitempty"` // Default: 1.
+	Filters []*RouteFilter `protobuf:"bytes,7,rep,name=filters,proto3" json:"filters,omitempty"`      // Only header modifiers.
+	// The back end names no service, and its share of the requests gets status 500. It is Fairlead's extension.
+	Unresolved    bool `protobuf:"varint,10,opt,name=unresolved,proto3" json:"unresolved,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1396,6 +1415,13 @@ func (x *RouteBackend) GetFilters() []*RouteFilter {
 		return x.Filters
 	}
 	return nil
+}
+
+func (x *RouteBackend) GetUnresolved() bool {
+	if x != nil {
+		return x.Unresolved
+	}
+	return false
 }
 
 // RouteTimeouts replace the service's timeout. Zero is unlimited.
@@ -1896,7 +1922,7 @@ var File_fairlead_v1_route_proto protoreflect.FileDescriptor
 
 const file_fairlead_v1_route_proto_rawDesc = "" +
 	"\n" +
-	"\x17fairlead/v1/route.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\xde\x01\n" +
+	"\x17fairlead/v1/route.proto\x12\vfairlead.v1\x1a\x19fairlead/v1/options.proto\x1a\x1egoogle/protobuf/duration.proto\"\x8b\x02\n" +
 	"\rHTTPRouteSpec\x129\n" +
 	"\vparent_refs\x18\x01 \x03(\v2\x18.fairlead.v1.RouteParentR\n" +
 	"parentRefs\x12\x1c\n" +
@@ -1904,7 +1930,9 @@ const file_fairlead_v1_route_proto_rawDesc = "" +
 	"\x05rules\x18\x03 \x03(\v2\x1a.fairlead.v1.HTTPRouteRuleR\x05rules\x12B\n" +
 	"\n" +
 	"protection\x18\x04 \x01(\v2\x1c.fairlead.v1.RouteProtectionB\x04\xb2\xe1\x18\x00R\n" +
-	"protection\"\xde\x01\n" +
+	"protection\x12+\n" +
+	"\x11dedicated_gateway\x18\n" +
+	" \x01(\tR\x10dedicatedGateway\"\x8b\x02\n" +
 	"\rGRPCRouteSpec\x129\n" +
 	"\vparent_refs\x18\x01 \x03(\v2\x18.fairlead.v1.RouteParentR\n" +
 	"parentRefs\x12\x1c\n" +
@@ -1912,7 +1940,9 @@ const file_fairlead_v1_route_proto_rawDesc = "" +
 	"\x05rules\x18\x03 \x03(\v2\x1a.fairlead.v1.GRPCRouteRuleR\x05rules\x12B\n" +
 	"\n" +
 	"protection\x18\x04 \x01(\v2\x1c.fairlead.v1.RouteProtectionB\x04\xb2\xe1\x18\x00R\n" +
-	"protection\"\xa0\x01\n" +
+	"protection\x12+\n" +
+	"\x11dedicated_gateway\x18\n" +
+	" \x01(\tR\x10dedicatedGateway\"\xa0\x01\n" +
 	"\vRouteParent\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x12\n" +
@@ -2008,7 +2038,7 @@ const file_fairlead_v1_route_proto_rawDesc = "" +
 	"\x11replace_full_path\x18\x02 \x01(\tH\x00R\x0freplaceFullPath\x88\x01\x01\x125\n" +
 	"\x14replace_prefix_match\x18\x03 \x01(\tH\x01R\x12replacePrefixMatch\x88\x01\x01B\x14\n" +
 	"\x12_replace_full_pathB\x17\n" +
-	"\x15_replace_prefix_match\"\xda\x01\n" +
+	"\x15_replace_prefix_match\"\xfa\x01\n" +
 	"\fRouteBackend\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x12\n" +
@@ -2016,7 +2046,11 @@ const file_fairlead_v1_route_proto_rawDesc = "" +
 	"\tnamespace\x18\x04 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04port\x18\x05 \x01(\x05R\x04port\x12\x1b\n" +
 	"\x06weight\x18\x06 \x01(\x05H\x00R\x06weight\x88\x01\x01\x122\n" +
-	"\afilters\x18\a \x03(\v2\x18.fairlead.v1.RouteFilterR\afiltersB\t\n" +
+	"\afilters\x18\a \x03(\v2\x18.fairlead.v1.RouteFilterR\afilters\x12\x1e\n" +
+	"\n" +
+	"unresolved\x18\n" +
+	" \x01(\bR\n" +
+	"unresolvedB\t\n" +
 	"\a_weight\"\x88\x01\n" +
 	"\rRouteTimeouts\x123\n" +
 	"\arequest\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\arequest\x12B\n" +

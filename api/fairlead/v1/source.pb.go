@@ -141,6 +141,8 @@ type KubernetesSource struct {
 	// The cluster's DNS domain, in which its clients look up Services while the control plane is down. The default
 	// is cluster.local.
 	ClusterDomain string `protobuf:"bytes,20,opt,name=cluster_domain,json=clusterDomain,proto3" json:"cluster_domain,omitempty"`
+	// If set, the cluster also configures Fairlead, through Gateway API and custom resources. It excludes namespaces.
+	Controller    *KubernetesController `protobuf:"bytes,10,opt,name=controller,proto3" json:"controller,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -217,6 +219,77 @@ func (x *KubernetesSource) GetClusterDomain() string {
 	return ""
 }
 
+func (x *KubernetesSource) GetController() *KubernetesController {
+	if x != nil {
+		return x.Controller
+	}
+	return nil
+}
+
+// KubernetesController applies the objects of a cluster, and writes their status.
+type KubernetesController struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace in which the pods of Gateways run. It also has the Secrets of cluster-wide custom resources.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The ConfigMap in that namespace with the StatefulSet and the Service that each Gateway gets.
+	GatewayTemplate string `protobuf:"bytes,2,opt,name=gateway_template,json=gatewayTemplate,proto3" json:"gateway_template,omitempty"`
+	// Also applies cluster-wide kinds, such as User and Sink, which makes the cluster's administrators Fairlead's.
+	Administer    bool `protobuf:"varint,3,opt,name=administer,proto3" json:"administer,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KubernetesController) Reset() {
+	*x = KubernetesController{}
+	mi := &file_fairlead_v1_source_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KubernetesController) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KubernetesController) ProtoMessage() {}
+
+func (x *KubernetesController) ProtoReflect() protoreflect.Message {
+	mi := &file_fairlead_v1_source_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KubernetesController.ProtoReflect.Descriptor instead.
+func (*KubernetesController) Descriptor() ([]byte, []int) {
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *KubernetesController) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *KubernetesController) GetGatewayTemplate() string {
+	if x != nil {
+		return x.GatewayTemplate
+	}
+	return ""
+}
+
+func (x *KubernetesController) GetAdminister() bool {
+	if x != nil {
+		return x.Administer
+	}
+	return false
+}
+
 // ECSSource discovers the tasks of one ECS cluster.
 type ECSSource struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -232,7 +305,7 @@ type ECSSource struct {
 
 func (x *ECSSource) Reset() {
 	*x = ECSSource{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[2]
+	mi := &file_fairlead_v1_source_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -244,7 +317,7 @@ func (x *ECSSource) String() string {
 func (*ECSSource) ProtoMessage() {}
 
 func (x *ECSSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[2]
+	mi := &file_fairlead_v1_source_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -257,7 +330,7 @@ func (x *ECSSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ECSSource.ProtoReflect.Descriptor instead.
 func (*ECSSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{2}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ECSSource) GetAws() *AWSAccess {
@@ -304,7 +377,7 @@ type AutoScalingSource struct {
 
 func (x *AutoScalingSource) Reset() {
 	*x = AutoScalingSource{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[3]
+	mi := &file_fairlead_v1_source_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -316,7 +389,7 @@ func (x *AutoScalingSource) String() string {
 func (*AutoScalingSource) ProtoMessage() {}
 
 func (x *AutoScalingSource) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[3]
+	mi := &file_fairlead_v1_source_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -329,7 +402,7 @@ func (x *AutoScalingSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AutoScalingSource.ProtoReflect.Descriptor instead.
 func (*AutoScalingSource) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{3}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AutoScalingSource) GetAws() *AWSAccess {
@@ -378,7 +451,7 @@ type SourceStatus struct {
 
 func (x *SourceStatus) Reset() {
 	*x = SourceStatus{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[4]
+	mi := &file_fairlead_v1_source_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -390,7 +463,7 @@ func (x *SourceStatus) String() string {
 func (*SourceStatus) ProtoMessage() {}
 
 func (x *SourceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[4]
+	mi := &file_fairlead_v1_source_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -403,7 +476,7 @@ func (x *SourceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceStatus.ProtoReflect.Descriptor instead.
 func (*SourceStatus) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{4}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SourceStatus) GetSynced() bool {
@@ -459,7 +532,7 @@ type IntegrationProblem struct {
 
 func (x *IntegrationProblem) Reset() {
 	*x = IntegrationProblem{}
-	mi := &file_fairlead_v1_source_proto_msgTypes[5]
+	mi := &file_fairlead_v1_source_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -471,7 +544,7 @@ func (x *IntegrationProblem) String() string {
 func (*IntegrationProblem) ProtoMessage() {}
 
 func (x *IntegrationProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_fairlead_v1_source_proto_msgTypes[5]
+	mi := &file_fairlead_v1_source_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -484,7 +557,7 @@ func (x *IntegrationProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IntegrationProblem.ProtoReflect.Descriptor instead.
 func (*IntegrationProblem) Descriptor() ([]byte, []int) {
-	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{5}
+	return file_fairlead_v1_source_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *IntegrationProblem) GetReason() string {
@@ -534,7 +607,7 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"kubernetes\x12*\n" +
 	"\x03ecs\x18\x02 \x01(\v2\x16.fairlead.v1.ECSSourceH\x00R\x03ecs\x12B\n" +
 	"\vautoscaling\x18\x03 \x01(\v2\x1e.fairlead.v1.AutoScalingSourceH\x00R\vautoscalingB\x06\n" +
-	"\x04type\"\x88\x02\n" +
+	"\x04type\"\xcb\x02\n" +
 	"\x10KubernetesSource\x12'\n" +
 	"\n" +
 	"kubeconfig\x18\x01 \x01(\tB\a\xf8\xe0\x18\x01\x80\x01\x01R\n" +
@@ -546,7 +619,17 @@ const file_fairlead_v1_source_proto_rawDesc = "" +
 	"\x16the list of namespacesR\n" +
 	"namespaces\x12#\n" +
 	"\rname_template\x18\x05 \x01(\tR\fnameTemplate\x12%\n" +
-	"\x0ecluster_domain\x18\x14 \x01(\tR\rclusterDomain\"\xa3\x01\n" +
+	"\x0ecluster_domain\x18\x14 \x01(\tR\rclusterDomain\x12A\n" +
+	"\n" +
+	"controller\x18\n" +
+	" \x01(\v2!.fairlead.v1.KubernetesControllerR\n" +
+	"controller\"\x7f\n" +
+	"\x14KubernetesController\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12)\n" +
+	"\x10gateway_template\x18\x02 \x01(\tR\x0fgatewayTemplate\x12\x1e\n" +
+	"\n" +
+	"administer\x18\x03 \x01(\bR\n" +
+	"administer\"\xa3\x01\n" +
 	"\tECSSource\x12(\n" +
 	"\x03aws\x18\x01 \x01(\v2\x16.fairlead.v1.AWSAccessR\x03aws\x12\x18\n" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1b\n" +
@@ -582,33 +665,35 @@ func file_fairlead_v1_source_proto_rawDescGZIP() []byte {
 	return file_fairlead_v1_source_proto_rawDescData
 }
 
-var file_fairlead_v1_source_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_fairlead_v1_source_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_fairlead_v1_source_proto_goTypes = []any{
 	(*SourceSpec)(nil),            // 0: fairlead.v1.SourceSpec
 	(*KubernetesSource)(nil),      // 1: fairlead.v1.KubernetesSource
-	(*ECSSource)(nil),             // 2: fairlead.v1.ECSSource
-	(*AutoScalingSource)(nil),     // 3: fairlead.v1.AutoScalingSource
-	(*SourceStatus)(nil),          // 4: fairlead.v1.SourceStatus
-	(*IntegrationProblem)(nil),    // 5: fairlead.v1.IntegrationProblem
-	(*AWSAccess)(nil),             // 6: fairlead.v1.AWSAccess
-	(*durationpb.Duration)(nil),   // 7: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*KubernetesController)(nil),  // 2: fairlead.v1.KubernetesController
+	(*ECSSource)(nil),             // 3: fairlead.v1.ECSSource
+	(*AutoScalingSource)(nil),     // 4: fairlead.v1.AutoScalingSource
+	(*SourceStatus)(nil),          // 5: fairlead.v1.SourceStatus
+	(*IntegrationProblem)(nil),    // 6: fairlead.v1.IntegrationProblem
+	(*AWSAccess)(nil),             // 7: fairlead.v1.AWSAccess
+	(*durationpb.Duration)(nil),   // 8: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
 }
 var file_fairlead_v1_source_proto_depIdxs = []int32{
-	1, // 0: fairlead.v1.SourceSpec.kubernetes:type_name -> fairlead.v1.KubernetesSource
-	2, // 1: fairlead.v1.SourceSpec.ecs:type_name -> fairlead.v1.ECSSource
-	3, // 2: fairlead.v1.SourceSpec.autoscaling:type_name -> fairlead.v1.AutoScalingSource
-	6, // 3: fairlead.v1.ECSSource.aws:type_name -> fairlead.v1.AWSAccess
-	7, // 4: fairlead.v1.ECSSource.interval:type_name -> google.protobuf.Duration
-	6, // 5: fairlead.v1.AutoScalingSource.aws:type_name -> fairlead.v1.AWSAccess
-	7, // 6: fairlead.v1.AutoScalingSource.interval:type_name -> google.protobuf.Duration
-	7, // 7: fairlead.v1.SourceStatus.lag:type_name -> google.protobuf.Duration
-	8, // 8: fairlead.v1.IntegrationProblem.since:type_name -> google.protobuf.Timestamp
-	9, // [9:9] is the sub-list for method output_type
-	9, // [9:9] is the sub-list for method input_type
-	9, // [9:9] is the sub-list for extension type_name
-	9, // [9:9] is the sub-list for extension extendee
-	0, // [0:9] is the sub-list for field type_name
+	1,  // 0: fairlead.v1.SourceSpec.kubernetes:type_name -> fairlead.v1.KubernetesSource
+	3,  // 1: fairlead.v1.SourceSpec.ecs:type_name -> fairlead.v1.ECSSource
+	4,  // 2: fairlead.v1.SourceSpec.autoscaling:type_name -> fairlead.v1.AutoScalingSource
+	2,  // 3: fairlead.v1.KubernetesSource.controller:type_name -> fairlead.v1.KubernetesController
+	7,  // 4: fairlead.v1.ECSSource.aws:type_name -> fairlead.v1.AWSAccess
+	8,  // 5: fairlead.v1.ECSSource.interval:type_name -> google.protobuf.Duration
+	7,  // 6: fairlead.v1.AutoScalingSource.aws:type_name -> fairlead.v1.AWSAccess
+	8,  // 7: fairlead.v1.AutoScalingSource.interval:type_name -> google.protobuf.Duration
+	8,  // 8: fairlead.v1.SourceStatus.lag:type_name -> google.protobuf.Duration
+	9,  // 9: fairlead.v1.IntegrationProblem.since:type_name -> google.protobuf.Timestamp
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_fairlead_v1_source_proto_init() }
@@ -629,7 +714,7 @@ func file_fairlead_v1_source_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fairlead_v1_source_proto_rawDesc), len(file_fairlead_v1_source_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

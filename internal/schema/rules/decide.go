@@ -113,7 +113,7 @@ func (d *Decision) RuleName() string {
 }
 
 func (r *Rule) choose(random uint32) *Backend {
-	var total uint64
+	total := uint64(max(r.Unresolved, 0))
 	for i := range r.Backends {
 		total += uint64(r.Backends[i].Weight)
 	}

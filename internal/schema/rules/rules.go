@@ -45,6 +45,8 @@ type Set struct {
 	Hosts []string `json:"hosts,omitempty"`
 	// Listeners lists where gateways apply the set.
 	Listeners []Listener `json:"listeners,omitempty"`
+	// Gateway, if set, is the name of the dedicated gateways that apply the set. Otherwise the shared ones do.
+	Gateway string `json:"gateway,omitempty"`
 	// Services lists the services whose callers apply the set to their first port. Calls to a tag do not.
 	Services []string `json:"services,omitempty"`
 	Rules    []Rule   `json:"rules"`
@@ -98,7 +100,9 @@ type Rule struct {
 	Matches []Match `json:"matches"`
 	// Backends divide the requests, unless there is a Redirect. Without any weight, the response is 500.
 	Backends []Backend `json:"backends,omitempty"`
-	Mirrors  []Mirror  `json:"mirrors,omitempty"`
+	// Unresolved is the weight of the back ends that name no service. That share of the requests gets 500.
+	Unresolved int      `json:"unresolved,omitempty"`
+	Mirrors    []Mirror `json:"mirrors,omitempty"`
 	Edits
 	Redirect *Redirect `json:"redirect,omitempty"`
 	Rewrite  *Rewrite  `json:"rewrite,omitempty"`
