@@ -32,7 +32,7 @@ type PreviewSpec struct {
 	Label string `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"`
 	// The time from this request until the preview is deleted. Unset means 7 days.
 	Ttl *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	// If set, each host name is SERVICE.DOMAIN. Otherwise it is LABEL.NAME, for any NAME.
+	// If set, each host name is LABEL-NAME.DOMAIN. Otherwise it is LABEL.NAME. NAME may be anything.
 	Domain string `protobuf:"bytes,4,opt,name=domain,proto3" json:"domain,omitempty"`
 	// The secrets of others that the workloads may use.
 	SharedSecrets []string `protobuf:"bytes,5,rep,name=shared_secrets,json=sharedSecrets,proto3" json:"shared_secrets,omitempty"`
