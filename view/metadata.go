@@ -20,6 +20,8 @@ type Metadata struct {
 	Ports map[string]int
 	// Tunnel is the port, at the endpoint's IP address, that leads to [Attributes.FurtherPorts]. It requires mutual TLS.
 	Tunnel int
+	// Service is set for a pod that a Kubernetes Service with a cluster IP selects.
+	Service KubernetesService
 }
 
 // EncodedMetadata is [Metadata] as a URL query with sorted keys, which keeps endpoints small and comparable.
@@ -44,6 +46,7 @@ func (m Metadata) Encode() EncodedMetadata {
 	if m.Tunnel != 0 {
 		q.Set("tunnel", strconv.Itoa(m.Tunnel))
 	}
+	m.Service.encode(q)
 	return EncodedMetadata(q.Encode())
 }
 
@@ -54,7 +57,7 @@ func (e EncodedMetadata) Decode() Metadata {
 		return Metadata{}
 	}
 	q, _ := url.ParseQuery(string(e)) // the valid parameters are returned regardless
-	m := Metadata{HostName: q.Get("host"), Name: q.Get("name"), Node: q.Get("node"), Tags: q["tag"]}
+	m := Metadata{HostName: q.Get("host"), Name: q.Get("name"), Node: q.Get("node"), Tags: q["tag"], Service: decodeKubernetesService(q)}
 	if number, err := strconv.ParseUint(q.Get("tunnel"), 10, 16); err == nil {
 		m.Tunnel = int(number)
 	}
@@ -91,6 +94,10 @@ func (e Endpoint) Origin() string {
 // an invalid address unchanged.
 func WithHost(address, host string) string {
 	return editHostPort(address, func(_, port string) (string, string) { return host, port })
+}
+
+func withPort(address string, port int) string {
+	return editHostPort(address, func(host, _ string) (string, string) { return host, strconv.Itoa(port) })
 }
 
 func editHostPort(address string, edit func(host, port string) (string, string)) string {
@@ -154,7 +161,7 @@ func (s *Service) ForPort(nameOrNumber string) *Service {
 			numbers[e.Metadata] = number
 		}
 		if number != 0 {
-			e.Address = editHostPort(e.Address, func(host, _ string) (string, string) { return host, strconv.Itoa(number) })
+			e.Address = withPort(e.Address, number)
 			out.Endpoints = append(out.Endpoints, e)
 		}
 	}

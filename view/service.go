@@ -30,6 +30,9 @@ type Service struct {
 	// lists those gateways, and Shares sends them all requests. Standby is the view without these
 	// changes, to use if no gateway is reachable.
 	Standby *Service `json:"-"`
+	// StandIns is set by a client while the view is not being updated. It has the DNS names of the Kubernetes Services
+	// whose addresses may take the place of pods; see [Endpoint.IsStandIn].
+	StandIns []string `json:"-"`
 	// Sum caches the content digest for Fairlead's own use. Zero means not computed.
 	Sum [2]uint64 `json:"-"`
 }
@@ -108,6 +111,8 @@ type Attributes struct {
 	// listen on any other too. Node proxies reach them at each endpoint's [Metadata.Tunnel].
 	FurtherPorts []uint32 `json:"furtherPorts,omitempty"`
 	AllPorts     bool     `json:"allPorts,omitempty"`
+	// TemplateTrial is set while a Kubernetes Deployment has pods of two templates; see [Attributes.Trial].
+	TemplateTrial TemplateTrial `json:"templateTrial,omitzero"`
 	// Directory is set only in the view named [DirectoryName]. It is sorted by name.
 	Directory []DirectoryEntry `json:"directory,omitempty"`
 
@@ -208,7 +213,15 @@ func (a *Attributes) Trial() (revision, baseline string) {
 			return s.Revisions[0], s.Baseline
 		}
 	}
-	return "", ""
+	return a.TemplateTrial.Revision, a.TemplateTrial.Baseline
+}
+
+// TemplateTrial names the revision of a Deployment's new pods, and that of the old ones, which may answer the requests
+// that the new ones fail. The two have no shares of their own: Kubernetes divides the traffic by their numbers.
+type TemplateTrial struct {
+	Revision     string    `json:"revision"`
+	Baseline     string    `json:"baseline"`
+	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
 }
 
 // ZoneStatus is the state of the fraction guard for one request group in one zone.

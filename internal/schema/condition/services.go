@@ -93,6 +93,13 @@ var (
 		Details: "`revision`, `baseline`, `cause`",
 		Advice:  "Run `fairlead explain SERVICE`.",
 	})
+	TemplateFailed = services.declare(declaration{
+		Reason: "TemplateFailed", Severity: Warning, Pages: true, Subjects: "revision", Runbook: "release-problem",
+		Text: "A Kubernetes Deployment's new pod template has failed. It fires until the template's pods are gone or, if Fairlead undid " +
+			"the rollout, until the next one, for an hour at most.",
+		Details: "`revision`, `baseline`, `cause`, `deployment`",
+		Advice:  "Run `kubectl rollout undo` unless Fairlead has, and correct the manifest.",
+	})
 	ReleaseLive = services.declare(declaration{
 		Reason: "ReleaseLive", Severity: Info, Subjects: "revision",
 		Text:    "Another revision has all of the traffic. It is not listed, and only [chat and mail](monitoring.md#releases) are told.",

@@ -118,7 +118,7 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		a.Rules == b.Rules && a.SessionAffinity == b.SessionAffinity && a.Application == b.Application && a.Claimant == b.Claimant &&
 		slices.Equal(a.FurtherPorts, b.FurtherPorts) && a.AllPorts == b.AllPorts &&
 		a.Compression == b.Compression && a.StreamRequests == b.StreamRequests &&
-		a.NoRehearsal == b.NoRehearsal && a.NoRescue == b.NoRescue &&
+		a.NoRehearsal == b.NoRehearsal && a.NoRescue == b.NoRescue && a.TemplateTrial == b.TemplateTrial &&
 		slices.EqualFunc(a.Directory, b.Directory, EqualDirectoryEntries) && a.Unrecognized == b.Unrecognized
 }
 

@@ -136,6 +136,8 @@ func attributesDigest(a *view.Attributes) Digest {
 	m = m.Text(27, a.Rules).Bool(28, a.SessionAffinity).Text(29, a.Application).Text(30, a.Claimant)
 	m = m.Packed(31, a.FurtherPorts).Bool(32, a.AllPorts).Bool(33, a.Compression).Bool(34, a.StreamRequests)
 	m = m.Bool(35, a.NoRehearsal).Bool(36, a.NoRescue)
+	trial := &a.TemplateTrial
+	m = m.Optional(39, canonical.Message{}.Text(1, trial.Revision).Text(2, trial.Baseline).Raw(trial.Unrecognized))
 	return Hash(m.Raw(a.Unrecognized))
 }
 

@@ -39,7 +39,7 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 			Concurrency: clampUint32(a.Concurrency), TimeoutMillis: clampUint32(a.TimeoutMillis), Idempotent: a.Idempotent,
 			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application, Claimant: a.Claimant,
 			FurtherPorts: a.FurtherPorts, AllPorts: a.AllPorts, Compression: a.Compression, StreamRequests: a.StreamRequests,
-			NoRehearsal: a.NoRehearsal, NoRescue: a.NoRescue,
+			NoRehearsal: a.NoRehearsal, NoRescue: a.NoRescue, TemplateTrial: templateTrialProto(a.TemplateTrial),
 		})
 	}
 	return p
@@ -76,7 +76,7 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 			ServicePort: int(a.ServicePort), Concurrency: int(a.Concurrency), TimeoutMillis: int(a.TimeoutMillis), Idempotent: a.Idempotent,
 			Rules: a.Rules, SessionAffinity: a.SessionAffinity, Application: a.Application, Claimant: a.Claimant,
 			FurtherPorts: a.FurtherPorts, AllPorts: a.AllPorts, Compression: a.Compression, StreamRequests: a.StreamRequests,
-			NoRehearsal: a.NoRehearsal, NoRescue: a.NoRescue,
+			NoRehearsal: a.NoRehearsal, NoRescue: a.NoRescue, TemplateTrial: decodeTemplateTrial(a.TemplateTrial),
 			Directory: MapSlice(a.Directory, decodeDirectoryEntry), Unrecognized: unknownFields(a),
 		}
 	}
@@ -117,6 +117,20 @@ func decodeEndpoint(p *pb.Endpoint) view.Endpoint {
 		HealthUnknown: p.HealthUnknown, RemovalReason: view.RemovalReason(p.RemovalReason), MTLS: p.Mtls, Capped: p.Capped,
 		Ephemeral: p.Ephemeral, Stopped: p.Stopped, Metadata: view.EncodedMetadata(p.Metadata), FailingRoutes: p.FailingRoutes,
 	}
+}
+
+func templateTrialProto(t view.TemplateTrial) *pb.TemplateTrial {
+	if t == (view.TemplateTrial{}) {
+		return nil
+	}
+	return withUnknownFields(t.Unrecognized, &pb.TemplateTrial{Revision: t.Revision, Baseline: t.Baseline})
+}
+
+func decodeTemplateTrial(p *pb.TemplateTrial) view.TemplateTrial {
+	if p == nil {
+		return view.TemplateTrial{}
+	}
+	return view.TemplateTrial{Revision: p.Revision, Baseline: p.Baseline, Unrecognized: unknownFields(p)}
 }
 
 func removalProto(r view.Removal) *pb.EndpointRemoval {
@@ -280,7 +294,7 @@ func ResolvedProto(v *view.Service) *pb.ResolveResponse {
 		Shares: MapSlice(v.Shares, shareProto), Tags: MapSlice(v.Tags, tagProto),
 		Protocol: string(v.Protocol), Owner: v.Owner, Labels: v.Labels, Region: v.Version.Region,
 		FailureCodes: failureCodesProto(v.FailureCodes), Slow: slowThresholdProto(v.Slow),
-		Ports: MapSlice(v.Ports, portProto), Aliases: v.Aliases,
+		Ports: MapSlice(v.Ports, portProto), Aliases: v.Aliases, Degraded: v.Degraded(),
 	}
 	for i := range v.Endpoints {
 		e := resolvedEndpointProto(&v.Endpoints[i])
