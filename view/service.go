@@ -30,8 +30,8 @@ type Service struct {
 	// lists those gateways, and Shares sends them all requests. Standby is the view without these
 	// changes, to use if no gateway is reachable.
 	Standby *Service `json:"-"`
-	// StandIns is set by a client while the view is not being updated. It has the DNS names of the Kubernetes Services
-	// whose addresses may take the place of pods; see [Endpoint.IsStandIn].
+	// StandIns is set by a client while the view is not being updated. It has the [KubernetesService.ID] of each Service
+	// whose address may take the place of pods; see [Endpoint.IsStandIn].
 	StandIns []string `json:"-"`
 	// Sum caches the content digest for Fairlead's own use. Zero means not computed.
 	Sum [2]uint64 `json:"-"`

@@ -19,6 +19,9 @@ type KubernetesService struct {
 	MapsPort bool
 }
 
+// ID tells Services apart. Their names or their addresses alone can recur in another cluster.
+func (k KubernetesService) ID() string { return k.Name + "@" + k.Address }
+
 const servicePortPrefix = "service.port."
 
 func (k KubernetesService) encode(q url.Values) {
@@ -80,7 +83,7 @@ func (s *Service) WithStandIns(selected func(Endpoint) bool) *Service {
 // standIn returns the stand-in for a pod, or the pod if it can have none.
 func (s *Service) standIn(pod Endpoint) Endpoint {
 	m := pod.Metadata.Decode()
-	if !slices.Contains(s.StandIns, m.Service.Name) {
+	if !slices.Contains(s.StandIns, m.Service.ID()) {
 		return pod
 	}
 	address := m.Service.Address

@@ -15,11 +15,11 @@ func TestWithStandIns(t *testing.T) {
 	pod := func(id string, weight int, m Metadata) Endpoint {
 		return Endpoint{ID: id, Revision: "r1", Address: id + ":8080", Weight: weight, MTLS: true, Ephemeral: true, Metadata: m.Encode()}
 	}
-	elsewhere := Metadata{Service: KubernetesService{Name: "shop.test.svc.cluster.local", Address: "10.96.0.6:80"}}
+	elsewhere := Metadata{Service: KubernetesService{Name: shop.Name, Address: "10.96.0.6:80"}}
 	current := &Service{Endpoints: []Endpoint{pod("a", 100, metadata), pod("b", 0, metadata), pod("c", 100, elsewhere)}}
 	current.Ports = []Port{{Name: "http", Number: 80}, {Name: "admin", Number: 90}, {Name: "debug", Number: 60}}
 	degraded := *current
-	degraded.StandIns = []string{shop.Name}
+	degraded.StandIns = []string{shop.ID()}
 	all := func(Endpoint) bool { return true }
 
 	for name, c := range map[string]struct {
