@@ -315,9 +315,12 @@ type DeployRequest struct {
 	// would get no traffic is refused, unless traffic lists that revision.
 	NoTraffic bool `protobuf:"varint,6,opt,name=no_traffic,json=noTraffic,proto3" json:"no_traffic,omitempty"`
 	// Runs the release command even if the revision gets no traffic. By default, it then runs when the revision first does.
-	RunRelease bool   `protobuf:"varint,71,opt,name=run_release,json=runRelease,proto3" json:"run_release,omitempty"`
-	Tag        string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
-	Force      bool   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"` // Creates a revision even if the template is unchanged.
+	RunRelease bool `protobuf:"varint,71,opt,name=run_release,json=runRelease,proto3" json:"run_release,omitempty"`
+	// The template's smoke test, or its lack of one, is meant even if it is that of the last successful deploy. Otherwise
+	// a new revision then gets the one that was last requested, although that deploy failed or was undone.
+	SetSmokeTest bool   `protobuf:"varint,72,opt,name=set_smoke_test,json=setSmokeTest,proto3" json:"set_smoke_test,omitempty"`
+	Tag          string `protobuf:"bytes,7,opt,name=tag,proto3" json:"tag,omitempty"`
+	Force        bool   `protobuf:"varint,8,opt,name=force,proto3" json:"force,omitempty"` // Creates a revision even if the template is unchanged.
 	// If set, traffic replaces the desired traffic split, including tags.
 	SetTraffic  bool              `protobuf:"varint,10,opt,name=set_traffic,json=setTraffic,proto3" json:"set_traffic,omitempty"`
 	Traffic     []*TrafficTarget  `protobuf:"bytes,11,rep,name=traffic,proto3" json:"traffic,omitempty"`
@@ -421,6 +424,13 @@ func (x *DeployRequest) GetNoTraffic() bool {
 func (x *DeployRequest) GetRunRelease() bool {
 	if x != nil {
 		return x.RunRelease
+	}
+	return false
+}
+
+func (x *DeployRequest) GetSetSmokeTest() bool {
+	if x != nil {
+		return x.SetSmokeTest
 	}
 	return false
 }
@@ -6995,7 +7005,7 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\aclients\x18\x02 \x01(\x05R\aclients\x12!\n" +
 	"\fclient_names\x18\x03 \x03(\tR\vclientNames\x126\n" +
 	"\bdeadline\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\bdeadline\x12\x18\n" +
-	"\amessage\x18\x05 \x01(\tR\amessage\"\xdc\a\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"\x82\b\n" +
 	"\rDeployRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12/\n" +
 	"\x13expected_generation\x18\x02 \x01(\x05R\x12expectedGeneration\x121\n" +
@@ -7007,7 +7017,8 @@ const file_fairlead_v1_operator_proto_rawDesc = "" +
 	"\n" +
 	"no_traffic\x18\x06 \x01(\bR\tnoTraffic\x12\x1f\n" +
 	"\vrun_release\x18G \x01(\bR\n" +
-	"runRelease\x12\x10\n" +
+	"runRelease\x12$\n" +
+	"\x0eset_smoke_test\x18H \x01(\bR\fsetSmokeTest\x12\x10\n" +
 	"\x03tag\x18\a \x01(\tR\x03tag\x12\x14\n" +
 	"\x05force\x18\b \x01(\bR\x05force\x12\x1f\n" +
 	"\vset_traffic\x18\n" +
