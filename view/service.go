@@ -44,6 +44,10 @@ type Attributes struct {
 	Labels   map[string]string `json:"labels,omitempty"`
 	// Callers lists the client identities that may look up the service. If it is empty, all may.
 	Callers []string `json:"callers,omitempty"`
+	// CallerPaths, if set, limits some of Callers to some requests, in a form that is internal to Fairlead.
+	// CallersOnAllPaths then replaces Callers for the releases that cannot enforce it.
+	CallerPaths       string   `json:"callerPaths,omitempty"`
+	CallersOnAllPaths []string `json:"callersOnAllPaths,omitempty"`
 	// AnyZone disables the clients' preference for their own zone.
 	AnyZone    bool       `json:"anyZone,omitempty"`
 	GuardFloor GuardFloor `json:"guardFloor,omitempty"` // minimum fraction of endpoints to keep using, even if unhealthy
@@ -165,6 +169,9 @@ type DirectoryEntry struct {
 	Application  string    `json:"application,omitempty"`  // see [Attributes.Application]
 	Claimant     string    `json:"claimant,omitempty"`     // see [Attributes.Claimant]
 	Unrecognized RawFields `json:"unrecognized,omitempty"` // fields added by a newer server
+	// See [Attributes.CallerPaths].
+	CallerPaths       string   `json:"callerPaths,omitempty"`
+	CallersOnAllPaths []string `json:"callersOnAllPaths,omitempty"`
 }
 
 // OtherClaimant is the [Attributes.Claimant] of a service that no namespace, cluster or group has claimed: its instances

@@ -121,7 +121,7 @@ func withoutDefaults[M proto.Message](m, defaults M) (none M) {
 }
 
 func policyProto(p policy.Policy) *pb.ServicePolicy {
-	p.DisruptionBudget, p.Ports, p.Aliases, p.ConsulTags = policy.Budget{}, nil, nil, nil
+	p.DisruptionBudget, p.Ports, p.Aliases, p.ConsulTags, p.Paths = policy.Budget{}, nil, nil, nil, nil
 	return jsonProto(p, &pb.ServicePolicy{})
 }
 

@@ -19,6 +19,7 @@ func TestSettings_FieldsMatch(t *testing.T) {
 	t.Parallel()
 	onlyStored := []string{ // cleared before the conversion
 		"ServicePolicy.disruptionBudget", "ServicePolicy.leftover", "ServicePolicy.ports", "ServicePolicy.aliases", "ServicePolicy.consulTags",
+		"ServicePolicy.paths",
 	}
 	var check func(reflect.Type, protoreflect.MessageDescriptor)
 	check = func(stored reflect.Type, message protoreflect.MessageDescriptor) {

@@ -7,7 +7,6 @@ package authz
 import (
 	"fmt"
 	"slices"
-	"strings"
 )
 
 const (
@@ -51,7 +50,7 @@ func (e *DeniedError) Error() string {
 }
 
 // Check returns a [*DeniedError] unless c may use the service. allowList is the published list; see
-// [Mode.Publish]. Its entries are ROLE/NAME or agent/NAME/WORKLOAD, where NAME and WORKLOAD may be *.
+// [Mode.Publish]. Its entries are ROLE/NAME, agent/NAME/WORKLOAD or namespace/NAME, where NAME and WORKLOAD may be *.
 func Check(c Caller, service string, allowList []string) error {
 	if IsOpen(allowList) || c.Exempt() || c.listedIn(allowList) {
 		return nil
@@ -69,13 +68,10 @@ func (c Caller) listedIn(allowList []string) bool {
 	return slices.ContainsFunc(allowList, c.matchesAllowEntry)
 }
 
-func (c Caller) matchesAllowEntry(entry string) bool {
-	role, rest, _ := strings.Cut(entry, "/")
-	name, workload, hasWorkload := strings.Cut(rest, "/")
-	if role != c.Role || name != "*" && name != c.Name {
-		return false
+func (c Caller) matchesAllowEntry(text string) bool {
+	e := parseEntry(text)
+	if c.Workload == "" { // an agent subscribes on behalf of its workloads
+		e.Workload = "*"
 	}
-	// An entry for an agent covers all its workloads. An entry for a workload also covers the agent,
-	// which subscribes on the workload's behalf.
-	return !hasWorkload || c.Workload == "" || workload == "*" || workload == c.Workload
+	return e.includes(c)
 }

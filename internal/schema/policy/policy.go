@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -48,7 +49,7 @@ type Policy struct {
 	Readiness Readiness         `json:"readiness,omitempty"` // empty leaves it to the service's sources
 	// Ramp, if set, overrides the health contract's slow start.
 	Ramp *Ramp `json:"ramp,omitempty"`
-	// AllowedCallers lists "role/name", "role/*" or "agent/name/workload" patterns, or "*" for
+	// AllowedCallers lists "role/name", "role/*", "agent/name/workload" or "namespace/name" patterns, or "*" for
 	// everyone. If it is empty, the region's [authz.Mode] applies.
 	AllowedCallers []string `json:"allowedCallers,omitempty"`
 	// DisruptionBudget limits how many instances may be unavailable after an override.
@@ -72,6 +73,8 @@ type Policy struct {
 	Ports      []view.Port `json:"ports,omitempty"`
 	Aliases    []string    `json:"aliases,omitempty"` // sorted
 	ConsulTags []string    `json:"consulTags,omitempty"`
+	// Paths is a field of the service too. It has the hashes of passwords.
+	Paths rules.Paths `json:"paths,omitempty"`
 	// Leftover marks the policy of a deleted service, until someone sets the policy again.
 	Leftover bool `json:"leftover,omitempty"`
 }
@@ -116,6 +119,16 @@ func (p Policy) Attributes() view.Attributes {
 	}
 }
 
+// Published is like [Policy.Attributes], with the lists of callers that apply in the region's mode.
+func (p Policy) Published(mode authz.Mode) view.Attributes {
+	a := p.Attributes()
+	a.Callers = mode.Publish(a.Callers)
+	if a.CallerPaths = p.Paths.OnlyCallers().Encode(); a.CallerPaths != "" {
+		a.CallersOnAllPaths = authz.Narrow(a.Callers, p.Paths.CallerLists()...)
+	}
+	return a
+}
+
 // WithoutDeployedFields returns p as it is stored for a deployed service, which takes its protocol and
 // labels from its deployment. It returns a [*naming.InputError] if they differ from those in effective.
 func (p Policy) WithoutDeployedFields(service string, effective Policy) (Policy, error) {
@@ -146,7 +159,7 @@ const (
 
 // CallerRoles returns the roles that are valid in AllowedCallers.
 func CallerRoles() []string {
-	return []string{"service", "caller", "gateway", "agent", "relay", "sink"}
+	return []string{"service", "caller", "gateway", "agent", "relay", "sink", authz.RoleNamespace}
 }
 
 // problems collects the errors of a validation.
@@ -179,19 +192,35 @@ func (p Policy) Validate() error {
 		"guard.fraction %v is out of range: use %v to 1, or set guard.mode to honor to always eject unhealthy instances",
 		f, minFraction)
 	errs = append(errs, p.Ramp.validate()...)
-	errs.addIf(len(p.AllowedCallers) > maxAllowedCallers,
-		"allowedCallers has %d entries: use at most %d; ROLE/* allows a whole role", len(p.AllowedCallers), maxAllowedCallers)
-	for i, c := range p.AllowedCallers {
-		role, name, ok := strings.Cut(c, "/")
-		if n, workload, has := strings.Cut(name, "/"); has && role == "agent" && validCallerName(workload) {
-			name = n // one workload of the agent's machine
-		}
-		errs.addIf(c != authz.Everyone && (!ok || !slices.Contains(CallerRoles(), role) || !validCallerName(name)),
-			"allowedCallers: %q is invalid: use ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, "+
-				"where ROLE is one of %s, or * for everyone", c, strings.Join(CallerRoles(), ", "))
-		errs.addIf(slices.Contains(p.AllowedCallers[:i], c), "allowedCallers: %q is listed twice", c)
+	errs = append(errs, validateCallers("allowedCallers", p.AllowedCallers)...)
+	for i, path := range p.Paths {
+		errs = append(errs, validateCallers(fmt.Sprintf("paths[%d].callers", i), path.Callers)...)
 	}
 	return errors.Join(errs...)
+}
+
+func validateCallers(field string, list []string) (errs problems) {
+	errs.addIf(len(list) > maxAllowedCallers, "%s has %d entries: use at most %d; ROLE/* allows a whole role", field, len(list), maxAllowedCallers)
+	for i, c := range list {
+		errs.addIf(!validCaller(c), "%s: %q is invalid: use ROLE/NAME, ROLE/* or agent/NAME/WORKLOAD, "+
+			"where ROLE is one of %s, or * for everyone", field, c, strings.Join(CallerRoles(), ", "))
+		errs.addIf(slices.Contains(list[:i], c), "%s: %q is listed twice", field, c)
+	}
+	return errs
+}
+
+func validCaller(entry string) bool {
+	role, name, _ := strings.Cut(entry, "/")
+	agent, workload, hasWorkload := strings.Cut(name, "/")
+	switch {
+	case entry == authz.Everyone:
+		return true
+	case role == authz.RoleNamespace:
+		return naming.IsDNSLabel(name)
+	case role == authz.RoleAgent && hasWorkload:
+		return validCallerName(agent) && validCallerName(workload)
+	}
+	return slices.Contains(CallerRoles(), role) && validCallerName(name)
 }
 
 func validCallerName(name string) bool {

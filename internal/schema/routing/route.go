@@ -18,7 +18,7 @@ import (
 func SameRouting(a, b Route) bool {
 	return a.Service == b.Service && a.Deleted == b.Deleted && a.Limits == b.Limits &&
 		a.Visibility == b.Visibility && a.ViewConcurrency == b.ViewConcurrency && a.TCP == b.TCP && a.Rules == b.Rules &&
-		slices.Equal(a.Hosts, b.Hosts) && slices.EqualFunc(a.Splits, b.Splits, equalSplits)
+		a.Paths == b.Paths && slices.Equal(a.Hosts, b.Hosts) && slices.EqualFunc(a.Splits, b.Splits, equalSplits)
 }
 
 func equalSplits(a, b Split) bool {
@@ -44,11 +44,21 @@ func DigestOf(r Route) viewdiff.Digest {
 	for _, s := range r.Revoked {
 		m = m.Nested(7, buf.Text(1, s.Revision).Int(2, int64(s.Start)).Int(3, int64(s.End)).Raw(s.Unrecognized))
 	}
-	m = m.Int(8, int64(r.Visibility)).Int(9, int64(r.ViewConcurrency))
+	visibility, withPaths := r.EncodedVisibility()
+	m = m.Int(8, int64(visibility)).Int(9, int64(r.ViewConcurrency))
 	if p := r.TCP; p != (TCPPort{}) {
 		m = m.Nested(10, buf.Int(1, int64(p.Number)).Bool(2, p.Internal).Raw(p.Unrecognized))
 	}
-	return viewdiff.Hash(m.Text(11, r.Rules).Raw(r.Unrecognized))
+	return viewdiff.Hash(m.Text(11, r.Rules).Text(12, r.Paths).Int(13, int64(withPaths)).Raw(r.Unrecognized))
+}
+
+// EncodedVisibility returns the protocol's fields visibility and visibility_with_paths. A gateway that does not know
+// Paths reads only the first, and must not serve the service without them.
+func (r Route) EncodedVisibility() (visibility, withPaths Visibility) {
+	if r.Paths != "" {
+		return max(r.Visibility, Hidden), r.Visibility
+	}
+	return r.Visibility, 0
 }
 
 // Route is one service's entry in the route table, or that of an HTTPRoute or GRPCRoute; see Rules.
@@ -76,7 +86,9 @@ type Route struct {
 	// TCP is set if gateways publish the service on a port, whatever its Visibility.
 	TCP TCPPort `json:"tcp,omitzero"`
 	// Rules, if set, is one encoded [rules.Set], whose name is in Service. Only Sequence is then set too.
-	Rules        string         `json:"rules,omitempty"`
+	Rules string `json:"rules,omitempty"`
+	// Paths holds the service's encoded [rules.Paths].
+	Paths        string         `json:"paths,omitempty"`
 	Unrecognized view.RawFields `json:"unrecognized,omitempty"`
 }
 

@@ -60,6 +60,10 @@ func (s *servingBuilder) restrict(rejected Route) {
 			s.drop(rejected.Service)
 		}
 	}
+	if r, served := s.t.Route(rejected.Service); served && rejected.Paths != "" {
+		r.Paths = rejected.Paths
+		s.put(&entry{route: r, digest: DigestOf(r)})
+	}
 	if r, served := s.t.Route(rejected.Service); served && (r.Visibility < rejected.Visibility || r.TCP != rejected.TCP) {
 		if r.Visibility = max(r.Visibility, rejected.Visibility); r.TCP != rejected.TCP {
 			r.TCP = TCPPort{}

@@ -51,6 +51,7 @@ const (
 	ReasonTooLong    = "too-long"
 	ReasonNoBackend  = "no-backend"
 	ReasonRedirected = "redirected"
+	ReasonDenied     = "denied" // by a service's paths
 )
 
 // Decision says what to do with one request.
@@ -98,6 +99,8 @@ func (d *Decision) Explain() string {
 		return "servers could read the request's path in ways that match different routing rules; send it in its normal form"
 	case ReasonTooLong:
 		return "the request's path or headers are too long for the regular expressions of its routing rules"
+	case ReasonDenied:
+		return "the service's paths do not allow this caller to make this request"
 	case ReasonNoBackend:
 		return "the rule of " + d.Set.Name + " that matches the request has no back end"
 	}

@@ -77,11 +77,7 @@ func Guards(sets []*Set) map[string]*Guard {
 			add(key{b.Service, "builtIn", ""}, s, r.Protection, nil, whole...)
 			add(key{b.Service, "hosts", ""}, s, r.Protection, s.Hosts, slices.Concat(whole, parts)...)
 			add(key{b.Service, "tags", b.Tag}, s, r.Protection, nil, slices.Concat(whole, parts)...)
-			for _, name := range cmp.Or(r.Protection.ForwardAuth, &ForwardAuth{}).ResponseHeaders {
-				if name = http.CanonicalHeaderKey(name); name != "Authorization" && name != "Cookie" { // servers verify these
-					vouched[b.Service] = append(vouched[b.Service], name)
-				}
-			}
+			vouched[b.Service] = append(vouched[b.Service], r.Protection.vouched()...)
 		}
 		for i := 0; i < len(r.Matches) && r.Protection.Restricts(); i++ {
 			for _, host := range s.hostsOrAny() {
@@ -114,6 +110,16 @@ func Guards(sets []*Set) map[string]*Guard {
 		}
 	}
 	return guards
+}
+
+// vouched returns the headers that only p's authentication service may set.
+func (p *Protection) vouched() (names []string) {
+	for _, name := range cmp.Or(p.ForwardAuth, &ForwardAuth{}).ResponseHeaders {
+		if name = http.CanonicalHeaderKey(name); name != "Authorization" && name != "Cookie" { // servers verify these
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // hostsOrAny returns s.Hosts or, if the set applies to any host name, one empty name.

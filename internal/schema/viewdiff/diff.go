@@ -119,12 +119,14 @@ func EqualAttributes(a, b *view.Attributes) bool {
 		slices.Equal(a.FurtherPorts, b.FurtherPorts) && a.AllPorts == b.AllPorts &&
 		a.Compression == b.Compression && a.StreamRequests == b.StreamRequests &&
 		a.NoRehearsal == b.NoRehearsal && a.NoRescue == b.NoRescue && a.TemplateTrial == b.TemplateTrial &&
+		a.CallerPaths == b.CallerPaths && slices.Equal(a.CallersOnAllPaths, b.CallersOnAllPaths) &&
 		slices.EqualFunc(a.Directory, b.Directory, EqualDirectoryEntries) && a.Unrecognized == b.Unrecognized
 }
 
 // EqualDirectoryEntries reports whether a and b have the same content.
 func EqualDirectoryEntries(a, b view.DirectoryEntry) bool {
 	return a.Name == b.Name && slices.Equal(a.Aliases, b.Aliases) && slices.Equal(a.Tags, b.Tags) &&
+		a.CallerPaths == b.CallerPaths && slices.Equal(a.CallersOnAllPaths, b.CallersOnAllPaths) &&
 		slices.Equal(a.Callers, b.Callers) && a.Application == b.Application && a.Claimant == b.Claimant && a.Unrecognized == b.Unrecognized
 }
 

@@ -103,9 +103,19 @@ func statusDigest(s *view.Service) Digest {
 	return d
 }
 
+// SwapCallers converts between a view's Callers and CallersOnAllPaths, and the protocol's allowed_callers and
+// callers_with_paths, in either direction. Older releases read only allowed_callers, so that gets the narrower list.
+func SwapCallers(paths string, first, second []string) (_, _ []string) {
+	if paths != "" {
+		return second, first
+	}
+	return first, second
+}
+
 func attributesDigest(a *view.Attributes) Digest {
+	allowed, withPaths := SwapCallers(a.CallerPaths, a.Callers, a.CallersOnAllPaths)
 	m := canonical.Message{'a'}.Text(1, string(a.Protocol)).Text(2, a.Owner).Map(3, a.Labels).
-		List(4, a.Callers).Bool(5, a.AnyZone).Int(6, int64(a.GuardFloor))
+		List(4, allowed).Bool(5, a.AnyZone).Int(6, int64(a.GuardFloor))
 	for _, t := range a.Tags {
 		m = m.Nested(7, canonical.Message{}.Text(1, t.Name).List(2, t.Revisions).Raw(t.Unrecognized))
 	}
@@ -129,13 +139,14 @@ func attributesDigest(a *view.Attributes) Digest {
 	}
 	m = m.Int(21, int64(a.DrainSeconds))
 	for _, e := range a.Directory {
-		m = m.Nested(22, canonical.Message{}.Text(1, e.Name).List(2, e.Aliases).List(3, e.Tags).List(4, e.Callers).
-			Text(5, e.Application).Text(6, e.Claimant).Raw(e.Unrecognized))
+		allowed, withPaths := SwapCallers(e.CallerPaths, e.Callers, e.CallersOnAllPaths)
+		m = m.Nested(22, canonical.Message{}.Text(1, e.Name).List(2, e.Aliases).List(3, e.Tags).List(4, allowed).
+			Text(5, e.Application).Text(6, e.Claimant).Text(7, e.CallerPaths).List(8, withPaths).Raw(e.Unrecognized))
 	}
 	m = m.Int(23, int64(a.ServicePort)).Int(24, int64(a.Concurrency)).Int(25, int64(a.TimeoutMillis)).Bool(26, a.Idempotent)
 	m = m.Text(27, a.Rules).Bool(28, a.SessionAffinity).Text(29, a.Application).Text(30, a.Claimant)
 	m = m.Packed(31, a.FurtherPorts).Bool(32, a.AllPorts).Bool(33, a.Compression).Bool(34, a.StreamRequests)
-	m = m.Bool(35, a.NoRehearsal).Bool(36, a.NoRescue)
+	m = m.Bool(35, a.NoRehearsal).Bool(36, a.NoRescue).Text(37, a.CallerPaths).List(38, withPaths)
 	trial := &a.TemplateTrial
 	m = m.Optional(39, canonical.Message{}.Text(1, trial.Revision).Text(2, trial.Baseline).Raw(trial.Unrecognized))
 	return Hash(m.Raw(a.Unrecognized))

@@ -27,9 +27,10 @@ func ChangeProto(c viewdiff.Change, handshakeEpoch view.Epoch) *pb.ViewChange {
 		p.Epoch = EpochProto(c.Epoch)
 	}
 	if a := c.Attributes; a != nil {
+		allowed, withPaths := viewdiff.SwapCallers(a.CallerPaths, a.Callers, a.CallersOnAllPaths)
 		p.Attributes = withUnknownFields(a.Unrecognized, &pb.ViewAttributes{
 			Protocol: string(a.Protocol), Owner: a.Owner, Labels: a.Labels,
-			AllowedCallers: a.Callers, AnyZone: a.AnyZone, GuardFloor: int32(a.GuardFloor),
+			AllowedCallers: allowed, CallerPaths: a.CallerPaths, CallersWithPaths: withPaths, AnyZone: a.AnyZone, GuardFloor: int32(a.GuardFloor),
 			Tags: MapSlice(a.Tags, tagProto), Shares: MapSlice(a.Shares, shareProto),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
 			Failover: FailoverProto(&a.Failover), FailureCodes: failureCodesProto(a.FailureCodes), Slow: slowThresholdProto(a.Slow),
@@ -64,9 +65,10 @@ func Change(p *pb.ViewChange, region string, e view.Epoch) (viewdiff.Change, err
 		c.Base = view.Version{Region: region, Incarnation: e.Incarnation, Epoch: p.BaseEpoch, Counter: p.BaseCounter}
 	}
 	if a := p.Attributes; a != nil {
+		callers, onAllPaths := viewdiff.SwapCallers(a.CallerPaths, a.AllowedCallers, a.CallersWithPaths)
 		c.Attributes = &view.Attributes{
 			Protocol: view.Protocol(a.Protocol), Owner: a.Owner, Labels: a.Labels,
-			Callers: a.AllowedCallers, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
+			Callers: callers, CallerPaths: a.CallerPaths, CallersOnAllPaths: onAllPaths, AnyZone: a.AnyZone, GuardFloor: view.GuardFloor(a.GuardFloor),
 			Tags: MapSlice(a.Tags, decodeTag), Shares: MapSlice(a.Shares, decodeShare),
 			Deployed: a.Deployed, Gateways: a.Gateways, ScaledToZero: a.ScaledToZero, Revoked: a.Revoked,
 			Failover:     Failover(a.Failover),
@@ -194,15 +196,18 @@ func decodeRevisionProtocol(p *pb.RevisionProtocol) view.RevisionProtocol {
 }
 
 func directoryEntryProto(e view.DirectoryEntry) *pb.DirectoryEntry {
+	allowed, withPaths := viewdiff.SwapCallers(e.CallerPaths, e.Callers, e.CallersOnAllPaths)
 	return withUnknownFields(e.Unrecognized, &pb.DirectoryEntry{
-		Name: e.Name, Aliases: e.Aliases, Tags: e.Tags, AllowedCallers: e.Callers, Application: e.Application, Claimant: e.Claimant,
+		Name: e.Name, Aliases: e.Aliases, Tags: e.Tags, AllowedCallers: allowed, Application: e.Application, Claimant: e.Claimant,
+		CallerPaths: e.CallerPaths, CallersWithPaths: withPaths,
 	})
 }
 
 func decodeDirectoryEntry(p *pb.DirectoryEntry) view.DirectoryEntry {
+	callers, onAllPaths := viewdiff.SwapCallers(p.CallerPaths, p.AllowedCallers, p.CallersWithPaths)
 	return view.DirectoryEntry{
-		Name: p.Name, Aliases: p.Aliases, Tags: p.Tags, Callers: p.AllowedCallers, Application: p.Application, Claimant: p.Claimant,
-		Unrecognized: unknownFields(p),
+		Name: p.Name, Aliases: p.Aliases, Tags: p.Tags, Callers: callers, Application: p.Application, Claimant: p.Claimant,
+		CallerPaths: p.CallerPaths, CallersOnAllPaths: onAllPaths, Unrecognized: unknownFields(p),
 	}
 }
 

@@ -57,10 +57,12 @@ func SnapshotRefProto(v view.Version, digest string) *pb.SnapshotRef {
 
 // RouteProto encodes a route, clamping its int fields to 32 bits.
 func RouteProto(r routing.Route) *pb.Route {
+	visibility, withPaths := r.EncodedVisibility()
 	p := withUnknownFields(r.Unrecognized, &pb.Route{
 		Service: r.Service, Sequence: r.Sequence, Deleted: r.Deleted,
 		Hosts: r.Hosts, Rules: r.Rules, Limits: limitsProto(r.Limits),
-		Visibility: pb.Visibility(r.Visibility), ViewConcurrency: ClampInt32(r.ViewConcurrency), Tcp: TCPPortProto(r.TCP),
+		Visibility: pb.Visibility(visibility), ViewConcurrency: ClampInt32(r.ViewConcurrency), Tcp: TCPPortProto(r.TCP),
+		Paths: r.Paths, VisibilityWithPaths: pb.Visibility(withPaths),
 	})
 	for _, s := range r.Revoked {
 		p.Revoked = append(p.Revoked, withUnknownFields(s.Unrecognized, &pb.SlotRange{
@@ -96,6 +98,9 @@ func Route(p *pb.Route) routing.Route {
 		Service: p.GetService(), Sequence: p.GetSequence(), Deleted: p.GetDeleted(), Rules: p.GetRules(),
 		Hosts: NilIfEmpty(p.GetHosts()), Limits: decodeLimits(p.GetLimits()), Unrecognized: unknownFields(p),
 		Visibility: routing.Visibility(p.GetVisibility()), ViewConcurrency: int(p.GetViewConcurrency()), TCP: TCPPort(p.GetTcp()),
+	}
+	if r.Paths = p.GetPaths(); r.Paths != "" {
+		r.Visibility = routing.Visibility(p.GetVisibilityWithPaths())
 	}
 	for _, s := range p.GetRevoked() {
 		r.Revoked = append(r.Revoked, routing.SlotRange{

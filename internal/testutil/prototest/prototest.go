@@ -72,7 +72,7 @@ func Bytes(t testing.TB, m proto.Message) []byte {
 // from the protobuf library's encoding, so tests can use it to check Fairlead's own encoder.
 func NewerView(t testing.TB, service string) *pb.ViewChange {
 	e, z, a := FillAsNewerServer(t, &pb.Endpoint{}), FillAsNewerServer(t, &pb.ZoneStatus{}), FillAsNewerServer(t, &pb.ViewAttributes{})
-	a.AllowedCallers = []string{"caller/*", "relay/*"}
+	a.AllowedCallers, a.CallersWithPaths = []string{"caller/*"}, []string{"caller/*", "relay/*"}
 	p := &pb.ViewChange{Service: service}
 	var d viewdiff.Digest
 	for prefix, m := range map[byte]proto.Message{'s': p, 'e': e, 'z': z, 'a': a} {
