@@ -55,7 +55,7 @@ var allowed = map[string]string{
 
 const (
 	framework     = "base schema store bucket control"
-	deployRecords = "deploy/service deploy/job deploy/workloadpb deploy/saga deploy/autoscale"
+	deployRecords = "deploy/service deploy/volume deploy/placement deploy/health deploy/job deploy/workloadpb deploy/saga deploy/autoscale"
 )
 
 // unrestricted lists the areas that are not part of a role.
@@ -68,7 +68,7 @@ func within(name string, subtrees string) bool {
 // pure packages hold the core rules. They depend on no third-party module.
 var pure = []string{
 	"view", "schema/routing", "schema/rules", "schema/slo", "schema/fleet", "schema/workload", "schema/condition", "schema/paging",
-	"deploy/saga", "deploy/judge", "deploy/rollout", "deploy/service", "deploy/planner", "deploy/explain",
+	"deploy/saga", "deploy/judge", "deploy/rollout", "deploy/service", "deploy/volume", "deploy/placement", "deploy/health", "deploy/planner", "deploy/explain",
 	"discovery/assemble", "discovery/eligibility", "discovery/registry",
 	"stream/admission", "stream/outlier", "stream/retrypolicy", "gateway/dispatch", "schema/policy", "deploy/exposure",
 }

@@ -13,6 +13,8 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -197,7 +199,7 @@ func (a *adminAPI) DrainHost(ctx context.Context, req *fairleadv1.DrainHostReque
 	if err != nil {
 		return nil, err
 	}
-	return &fairleadv1.DrainHostResponse{Detail: wire.ConditionProto(w.DrainStatus(name))}, nil
+	return &fairleadv1.DrainHostResponse{Detail: wire.ConditionProto(placement.DrainStatus(w, name))}, nil
 }
 
 // UndrainHost makes a host available for placement again. It does not move instances back.
@@ -239,7 +241,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *fairleadv1.ListHostsRequest
 		status.MemoryBytes, status.ReservedMemoryBytes = reported.MemoryBytes, reserved.MemoryBytes
 		status.MilliCpu, status.ReservedMilliCpu, status.Labels = reported.MilliCPU, reserved.MilliCPU, reported.Labels
 		status.Usage = hostUsage(a.Usage, h.Name, w.LatestReport(h.Name))
-		out.Hosts, out.Notes = append(out.Hosts, status), append(out.Notes, conditionsProto(service.HostWarnings(reported).Notes())...)
+		out.Hosts, out.Notes = append(out.Hosts, status), append(out.Notes, conditionsProto(health.HostWarnings(reported).Notes())...)
 	}
 	byService := make(map[string]service.Catalog, len(catalogs))
 	for _, c := range catalogs {
@@ -254,7 +256,7 @@ func (a *adminAPI) ListHosts(ctx context.Context, _ *fairleadv1.ListHostsRequest
 func placementWarnings(revisions []service.Revision, catalogs map[string]service.Catalog, cluster *service.ClusterState) (out []*fairleadv1.Condition) {
 	for _, r := range revisions {
 		if catalogs[r.Service].Referenced(r.Name) {
-			out = append(out, conditionsProto(r.SpreadWarnings(cluster))...)
+			out = append(out, conditionsProto(placement.SpreadWarnings(r, cluster))...)
 		}
 	}
 	return out
@@ -264,7 +266,7 @@ func hostProto(h fleet.Host, cluster *service.ClusterState, failures condition.A
 	s := cluster.Hosts[h.Name]
 	out := &fairleadv1.HostStatus{
 		Name: h.Name, Zone: h.Zone, Connected: s.Connected, LastSeenAge: durationpb.New(s.SinceLastSeen),
-		Detail: wire.ConditionProto(cluster.DrainStatus(h.Name)), FreeBytes: s.FreeBytes, UnschedulableReason: s.UnschedulableReason,
+		Detail: wire.ConditionProto(placement.DrainStatus(cluster, h.Name)), FreeBytes: s.FreeBytes, UnschedulableReason: s.UnschedulableReason,
 		Kubernetes: h.Kubernetes, PausedReason: s.PausedReason,
 	}
 	instances := cluster.LatestReport(h.Name).Instances

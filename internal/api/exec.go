@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -291,7 +292,7 @@ func (a *execAPI) planRun(ctx context.Context, w execWorkload, cmd *pb.ExecComma
 	}
 	if isUnprivileged(ctx) {
 		r.UserNumber.NeedsIsolation = true
-		if err := w.cluster.CheckIsolation(r.Template); err != nil {
+		if err := placement.CheckIsolation(w.cluster, r.Template); err != nil {
 			return execPlan{}, err
 		}
 	}
@@ -303,7 +304,7 @@ func (a *execAPI) planRun(ctx context.Context, w execWorkload, cmd *pb.ExecComma
 		r.Template.Command, r.Template.Container.Args, r.Template.Artifact = defaultShell, nil, ""
 	}
 	r.Name, r.UID = cmp.Or(r.Name, r.Service+"-run"), cmp.Or(r.UID, ulid.Make().String())
-	host, readOnly, err := r.PlaceOneOff(w.revisions, w.cluster)
+	host, readOnly, err := placement.PlaceOneOff(r, w.revisions, w.cluster)
 	if err != nil {
 		return execPlan{}, errcode.New(errcode.Unavailable, "see `fairlead get hosts`", "cannot place an instance of %s: %w", r.Service, err)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -34,9 +35,9 @@ type healthReader struct {
 // deployedHealth returns the health of a service that Fairlead runs on its hosts.
 func (hr *healthReader) deployedHealth(
 	d *service.Desired, c service.Catalog, routes service.Routes, revisions []service.Revision, cluster *service.ClusterState,
-) service.Health {
+) health.Summary {
 	if !hr.leader.Leading() {
-		return service.Health{}
+		return health.Summary{}
 	}
 	revoked := hr.state.Revocations.Contains(identity.ID{Role: identity.Service, Name: c.Service})
 	// An instance without a verdict counts as healthy, so one healthy verdict can stand for all of them.
@@ -49,14 +50,14 @@ func (hr *healthReader) deployedHealth(
 			verdicts[s.ID], anyHealthy = health, anyHealthy || health == service.InstanceHealthy
 		}
 	})
-	h := service.DeployedHealth(c, revisions, cluster, verdicts, revoked)
+	h := health.OfDeployed(c, revisions, cluster, verdicts, revoked)
 	h.Restoring = routes.Withheld
 	h.ApplyStartOrStop(d)
 	addDoubt(&h, doubt)
 	return h
 }
 
-func addDoubt(h *service.Health, d engine.ProbeDoubt) {
+func addDoubt(h *health.Summary, d engine.ProbeDoubt) {
 	h.ServesDespiteProbes = h.ServesDespiteProbes || d == engine.RequestsSucceed
 	h.ProbersCutOff = h.ProbersCutOff || d == engine.ProbersCutOff
 }
@@ -69,15 +70,15 @@ func byInstance[T any](hr *healthReader, name string, describe func(*engine.Inst
 }
 
 // registeredHealth returns the health of a service with self-registered or static instances.
-func (hr *healthReader) registeredHealth(name string) service.Health {
-	h, observing := hr.addInstances(name, service.Health{})
+func (hr *healthReader) registeredHealth(name string) health.Summary {
+	h, observing := hr.addInstances(name, health.Summary{})
 	h.Observed = observing
 	return h
 }
 
 // addInstances counts the instances that are not deployed, except those of sources that have no traffic. A
 // source that has traffic but no instance counts as one that is pending.
-func (hr *healthReader) addInstances(name string, h service.Health) (_ service.Health, observing bool) {
+func (hr *healthReader) addInstances(name string, h health.Summary) (_ health.Summary, observing bool) {
 	sources, provided := table.Get(hr.tables.Snapshot(), policy.KindSources, name).Value, map[string]bool{}
 	revoked := table.Get(hr.tables.Snapshot(), policy.Kind, name).Value.MTLS &&
 		hr.state.Revocations.Contains(identity.ID{Role: identity.Service, Name: name})
@@ -109,22 +110,22 @@ func (hr *healthReader) addInstances(name string, h service.Health) (_ service.H
 }
 
 // withOtherSources returns the health of a whole service, given that of its deployment.
-func (hr *healthReader) withOtherSources(name string, h service.Health) service.Health {
+func (hr *healthReader) withOtherSources(name string, h health.Summary) health.Summary {
 	sources := table.Get(hr.tables.Snapshot(), policy.KindSources, name).Value
 	if !sources.External() {
 		return h
 	}
 	if deployed, _ := sources.Deployed(); deployed.Percent == 0 {
-		h = service.Health{Observed: h.Observed}
+		h = health.Summary{Observed: h.Observed}
 	} else if h.NoRevision {
-		h = service.Health{Observed: h.Observed, Pending: 1}
+		h = health.Summary{Observed: h.Observed, Pending: 1}
 	}
 	h, _ = hr.addInstances(name, h)
 	return h
 }
 
 // snapshotHealth returns the health of the service in s, whether deployed, self-registered or static.
-func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.ClusterState) service.Health {
+func (hr *healthReader) snapshotHealth(s *service.Snapshot, cluster *service.ClusterState) health.Summary {
 	if s.Empty() {
 		return hr.registeredHealth(s.Service)
 	}
@@ -152,14 +153,14 @@ func instanceHealth(s *engine.InstanceStatus) service.InstanceHealth {
 	return service.InstanceHealthy
 }
 
-var healthStates = map[service.HealthState]fairleadv1.HealthState{
-	service.HealthUnknown:  fairleadv1.HealthState_HEALTH_STATE_UNKNOWN,
-	service.HealthReady:    fairleadv1.HealthState_HEALTH_STATE_READY,
-	service.HealthDegraded: fairleadv1.HealthState_HEALTH_STATE_DEGRADED,
-	service.HealthDown:     fairleadv1.HealthState_HEALTH_STATE_DOWN,
+var healthStates = map[health.State]fairleadv1.HealthState{
+	health.Unknown:  fairleadv1.HealthState_HEALTH_STATE_UNKNOWN,
+	health.Ready:    fairleadv1.HealthState_HEALTH_STATE_READY,
+	health.Degraded: fairleadv1.HealthState_HEALTH_STATE_DEGRADED,
+	health.Down:     fairleadv1.HealthState_HEALTH_STATE_DOWN,
 }
 
-func healthProto(h service.Health) *fairleadv1.ServiceHealth {
+func healthProto(h health.Summary) *fairleadv1.ServiceHealth {
 	state, reason := h.State()
 	return &fairleadv1.ServiceHealth{
 		State: healthStates[state], ReasonCode: string(reason), Desired: int32(h.Desired()),

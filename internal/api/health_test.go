@@ -9,6 +9,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -55,7 +56,7 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 	for name, tc := range map[string]struct {
 		change  func(*fixture)
 		state   fairleadv1.HealthState
-		reason  service.HealthReason
+		reason  health.Reason
 		healthy int32
 	}{
 		"healthy": {func(*fixture) {}, ready, "", 2},
@@ -65,9 +66,9 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 				Name: "hello-00002", Number: 2, Service: "hello", Slots: []service.Slot{{ID: "c", Host: "h1"}},
 			})
 		}, ready, "", 2},
-		"host killed":             {kill, unknown, service.ReasonHostUnreachable, 0},
-		"host frozen":             {func(w *fixture) { w.hosts[0].SinceLastSeen = time.Minute }, unknown, service.ReasonHostUnreachable, 0},
-		"control plane restarted": {func(w *fixture) { w.hosts = nil }, unknown, service.ReasonHostUnreachable, 0},
+		"host killed":             {kill, unknown, health.ReasonHostUnreachable, 0},
+		"host frozen":             {func(w *fixture) { w.hosts[0].SinceLastSeen = time.Minute }, unknown, health.ReasonHostUnreachable, 0},
+		"control plane restarted": {func(w *fixture) { w.hosts = nil }, unknown, health.ReasonHostUnreachable, 0},
 		"machine lost": {func(w *fixture) {
 			kill(w)
 			w.configure(func(c *Config) {
@@ -76,18 +77,18 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 					newInstanceStatus("i-b", view.Ineligible, eligibility.FailingProbes, 0),
 				}}
 			})
-		}, down, service.ReasonHostUnreachable, 0},
+		}, down, health.ReasonHostUnreachable, 0},
 		"host retired": {func(w *fixture) {
 			kill(w)
 			w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1", Retired: true})
-		}, down, service.ReasonInstancesNotRunning, 0},
+		}, down, health.ReasonInstancesNotRunning, 0},
 		"host revoked": {func(w *fixture) {
 			w.put(service.KindHost.Name, "h1", fleet.Host{Name: "h1"})
 			w.configure(func(c *Config) { c.Revocations = &identity.RevocationList{} })
 			if err := w.config.Revocations.Add([]string{"host/h1"}); err != nil {
 				t.Error(err)
 			}
-		}, down, service.ReasonHostRevoked, 0},
+		}, down, health.ReasonHostRevoked, 0},
 		"identity revoked": {revoke, ready, "", 2},
 		"identity revoked with mTLS": {func(w *fixture) {
 			revoke(w)
@@ -95,36 +96,36 @@ func TestHealth_AllCommandsAgree(t *testing.T) {
 				Name: "hello-00001", Service: "hello", State: service.RevisionServing, Template: workload.Template{MTLS: true},
 				Slots: []service.Slot{{ID: "a", Host: "h1"}, {ID: "b", Host: "h1"}},
 			})
-		}, down, service.ReasonIdentityRevoked, 0},
+		}, down, health.ReasonIdentityRevoked, 0},
 		"restored routes withheld": {func(w *fixture) {
 			w.hosts[0].Instances = nil
 			w.put(service.KindRoutes.Name, "hello", service.Routes{Service: "hello", Withheld: true})
-		}, unknown, service.ReasonRestoring, 0},
+		}, unknown, health.ReasonRestoring, 0},
 		"one exited": {func(w *fixture) {
 			w.hosts[0].Instances[0].State = fleet.InstanceExited
-		}, degraded, service.ReasonInstancesNotRunning, 1},
+		}, degraded, health.ReasonInstancesNotRunning, 1},
 		"one fails its readiness probe": {func(w *fixture) {
 			w.hosts[0].Instances[0].State = fleet.InstanceUnhealthy
-		}, degraded, service.ReasonInstancesUnhealthy, 1},
+		}, degraded, health.ReasonInstancesUnhealthy, 1},
 		"one is live between crashes": {func(w *fixture) {
 			w.hosts[0].Instances[0].EarlyExits, w.hosts[0].Instances[0].LiveFor = 3, 5*time.Second
-		}, degraded, service.ReasonCrashLoop, 1},
+		}, degraded, health.ReasonCrashLoop, 1},
 		"one recovered from a crash loop": {func(w *fixture) {
 			w.hosts[0].Instances[0].EarlyExits, w.hosts[0].Instances[0].LiveFor = 3, fleet.StableAfter
 		}, ready, "", 2},
-		"one is live but not evaluated": {withVerdict(view.Unknown, eligibility.Starting, false), degraded, service.ReasonInstancesNotReady, 1},
-		"one awaits a missing prober":   {withVerdict(view.Unknown, eligibility.Starting, true), unknown, service.ReasonNoEvidence, 1},
-		"one has no evidence":           {withVerdict(view.Unknown, eligibility.NoRecentEvidence, true), unknown, service.ReasonNoEvidence, 1},
-		"all fail probes":               {failProbes(engine.NoDoubt), down, service.ReasonInstancesUnhealthy, 0},
-		"the prober is cut off":         {failProbes(engine.ProbersCutOff), unknown, service.ReasonProbersCutOff, 0},
-		"only probes fail":              {failProbes(engine.RequestsSucceed), degraded, service.ReasonOnlyProbesFail, 0},
+		"one is live but not evaluated": {withVerdict(view.Unknown, eligibility.Starting, false), degraded, health.ReasonInstancesNotReady, 1},
+		"one awaits a missing prober":   {withVerdict(view.Unknown, eligibility.Starting, true), unknown, health.ReasonNoEvidence, 1},
+		"one has no evidence":           {withVerdict(view.Unknown, eligibility.NoRecentEvidence, true), unknown, health.ReasonNoEvidence, 1},
+		"all fail probes":               {failProbes(engine.NoDoubt), down, health.ReasonInstancesUnhealthy, 0},
+		"the prober is cut off":         {failProbes(engine.ProbersCutOff), unknown, health.ReasonProbersCutOff, 0},
+		"only probes fail":              {failProbes(engine.RequestsSucceed), degraded, health.ReasonOnlyProbesFail, 0},
 		"one ineligible": {func(w *fixture) {
 			w.configure(func(c *Config) {
 				c.Discovery = &fakeDiscovery{observing: true, statuses: []engine.InstanceStatus{
 					newInstanceStatus("i-a", view.Ineligible, eligibility.FailingProbes, view.FullWeight),
 				}}
 			})
-		}, degraded, service.ReasonInstancesUnhealthy, 1},
+		}, degraded, health.ReasonInstancesUnhealthy, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			eachStore(t, func(t *testing.T, w *fixture) {
@@ -195,7 +196,7 @@ func TestHealth_RevokedIdentityOfServiceThatIsNotDeployed(t *testing.T) {
 		if err := w.config.Revocations.Add([]string{"service/hello"}); err != nil {
 			t.Fatal(err)
 		}
-		for mtls, want := range map[bool]service.HealthReason{false: "", true: service.ReasonIdentityRevoked} {
+		for mtls, want := range map[bool]health.Reason{false: "", true: health.ReasonIdentityRevoked} {
 			p := policy.DefaultPolicy()
 			p.MTLS = mtls
 			w.put(policy.Kind.Name, "hello", p)

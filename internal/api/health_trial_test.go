@@ -3,7 +3,7 @@ package api
 import (
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
@@ -16,15 +16,15 @@ func TestHealth_OfAnInstanceWhoseRequestsFail(t *testing.T) {
 	for name, tc := range map[string]struct {
 		status evaluate.InstanceStatus
 		others int
-		want   service.HealthReason
+		want   health.Reason
 	}{
-		"on trial":                   {onTrial, 3, service.ReasonInstancesUnhealthy},
-		"the only one is on trial":   {onTrial, 0, service.ReasonInstancesUnhealthy},
-		"one caller sees it failing": {doubted, 5, service.ReasonFailuresUnconfirmed},
+		"on trial":                   {onTrial, 3, health.ReasonInstancesUnhealthy},
+		"the only one is on trial":   {onTrial, 0, health.ReasonInstancesUnhealthy},
+		"one caller sees it failing": {doubted, 5, health.ReasonFailuresUnconfirmed},
 	} {
-		h := service.Health{Observed: true, Healthy: tc.others}
+		h := health.Summary{Observed: true, Healthy: tc.others}
 		h.Add(instanceHealth(&engine.InstanceStatus{InstanceStatus: tc.status}))
-		if state, reason := h.State(); state != service.HealthDegraded || reason != tc.want || h.Healthy != tc.others || h.Desired() != tc.others+1 {
+		if state, reason := h.State(); state != health.Degraded || reason != tc.want || h.Healthy != tc.others || h.Desired() != tc.others+1 {
 			t.Errorf("%s: %v (%s), with %d of %d healthy", name, state, reason, h.Healthy, h.Desired())
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/jobcontroller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -155,5 +156,5 @@ func (a *jobAPI) checkRunOverrides(ctx context.Context, req *fairleadv1.RunJobRe
 	if err != nil {
 		return err
 	}
-	return cs.CheckIsolation(j.EffectiveSpec().Template)
+	return placement.CheckIsolation(cs, j.EffectiveSpec().Template)
 }

@@ -12,6 +12,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/deploy/explain"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -207,7 +208,7 @@ func section(title string, lines alert.List) []*fairleadv1.ExplainSection {
 
 // describeExternalHealth returns the headline for a service that Fairlead does not deploy, and that has
 // no alerts.
-func describeExternalHealth(h service.Health) alert.Alert {
+func describeExternalHealth(h health.Summary) alert.Alert {
 	switch {
 	case !h.Observed:
 		return alert.New("NotObserved", "Health is not available, because this replica is starting or is not the leader.")

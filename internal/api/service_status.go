@@ -11,6 +11,7 @@ import (
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -72,10 +73,10 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 			out.Queue = r.Template.Queue
 		}
 		if catalog.Referenced(r.Name) {
-			out.Notes = append(out.Notes, conditionsProto(service.LimitWarnings(r, cluster))...)
+			out.Notes = append(out.Notes, conditionsProto(health.LimitWarnings(r, cluster))...)
 		}
 	}
-	out.Notes = append(out.Notes, conditionsProto(d.StoppedNotice(), d.SleepWarnings(cluster), d.ListenerWarnings(catalog, cluster))...)
+	out.Notes = append(out.Notes, conditionsProto(health.StoppedNotice(d), d.SleepWarnings(cluster), d.ListenerWarnings(catalog, cluster))...)
 	if !d.Deleted {
 		out.Notes = append(out.Notes, conditionsProto(a.brokenRoutes(ctx, name))...)
 	}

@@ -8,7 +8,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/discovery/timeline"
 )
 
@@ -38,7 +38,7 @@ func (m *timelineMeter) measureVolumes(ctx context.Context) map[string]int64 {
 	}
 	sizes := map[string]int64{}
 	for _, v := range volumes {
-		if v.SizeBytes != nil && v.GetProblem() != service.VolumeUnusedCopy {
+		if v.SizeBytes != nil && v.GetProblem() != volume.UnusedCopy {
 			sizes[v.GetName()] = v.GetSizeBytes()
 		}
 	}

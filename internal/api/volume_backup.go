@@ -14,6 +14,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -54,24 +55,24 @@ func (v Volumes) plan(ctx context.Context, include func(name string) bool) (back
 	if err != nil {
 		return backupPlan{}, err
 	}
-	p := backupPlan{byHost: map[string][]string{}, main: service.MainRevisions(catalogs, s.revisions)}
+	p := backupPlan{byHost: map[string][]string{}, main: volume.MainRevisions(catalogs, s.revisions)}
 	omit := func(name string, reason pb.OmittedVolume_Reason) {
 		p.omitted = append(p.omitted, &pb.OmittedVolume{Volume: name, Reason: reason})
 	}
 	for _, name := range names {
-		switch volume := s.Volume(name); {
-		case s.Hosts[volume.Host].Kubernetes:
+		switch stored := s.Volume(name); {
+		case s.Hosts[stored.Host].Kubernetes:
 			omit(name, pb.OmittedVolume_REASON_KUBERNETES_CLAIM)
-		case !volume.Managed && (volume.Declared || s.declared[name]):
+		case !stored.Managed && (stored.Declared || s.declared[name]):
 			omit(name, pb.OmittedVolume_REASON_DECLARED)
 		case !s.hasData(name):
 		case !include(name):
 			omit(name, pb.OmittedVolume_REASON_EXCLUDED)
-		case s.VolumeProblem(name) != "":
+		case volume.Problem(s.ClusterState, name) != "":
 			p.unavailable = append(p.unavailable, name)
 			p.problems = append(p.problems, s.checkAvailable(name).Error())
 		default:
-			p.byHost[volume.Host] = append(p.byHost[volume.Host], name)
+			p.byHost[stored.Host] = append(p.byHost[stored.Host], name)
 		}
 	}
 	return p, nil
@@ -137,7 +138,7 @@ func (v Volumes) CopyFiles(ctx context.Context, name string, send func(*pb.CopyV
 	if err := s.checkAvailable(name); err != nil {
 		return err
 	}
-	return v.copyFromHost(ctx, s.HostOfVolume(name), []string{name}, nil, send)
+	return v.copyFromHost(ctx, volume.HostOf(s.ClusterState, name), []string{name}, nil, send)
 }
 
 // copyFromHost requires the host to send exactly the named volumes, so that it cannot supply another host's. It runs
@@ -146,7 +147,7 @@ func (v Volumes) copyFromHost(ctx context.Context, host string, names []string, 
 	command := &pb.VolumeCommand{Action: workload.VolumeBackUp, Volumes: names}
 	disputes := map[string]string{} // by volume
 	for _, name := range names {
-		sources, err := service.BackupCommandSources(name, main)
+		sources, err := volume.BackupCommandSources(name, main)
 		if err != nil {
 			disputes[name] = err.Error()
 		}
@@ -190,7 +191,7 @@ func (v Volumes) Restore(ctx context.Context, name string, archive io.Reader, re
 	if err != nil {
 		return "", err
 	}
-	lostWithHost := s.VolumeProblem(name) == service.VolumeHostRetired
+	lostWithHost := volume.Problem(s.ClusterState, name) == volume.HostRetired
 	return v.api.importVolume(ctx, &pb.ImportVolumeRequest{Volume: name, Force: replace || lostWithHost, Restart: replace}, inputOf(archive))
 }
 
@@ -201,7 +202,7 @@ func (v Volumes) Swap(ctx context.Context, name string, archive io.Reader, send 
 	if err != nil {
 		return "", err
 	}
-	host = s.HostOfVolume(name)
+	host = volume.HostOf(s.ClusterState, name)
 	if err := cmp.Or(s.checkAvailable(name), s.checkImport(name, host, true)); err != nil {
 		return "", err
 	}

@@ -6,6 +6,7 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -26,8 +27,8 @@ func (a volumeAPI) SetVolumeLimit(ctx context.Context, req *pb.SetVolumeLimitReq
 	if err := s.checkManaged(name); err != nil {
 		return nil, err
 	}
-	v, problem := s.Volume(name), s.VolumeProblem(name)
-	dataIsLost := problem == service.VolumeHostRetired || problem == service.VolumeDataMissing
+	v, problem := s.Volume(name), volume.Problem(s.ClusterState, name)
+	dataIsLost := problem == volume.HostRetired || problem == volume.DataMissing
 	switch {
 	case v.Host == "" && len(s.users[name]) == 0:
 		return nil, errNoVolume(name)

@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -143,8 +144,8 @@ func (a volumeAPI) list(ctx context.Context, timeout time.Duration, isVisible fu
 		}
 		v := s.Volume(name)
 		status := &pb.VolumeStatus{
-			Name: name, Host: v.Host, Managed: v.Managed || s.IsNewVolume(name),
-			Workloads: s.users[name], Problem: s.VolumeProblem(name),
+			Name: name, Host: v.Host, Managed: v.Managed || volume.IsNew(s.ClusterState, name),
+			Workloads: s.users[name], Problem: volume.Problem(s.ClusterState, name),
 		}
 		if !v.Created.IsZero() {
 			status.CreatedAt = timestamppb.New(v.Created)
@@ -154,9 +155,9 @@ func (a volumeAPI) list(ctx context.Context, timeout time.Duration, isVisible fu
 		}
 		out = append(out, status)
 		for _, host := range copies[name] {
-			problem := service.VolumeUnusedCopy
-			if v.Rival != "" && (status.Problem == service.VolumeCopyConflict || status.Problem == service.VolumeHostUnreachable) {
-				problem = service.VolumeCopyConflict
+			problem := volume.UnusedCopy
+			if v.Rival != "" && (status.Problem == volume.CopyConflict || status.Problem == volume.HostUnreachable) {
+				problem = volume.CopyConflict
 			}
 			if host != v.Host {
 				out = append(out, &pb.VolumeStatus{Name: name, Host: host, Managed: true, Problem: problem})
@@ -191,7 +192,7 @@ func (a volumeAPI) measure(ctx context.Context, s *volumeState, volumes []*pb.Vo
 	group.SetLimit(8)
 	for _, v := range volumes {
 		host := s.hostToMeasure(v)
-		if host == "" || v.Problem != "" && v.Problem != service.VolumeUnusedCopy && v.Problem != service.VolumeCopyConflict {
+		if host == "" || v.Problem != "" && v.Problem != volume.UnusedCopy && v.Problem != volume.CopyConflict {
 			continue
 		}
 		group.Go(func() error {
@@ -252,23 +253,23 @@ func (a volumeAPI) ExportVolume(ctx context.Context, req *pb.ExportVolumeRequest
 		return err
 	}
 	cmd := &pb.VolumeCommand{Volume: name, Action: workload.VolumeExport, Force: req.GetForce()}
-	return a.perform(ctx, s.HostOfVolume(name), cmd, nil, func(out *pb.SessionOutput) error {
+	return a.perform(ctx, volume.HostOf(s.ClusterState, name), cmd, nil, func(out *pb.SessionOutput) error {
 		return stream.Send(&pb.ExportVolumeResponse{Data: out.GetData(), Notice: out.GetNotice()})
 	})
 }
 
 // checkAvailable returns an error unless the volume is managed, and its host can be asked for the data.
 func (s *volumeState) checkAvailable(name string) error {
-	switch v, problem := s.Volume(name), s.VolumeProblem(name); {
+	switch v, problem := s.Volume(name), volume.Problem(s.ClusterState, name); {
 	case !v.Managed:
 		return errNoVolume(name)
-	case problem == service.VolumeHostUnreachable:
+	case problem == volume.HostUnreachable:
 		return errcode.New(errcode.Conflict, "reconnect the host; if it is gone for good, run `fairlead cluster hosts retire "+v.Host+"`",
 			"volume %s is on host %s, which is not connected", name, v.Host).WithReason(problem)
-	case problem == service.VolumeCopyConflict:
-		return errcode.New(errcode.Conflict, s.LostDataHint(name), "the data of volume %s on host %s may be outdated", name, v.Host).WithReason(problem)
+	case problem == volume.CopyConflict:
+		return errcode.New(errcode.Conflict, volume.LostDataHint(s.ClusterState, name), "the data of volume %s on host %s may be outdated", name, v.Host).WithReason(problem)
 	case problem != "":
-		return errcode.New(errcode.Conflict, s.LostDataHint(name), "the data of volume %s was on host %s, and is gone", name, v.Host).WithReason(problem)
+		return errcode.New(errcode.Conflict, volume.LostDataHint(s.ClusterState, name), "the data of volume %s was on host %s, and is gone", name, v.Host).WithReason(problem)
 	}
 	return nil
 }
@@ -280,29 +281,29 @@ func (a volumeAPI) DeleteVolume(ctx context.Context, req *pb.DeleteVolumeRequest
 	if err != nil {
 		return nil, err
 	}
-	v, problem := s.Volume(name), s.VolumeProblem(name)
+	v, problem := s.Volume(name), volume.Problem(s.ClusterState, name)
 	// Without data, there is nothing to take from the workloads, which then start afresh.
-	lost := v.Managed && (problem == service.VolumeHostRetired || problem == service.VolumeDataMissing || problem == "" && !s.hasData(name))
+	lost := v.Managed && (problem == volume.HostRetired || problem == volume.DataMissing || problem == "" && !s.hasData(name))
 	switch err := s.checkManaged(name); {
 	case err != nil:
 		return nil, err
 	case v.Host == "" && !v.Declared:
 		return nil, errNoVolume(name)
-	case problem == service.VolumeCopyConflict:
+	case problem == volume.CopyConflict:
 		return nil, s.checkAvailable(name)
 	case len(s.users[name]) > 0 && (!lost || !req.GetForce()):
 		hint := "delete them, or deploy them without the volume; to replace its data instead, stop them and run `fairlead volume import " +
 			name + " FILE --force`"
-		if lost && len(s.CopiesOfVolume(name, v.Host)) > 0 {
-			hint = s.LostDataHint(name)
+		if lost && len(volume.Copies(s.ClusterState, name, v.Host)) > 0 {
+			hint = volume.LostDataHint(s.ClusterState, name)
 		} else if lost {
 			hint = "it has no data; to let them start with a new one, add --force"
 		}
 		return nil, errcode.New(errcode.Conflict, hint, "cannot delete volume %s: these workloads mount it: %s", name, strings.Join(s.users[name], ", ")).
 			WithReason(desired.ReasonVolumeInUse)
-	case !req.GetForce() && (!v.Managed || problem == service.VolumeHostUnreachable):
+	case !req.GetForce() && (!v.Managed || problem == volume.HostUnreachable):
 		return nil, errcode.New(errcode.Conflict, "to forget the volume and leave its files where they are, add --force",
-			"cannot delete the data of volume %s: its host is not connected, or no longer declares it", name).WithReason(service.VolumeHostUnreachable)
+			"cannot delete the data of volume %s: its host is not connected, or no longer declares it", name).WithReason(volume.HostUnreachable)
 	case s.Hosts[v.Host].Connected:
 		if err := a.deleteData(ctx, v.Host, name); err != nil {
 			return nil, err
@@ -374,9 +375,9 @@ func (a volumeAPI) importVolume(ctx context.Context, req *pb.ImportVolumeRequest
 	if err := s.checkImport(name, host, force); err != nil {
 		return "", err
 	}
-	if s.VolumeProblem(name) != "" && req.GetHost() == "" && len(s.CopiesOfVolume(name, old.Host)) > 0 {
-		return "", errcode.New(errcode.Conflict, s.LostDataHint(name),
-			"cannot import volume %s without --host: another host may have newer data", name).WithReason(service.VolumeUnusedCopy)
+	if volume.Problem(s.ClusterState, name) != "" && req.GetHost() == "" && len(volume.Copies(s.ClusterState, name, old.Host)) > 0 {
+		return "", errcode.New(errcode.Conflict, volume.LostDataHint(s.ClusterState, name),
+			"cannot import volume %s without --host: another host may have newer data", name).WithReason(volume.UnusedCopy)
 	}
 	limit, err := a.limitOf(ctx, name)
 	if err != nil {
@@ -407,7 +408,7 @@ func (a volumeAPI) importVolume(ctx context.Context, req *pb.ImportVolumeRequest
 func (a volumeAPI) awaitImport(ctx context.Context, name, host string) {
 	for start := time.Now(); time.Since(start) < 5*volumeReportDelay; retry.Sleep(ctx, 50*time.Millisecond) {
 		cs := a.Leader.ClusterState()
-		if cs == nil || !cs.Hosts[host].Connected || cs.HostOfVolume(name) == host && slices.Contains(cs.Hosts[host].ManagedVolumes, name) {
+		if cs == nil || !cs.Hosts[host].Connected || volume.HostOf(cs, name) == host && slices.Contains(cs.Hosts[host].ManagedVolumes, name) {
 			return
 		}
 	}
@@ -416,7 +417,7 @@ func (a volumeAPI) awaitImport(ctx context.Context, name, host string) {
 // hostForImport returns the host of the volume or of those that are mounted with it, or else the one with the most
 // free space. It returns "" if no host is available.
 func (s *volumeState) hostForImport(name string) string {
-	_, best := s.VolumeGroup([]string{name}, s.templates)
+	_, best := volume.Group(s.ClusterState, []string{name}, s.templates)
 	if best != "" {
 		return best
 	}
@@ -434,7 +435,7 @@ func (s *volumeState) checkImport(name, host string, force bool) error {
 	switch err := s.checkManaged(name); {
 	case err != nil:
 		return err
-	case s.VolumeProblem(name) == service.VolumeHostUnreachable && v.Managed:
+	case volume.Problem(s.ClusterState, name) == volume.HostUnreachable && v.Managed:
 		return s.checkAvailable(name)
 	case !s.Hosts[host].Connected:
 		return errcode.New(errcode.Conflict, "select one with --host; see `fairlead get hosts`",

@@ -6,15 +6,15 @@ import (
 	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 )
 
 // healthStateText formats a service's health and its reason, such as "down (host unreachable)".
 func healthStateText(h *fairleadv1.ServiceHealth) string {
-	if h.GetReasonCode() == string(service.ReasonStopping) {
+	if h.GetReasonCode() == string(health.ReasonStopping) {
 		return "stopping"
-	} else if h.GetReasonCode() == string(service.ReasonStopped) {
+	} else if h.GetReasonCode() == string(health.ReasonStopped) {
 		if len(h.GetUnreachableHosts()) > 0 {
 			return "stopping (may still run)"
 		}
@@ -22,7 +22,7 @@ func healthStateText(h *fairleadv1.ServiceHealth) string {
 	}
 	text := strings.ToLower(strings.TrimPrefix(h.GetState().String(), "HEALTH_STATE_"))
 	if code := h.GetReasonCode(); code != "" {
-		text += " (" + service.HealthReason(code).Summary() + ")"
+		text += " (" + health.Reason(code).Summary() + ")"
 	}
 	return text
 }
@@ -34,7 +34,7 @@ func healthyCountText(h *fairleadv1.ServiceHealth) string {
 
 func healthText(h *fairleadv1.ServiceHealth) string {
 	text := fmt.Sprintf("%s, %s healthy", healthStateText(h), healthyCountText(h))
-	if h.GetReasonCode() == string(service.ReasonScaledToZero) {
+	if h.GetReasonCode() == string(health.ReasonScaledToZero) {
 		text = healthStateText(h) + ", idle until the next request"
 	}
 	text += formatIfSet(", %d unknown", h.GetUnknown())

@@ -17,8 +17,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 )
 
@@ -279,7 +279,7 @@ func (cmd *volumeDeleteCmd) Run(c *invocation, cl *client) error {
 // hostOfUnusedCopy returns the host whose copy would take the place of the named volume if that were deleted, or "".
 func hostOfUnusedCopy(list *pb.ListVolumesResponse, name string) (host string) {
 	for _, v := range list.GetVolumes() {
-		if v.GetName() == name && v.GetProblem() == service.VolumeUnusedCopy {
+		if v.GetName() == name && v.GetProblem() == volume.UnusedCopy {
 			host = max(host, v.GetHost())
 		}
 	}
@@ -298,7 +298,7 @@ func warnOfLostVolumes(c *invocation, cl *client, host string) {
 	resp, _ := cl.volumes.ListVolumes(c.ctx, &pb.ListVolumesRequest{}) // the host is retired either way
 	for _, v := range resp.GetVolumes() {
 		switch other := hostOfUnusedCopy(resp, v.GetName()); {
-		case !v.GetManaged() || v.GetHost() != host || v.GetProblem() == service.VolumeUnusedCopy:
+		case !v.GetManaged() || v.GetHost() != host || v.GetProblem() == volume.UnusedCopy:
 		case other != "":
 			fmt.Fprintf(c.env.Stderr, "warning: Volume %s was on this host, but host %s has a copy, which is outdated unless "+
 				"you restored a backup from before a move. To use that copy, run `fairlead volume delete %[1]s --force`. "+

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
@@ -80,10 +80,10 @@ func runbookIndex(runbook string) *table {
 
 func healthTable() *table {
 	t := &table{page: "diagnostics.md", name: "Health", header: []string{"Reason code", "State", "Meaning", "Next step"}}
-	for _, c := range service.HealthConditions {
+	for _, c := range health.Conditions {
 		state := code(c.State)
-		if c.State == service.HealthImpaired {
-			state = code(service.HealthDegraded) + " or " + code(service.HealthDown)
+		if c.State == health.Impaired {
+			state = code(health.Degraded) + " or " + code(health.Down)
 		}
 		t.add(code(c.Reason), state, c.Text, c.Advice)
 	}

@@ -12,6 +12,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 )
 
 // drillReserve is the disk space that a drill leaves to a host's workloads.
@@ -70,7 +71,7 @@ func (w *worker) rehearseCluster(ctx context.Context, b backupset.Backup, progre
 // room, it only reads the archive.
 func (w *worker) rehearseVolume(ctx context.Context, c *pb.VolumeCopy, archive io.Reader) error {
 	if cs := w.Volumes.ClusterState(); cs != nil && cs.Volume(c.GetVolume()).Managed {
-		name := cs.HostOfVolume(c.GetVolume())
+		name := volume.HostOf(cs, c.GetVolume())
 		if host := cs.Hosts[name]; host.Reachable() && !host.Kubernetes && host.FreeBytes > 2*c.GetSizeBytes()+drillReserve {
 			return w.Volumes.Rehearse(ctx, name, c.GetVolume(), archive)
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/backup/backupset"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
@@ -175,7 +176,7 @@ func (m *Manager) saveUndo(ctx context.Context, repository *backupset.Repository
 	if cs == nil {
 		return "", leader.ErrNotLeading
 	}
-	if host := cs.Hosts[cs.HostOfVolume(name)]; !host.Connected || host.Kubernetes || !slices.Contains(host.ManagedVolumes, name) {
+	if host := cs.Hosts[volume.HostOf(cs, name)]; !host.Connected || host.Kubernetes || !slices.Contains(host.ManagedVolumes, name) {
 		return "", nil
 	}
 	record, err := repository.SaveUndo(ctx, backupset.Job{

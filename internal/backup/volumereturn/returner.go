@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -66,14 +67,14 @@ const (
 func nextStep(cs *service.ClusterState, name string) step {
 	v := cs.Volume(name)
 	host := cs.Hosts[v.Host]
-	switch problem := cs.VolumeProblem(name); {
+	switch problem := volume.Problem(cs, name); {
 	case !v.Managed:
 		return discard
-	case problem != service.VolumeHostRetired && !(host.Connected && host.Reported):
+	case problem != volume.HostRetired && !(host.Connected && host.Reported):
 		return awaitHost
-	case problem != service.VolumeHostRetired && slices.Contains(host.ManagedVolumes, name):
+	case problem != volume.HostRetired && slices.Contains(host.ManagedVolumes, name):
 		return discard
-	case len(cs.CopiesOfVolume(name, v.Host)) > 0:
+	case len(volume.Copies(cs, name, v.Host)) > 0:
 		return awaitChoice
 	}
 	return importIt
@@ -170,7 +171,7 @@ func (r *Returner) advance(ctx context.Context, lost []string) (_ []string, fail
 		if len(absent) == 0 || nextStep(cs, name) == discard {
 			failure = cmp.Or(failure, r.advanceVolume(ctx, name))
 		} else {
-			r.explain(name, cmp.Or(causes[cs.HostOfVolume(name)], causes[absent[0]]))
+			r.explain(name, cmp.Or(causes[volume.HostOf(cs, name)], causes[absent[0]]))
 		}
 	}
 	return lost, failure
@@ -204,12 +205,12 @@ func (r *Returner) advanceVolume(ctx context.Context, name string) error {
 	if cs == nil {
 		return nil
 	}
-	switch host := cs.HostOfVolume(name); nextStep(cs, name) {
+	switch host := volume.HostOf(cs, name); nextStep(cs, name) {
 	case awaitHost:
 		r.explain(name, awaitedHost(host))
 		return nil
 	case awaitChoice:
-		r.explain(name, cs.LostDataHint(name))
+		r.explain(name, volume.LostDataHint(cs, name))
 		return nil
 	case importIt:
 		r.explain(name, "it is being imported")

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
@@ -83,7 +84,7 @@ func (c *Controller) AllServiceAlerts(only string) (map[string]condition.Alerts,
 	for _, s := range snapshots {
 		var alerts condition.Alerts
 		if !t.alertFree.has(s, w) {
-			if alerts = s.Alerts(w.ClusterState); len(alerts) == 0 && !w.HostsArriving {
+			if alerts = health.Alerts(s, w.ClusterState); len(alerts) == 0 && !w.HostsArriving {
 				t.alertFree.add(s, w)
 			}
 		}
@@ -256,11 +257,11 @@ func loopbackAlerts(cs *service.ClusterState) (out condition.Alerts) {
 }
 
 // unschedulableAlerts returns an alert for each host that refuses new instances, as it does when its
-// disk is full, for each paused runtime, and for each of [service.HostWarnings]. They are not kept in an alertSet,
+// disk is full, for each paused runtime, and for each of [health.HostWarnings]. They are not kept in an alertSet,
 // which would log each change of the free space.
 func unschedulableAlerts(w *service.ClusterState) (out condition.Alerts) {
 	for name, h := range w.Hosts {
-		out = append(out, service.HostWarnings(h)...)
+		out = append(out, health.HostWarnings(h)...)
 		if h.Connected && h.PausedReason != "" {
 			out.Raise(condition.RuntimePaused, "Runtime {host} cannot start or stop pods: {cause}. Its pods keep running, and changes wait.", name, h.PausedReason)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
 	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
@@ -37,7 +38,7 @@ type revisionScaling struct {
 // for clients and must not delay a scale-up.
 type scalingTask struct {
 	revision string
-	op       service.SlotOp
+	op       placement.SlotOp
 }
 
 func (a *autoscaler) run(ctx context.Context) {
@@ -117,7 +118,7 @@ func (st *scalingStatus) applyLimits(s *service.Snapshot, rev service.Revision, 
 		if limit := max(rev.In(cs).GrowthLimit(), st.current); st.Count > limit {
 			st.Count, st.Reason = limit, reasonInstancesCrashing
 		}
-		if p := rev.Place(rev.ResizeGoal(st.Count, cs), cs); p.Shortage != nil {
+		if p := placement.Place(rev, placement.ResizeGoal(rev, st.Count, cs), cs); p.Shortage != nil {
 			st.Count, st.Reason, st.shortage = max(len(p.Revision.Slots), st.current), reasonNoCapacity, p.Shortage
 		}
 	}
@@ -126,15 +127,15 @@ func (st *scalingStatus) applyLimits(s *service.Snapshot, rev service.Revision, 
 // act starts the tasks that bring rev's instances to the decided count.
 func (a *autoscaler) act(ctx context.Context, s *service.Snapshot, rev service.Revision, st scalingStatus, cluster func() *service.ClusterState) {
 	if st.Count != st.current {
-		a.start(ctx, rev, service.OpPlace, func(x *slotExecutor) error { return a.resize(ctx, x, s, rev, st) })
+		a.start(ctx, rev, placement.OpPlace, func(x *slotExecutor) error { return a.resize(ctx, x, s, rev, st) })
 	}
-	for _, op := range s.Scaling().AutoscalerOps(rev, cluster) {
+	for _, op := range placement.AutoscalerOps(s.Scaling(), rev, cluster) {
 		a.start(ctx, rev, op, func(x *slotExecutor) error { return x.apply(ctx, op, rev.Name) })
 	}
 }
 
 // start runs a task in the background, unless one of its kind is still running for rev.
-func (a *autoscaler) start(ctx context.Context, rev service.Revision, op service.SlotOp, run func(*slotExecutor) error) {
+func (a *autoscaler) start(ctx context.Context, rev service.Revision, op placement.SlotOp, run func(*slotExecutor) error) {
 	task := scalingTask{rev.Name, op}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -153,7 +154,7 @@ func (a *autoscaler) start(ctx context.Context, rev service.Revision, op service
 }
 
 // report logs the error of a task, and reports whether it was an unexpected one.
-func (a *autoscaler) report(ctx context.Context, rev service.Revision, op service.SlotOp, err error) bool {
+func (a *autoscaler) report(ctx context.Context, rev service.Revision, op placement.SlotOp, err error) bool {
 	err = ignoreError(err, saga.ErrStale, leader.ErrDeposed)
 	a.warn(ctx, err, "autoscaling failed", "service", rev.Service, "revision", rev.Name, "task", op)
 	return err != nil
@@ -163,10 +164,10 @@ func (a *autoscaler) report(ctx context.Context, rev service.Revision, op servic
 // [saga.ErrStale] if the records that the decision was based on have changed.
 func (a *autoscaler) resize(ctx context.Context, x *slotExecutor, s *service.Snapshot, rev service.Revision, st scalingStatus) error {
 	rev.AutoscaledCount = st.Count
-	p := service.Placement{Revision: rev}
+	p := placement.Result{Revision: rev}
 	if s.Scaling().AutoscalerPlaces(rev) || st.Count == 0 { // otherwise a scale saga applies the count
 		cs := a.cluster.clusterState()
-		p = rev.Place(rev.ResizeGoal(st.Count, cs), cs) // as many as fit
+		p = placement.Place(rev, placement.ResizeGoal(rev, st.Count, cs), cs) // as many as fit
 	}
 	a.timers.markScaled(rev.Name)
 	err := x.store(ctx, nil, s, p, requireUnchanged(service.KindDesired, s.Service, s.Desired), requireUnchanged(service.KindCatalog, s.Service, s.Catalog))
@@ -177,6 +178,6 @@ func (a *autoscaler) resize(ctx context.Context, x *slotExecutor, s *service.Sna
 	a.log.Info("autoscaled", "service", s.Service, "revision", rev.Name, "from", st.current, "to", st.Count, "reason", st.Reason, "demand", st.Demand)
 	// A restart in progress does not have to replace the processes that start now.
 	p.Revision.RestartGeneration = max(rev.RestartGeneration, s.Operations().PendingRestart())
-	a.running.Go(func() { a.report(ctx, rev, service.OpStart, x.starter.assign(ctx, nil, p.Revision, p.Added)) })
+	a.running.Go(func() { a.report(ctx, rev, placement.OpStart, x.starter.assign(ctx, nil, p.Revision, p.Added)) })
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -41,7 +42,7 @@ type cluster struct {
 // table of hosts with other callers, and reads a service's instances only when they are needed.
 func (c *cluster) clusterState() *service.ClusterState { return &c.newObserver().state }
 
-// unhealthyHosts returns [service.ClusterState.UnhealthyHosts].
+// unhealthyHosts returns [placement.UnhealthyHosts].
 func (c *cluster) unhealthyHosts() map[string]string {
 	o := c.newObserver()
 	return c.tracker.unhealthyHosts(o.table, &o.state)
@@ -137,7 +138,7 @@ func (o *observer) UnhealthyReason(host string) string {
 }
 
 func (o *observer) Shortage(name string) error {
-	return o.cache.snapshot(name).Scaling().DrainObstacle(&o.state)
+	return placement.DrainObstacle(o.cache.snapshot(name).Scaling(), &o.state)
 }
 
 func (o *observer) StartingElsewhere(host string) []string {
@@ -147,7 +148,7 @@ func (o *observer) StartingElsewhere(host string) []string {
 func (o *observer) servicesByFallbackHost() map[string][]string {
 	services := map[string][]string{}
 	for _, s := range o.cache.serviceSnapshots() {
-		for _, host := range s.FallbackHosts(&o.state) {
+		for _, host := range placement.FallbackHosts(s, &o.state) {
 			services[host] = append(services[host], s.Service)
 		}
 	}

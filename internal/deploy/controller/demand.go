@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
@@ -85,7 +86,7 @@ func (ds *deploySaga) catchUp(ctx context.Context, r *saga.Run, skipsSteps bool)
 		return nil
 	}
 	rev := s.Revision(r.Record.Subject).Value
-	p := rev.Place(service.SlotGoal{Count: max(len(rev.Slots), ds.deployCount(rev, cs))}, cs) // as many as fit
+	p := placement.Place(rev, placement.Goal{Count: max(len(rev.Slots), ds.deployCount(rev, cs))}, cs) // as many as fit
 	if !p.Changed() {
 		return nil
 	}

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -110,7 +112,7 @@ func (ds *deploySaga) install(ctx context.Context, r *saga.Run) error {
 	}
 	placed := p.Revision.WithCount(ds.op.snapshot().Desired.Value, len(p.Revision.Slots))
 	text := "prepared " + placementText(placed.Slots)
-	if warnings := service.LimitWarnings(placed, ds.op.clusterState()); len(warnings) > 0 {
+	if warnings := health.LimitWarnings(placed, ds.op.clusterState()); len(warnings) > 0 {
 		text += ". Warning: " + warnings[0].Message
 	}
 	r.SetText("%s", text)
@@ -130,7 +132,7 @@ func ignoreError(err error, expected ...error) error {
 
 // placementText returns a summary such as "3 instances on 2 hosts".
 func placementText(slots []service.Slot) string {
-	return fmt.Sprintf("%s on %s", plural(len(slots), "instance"), plural(len(service.HostsOf(slots)), "host"))
+	return fmt.Sprintf("%s on %s", plural(len(slots), "instance"), plural(len(placement.HostsOf(slots)), "host"))
 }
 
 // plural formats a count with its noun, as in "1 host" or "2 hosts".
@@ -170,7 +172,7 @@ func (ds *deploySaga) verifyInstances(_ context.Context, r *saga.Run) (bool, err
 	if ds.op.isExclusive(r.Record.Subject) && len(ds.op.snapshot().OtherProcesses(r.Record.Subject, ds.op.clusterState())) > 0 {
 		return false, nil
 	}
-	return len(ds.op.targetRevision(r).Value.In(ds.op.clusterState()).MissingSlots()) == 0, nil
+	return len(placement.MissingSlots(ds.op.targetRevision(r).Value.In(ds.op.clusterState()))) == 0, nil
 }
 
 func (ds *deploySaga) awaitReady(ctx context.Context, r *saga.Run) error {
@@ -320,7 +322,7 @@ func (ds *deploySaga) resumeDeploy(ctx context.Context, r *saga.Run) error {
 	if rev = ds.op.targetRevision(r); rev.Value.Template.KubernetesRuntime() != "" {
 		return nil // only a step can pause, so the one that starts them is repeated
 	}
-	if lost := rev.Value.In(ds.op.clusterState()).MissingSlots(); len(lost) > 0 && !r.Record.Pending(service.StepRelease) {
+	if lost := placement.MissingSlots(rev.Value.In(ds.op.clusterState())); len(lost) > 0 && !r.Record.Pending(service.StepRelease) {
 		return ds.starter.assign(ctx, r, rev.Value, lost)
 	}
 	return nil

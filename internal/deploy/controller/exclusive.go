@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -171,7 +172,7 @@ func (h *handover) revert(ctx context.Context, r *saga.Run, reason string) error
 		if f, ok := errors.AsType[*saga.Failure](err); ok && f.Code == service.FailureVolumeMoved {
 			return nil // requests stay queued until the deploy of a fix
 		}
-		if errors.Is(err, service.ErrNoCapacity) {
+		if errors.Is(err, placement.ErrNoCapacity) {
 			// For example, its volume was on a retired host. The compensation ends here, because its retries would
 			// block the deploy of a fix. Scaling starts the revision as soon as a host can take it.
 			h.op.log.Warn("no host can run the previous revision; requests stay queued", "revision", primary, "error", err)
@@ -252,9 +253,9 @@ func (h *handover) restartPrimary(ctx context.Context, r *saga.Run, primaryRevis
 	rev := s.Revision(primaryRevision)
 	wasStopped := len(rev.Value.Slots) == 0
 	if isRestored {
-		rev.Value = rev.Value.TakeBack(restoredSlot)
+		rev.Value = placement.TakeBack(rev.Value, restoredSlot)
 	}
-	p := h.slots.placeIncoming(rev.Value, s.Scaling().InstanceCount(rev.Value), func(g service.SlotGoal) service.SlotGoal {
+	p := h.slots.placeIncoming(rev.Value, s.Scaling().InstanceCount(rev.Value), func(g placement.Goal) placement.Goal {
 		return g.Beside(s, primaryRevision) // even if only the other revision is exclusive
 	})
 	if p.Shortage != nil {
@@ -297,9 +298,9 @@ func undoneHandoverError(restored fleet.Instance) *saga.Failure {
 //
 // It fails while an operator has overridden an instance that would otherwise stay, unless a host is shutting down and so
 // cannot wait.
-func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, s *service.Snapshot, p service.Placement, writes ...any) error {
+func (h *handover) beginReplacement(ctx context.Context, r *saga.Run, s *service.Snapshot, p placement.Result, writes ...any) error {
 	hosts := h.op.clusterState().Hosts
-	drained := p.RemovedFor(service.CauseDraining)
+	drained := p.RemovedFor(placement.CauseDraining)
 	if !slices.ContainsFunc(drained, func(slot service.Slot) bool { return hosts[slot.Host].Leaving }) {
 		noOverrides, err := h.requireNoOverrides(ctx, r, service.SlotsExcept(s.Revision(p.Revision.Name).Value.Slots, drained))
 		if err != nil {

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
@@ -485,7 +487,7 @@ func TestBadHost_ExclusiveServiceReturnsToItsDrainingHost(t *testing.T) {
 					r.t.Fatal(err)
 				}
 				for range 240 {
-					if time.Sleep(time.Second); c.ClusterState().DrainStatus("a").Reason == "HostDrained" {
+					if time.Sleep(time.Second); placement.DrainStatus(c.ClusterState(), "a").Reason == "HostDrained" {
 						t.Fatalf("the drain is shown as complete\n%s", r.dump())
 					}
 				}
@@ -495,12 +497,12 @@ func TestBadHost_ExclusiveServiceReturnsToItsDrainingHost(t *testing.T) {
 					t.Fatalf("the service does not serve from host a\n%s", r.dump())
 				}
 				time.Sleep(10 * time.Minute)
-				if status := c.ClusterState().DrainStatus("a"); r.hosts.Running()[0].ID != returned[0].ID || status.Reason != "DrainBlocked" {
+				if status := placement.DrainStatus(c.ClusterState(), "a"); r.hosts.Running()[0].ID != returned[0].ID || status.Reason != "DrainBlocked" {
 					t.Fatalf("the drain must wait, and say so: %v\n%s", status, r.dump())
 				}
 				r.hosts.Add(fleet.Host{Name: "c", Zone: "z3"})
 				r.within(time.Minute, "the drain ends", func() bool {
-					return r.liveOn("c", "solo-00001") == 1 && c.ClusterState().DrainStatus("a").Reason == "HostDrained"
+					return r.liveOn("c", "solo-00001") == 1 && placement.DrainStatus(c.ClusterState(), "a").Reason == "HostDrained"
 				})
 			})
 		})
@@ -519,7 +521,7 @@ func TestBadHost_DeployDoesNotCompleteADrain(t *testing.T) {
 				time.Sleep(4 * time.Second)
 				r.write("solo", func(d *service.Desired) { d.Template.Command = []string{"next"} })
 				for range 300 {
-					if time.Sleep(time.Second); c.ClusterState().DrainStatus("a").Reason == "HostDrained" {
+					if time.Sleep(time.Second); placement.DrainStatus(c.ClusterState(), "a").Reason == "HostDrained" {
 						t.Fatalf("the drain is shown as complete\n%s", r.dump())
 					}
 				}
@@ -611,10 +613,10 @@ func TestDrain_SaysThatAPausedDeployBlocksIt(t *testing.T) {
 			r.t.Fatal(err)
 		}
 		time.Sleep(5 * time.Minute)
-		if status := c.ClusterState().DrainStatus("a"); status.Reason != "DrainBlocked" || len(c.ClusterState().ShortageAlerts("hello")) != 1 {
+		if status := placement.DrainStatus(c.ClusterState(), "a"); status.Reason != "DrainBlocked" || len(health.ShortageAlerts(c.ClusterState(), "hello")) != 1 {
 			t.Fatalf("drain status = %v, want DrainBlocked with an alert\n%s", status, r.dump())
 		}
 		r.update("hello", service.Resume)
-		r.within(5*time.Minute, "the drain ends", func() bool { return c.ClusterState().DrainStatus("a").Reason == "HostDrained" })
+		r.within(5*time.Minute, "the drain ends", func() bool { return placement.DrainStatus(c.ClusterState(), "a").Reason == "HostDrained" })
 	})
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -95,7 +97,7 @@ func (m *hostMonitor) mayExit(h fleet.HostState) (workload.ExitPermission, bool)
 	if slots == 0 && running == 0 {
 		return workload.ExitPermission{Empty: true}, true
 	}
-	if err := m.cluster.clusterState().CheckCapacity(); err != nil && slots > 0 && !errors.Is(err, service.ErrMassOutage) {
+	if err := placement.CheckCapacity(m.cluster.clusterState()); err != nil && slots > 0 && !errors.Is(err, placement.ErrMassOutage) {
 		return workload.ExitPermission{Reason: err.Error()}, true
 	}
 	if slots > 0 && slots == running && m.allTiedToHost(h) {
@@ -148,7 +150,7 @@ func (m *hostMonitor) stopUnauthorized(ctx context.Context, byService map[string
 	w.LostPeriod = service.LostPeriod{} // these instances cannot prove when they were created
 	var strays []fleet.Instance
 	for name := range byService {
-		strays = append(strays, m.cache.snapshot(name).StraysToStop(w)...)
+		strays = append(strays, planner.StraysToStop(m.cache.snapshot(name), w)...)
 	}
 	err := forEachParallel(m.cluster.commands, strays, func(i fleet.Instance) error {
 		stop := workload.Stop{Slot: i.Slot, RevisionUID: i.RevisionUID, Reason: "no valid assignment"}

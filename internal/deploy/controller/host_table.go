@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
@@ -48,13 +49,13 @@ type hostTable struct {
 	unhealthy     map[string]string
 }
 
-// unhealthyHosts returns [service.ClusterState.UnhealthyHosts] for w, whose hosts are those of t. That
+// unhealthyHosts returns [placement.UnhealthyHosts] for w, whose hosts are those of t. That
 // needs a verdict from discovery for every host, so in a large fleet it returns an earlier result, and
 // refreshes it in the background.
 func (tr *hostTracker) unhealthyHosts(t *hostTable, w *service.ClusterState) map[string]string {
 	t.unhealthyOnce.Do(func() {
 		if len(t.hosts) < largeFleet {
-			t.unhealthy = w.UnhealthyHosts()
+			t.unhealthy = placement.UnhealthyHosts(w)
 			return
 		}
 		last := tr.unhealthy.Load()
@@ -71,14 +72,14 @@ func (tr *hostTracker) unhealthyHosts(t *hostTable, w *service.ClusterState) map
 	return t.unhealthy
 }
 
-// hostAssessment is a result of [service.ClusterState.UnhealthyHosts].
+// hostAssessment is a result of [placement.UnhealthyHosts].
 type hostAssessment struct {
 	unhealthy map[string]string
 	at        time.Time
 }
 
 func (tr *hostTracker) assessHosts(w *service.ClusterState) *hostAssessment {
-	a := &hostAssessment{unhealthy: w.UnhealthyHosts()}
+	a := &hostAssessment{unhealthy: placement.UnhealthyHosts(w)}
 	a.at = time.Now()
 	tr.unhealthy.Store(a)
 	return a

@@ -6,7 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -54,7 +57,7 @@ func TestManagedVolume_ExistsOnOneHostOnly(t *testing.T) {
 				r.t.Fatal(err)
 			}
 			time.Sleep(time.Minute)
-			if a := r.leader.ClusterState().DrainStatus("b"); a.Reason != "DrainBlocked" || a.Details["volume"] != "x" {
+			if a := placement.DrainStatus(r.leader.ClusterState(), "b"); a.Reason != "DrainBlocked" || a.Details["volume"] != "x" {
 				r.t.Errorf("the drain's status does not name the volume: %v", a)
 			}
 		}, 2, "b"},
@@ -379,7 +382,7 @@ func TestManagedVolume_RestoreWaitsWhileTwoHostsHaveData(t *testing.T) {
 				r.hosts.SetManagedVolumes("a", "x") // the move could not delete it
 				expectWait := func() {
 					time.Sleep(2 * time.Minute)
-					if r.expect(""); !r.leader.hasAlert("VolumeDataLost", "cause", service.VolumeCopyConflict) {
+					if r.expect(""); !r.leader.hasAlert("VolumeDataLost", "cause", volume.CopyConflict) {
 						t.Errorf("no alert reports the conflict: %v", r.leader.Alerts())
 					}
 				}
@@ -452,7 +455,7 @@ func TestManagedVolume_WorkloadStartsAsSoonAsItsHostReturns(t *testing.T) {
 		if !strings.HasSuffix(s.UnconfirmedStop(r.leader.ClusterState()), " a") {
 			t.Errorf("no warning that db still runs\n%s", r.dump())
 		}
-		h := service.DeployedHealth(r.catalog("db"), []service.Revision{r.revision("db-00001")}, r.leader.ClusterState(), nil, false)
+		h := health.OfDeployed(r.catalog("db"), []service.Revision{r.revision("db-00001")}, r.leader.ClusterState(), nil, false)
 		if !h.Stopped || !slices.Equal(h.UnreachableHosts, []string{"a"}) {
 			t.Errorf("health = %+v, want it stopped except on host a", h)
 		}
@@ -463,7 +466,7 @@ func TestManagedVolume_WorkloadStartsAsSoonAsItsHostReturns(t *testing.T) {
 		time.Sleep(time.Minute)
 		r.scaleTo("db", 1)
 		time.Sleep(17 * time.Minute)
-		health := service.Health{Observed: true, Stopped: true}
+		health := health.Summary{Observed: true, Stopped: true}
 		if health.ApplyStartOrStop(desired()); health.Stopped || health.Pending != 1 {
 			t.Errorf("health = %+v", health)
 		}

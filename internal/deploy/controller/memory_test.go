@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/controller"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
@@ -112,7 +114,7 @@ func TestPlacement_ReplacesLostInstancesThatFit(t *testing.T) {
 				r.hosts.PowerOff("b")
 				r.within(time.Minute, "one is replaced", func() bool { return r.liveOn("a", "hello-00001") == 3 })
 				w := c.ClusterState()
-				if got := w.ShortageAlerts("hello"); len(got) != 1 || got[0].Reason != "PlacementBlocked" {
+				if got := health.ShortageAlerts(w, "hello"); len(got) != 1 || got[0].Reason != "PlacementBlocked" {
 					t.Errorf("alerts = %v, want PlacementBlocked", got)
 				}
 				r.hosts.SetMemory("a", 4*gibibyte)
@@ -127,7 +129,7 @@ func TestPlacement_BlockedDrainIsReportedAndAllowsRepairs(t *testing.T) {
 		r.hosts.StartShutdown("b")
 		time.Sleep(promptly)
 		w := c.ClusterState()
-		if got := w.DrainStatus("b"); got.Reason != "DrainBlocked" {
+		if got := placement.DrainStatus(w, "b"); got.Reason != "DrainBlocked" {
 			t.Errorf("drain status = %v, want DrainBlocked", got)
 		}
 		r.hosts.Forget("a")

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -136,7 +137,7 @@ func (rp *repairer) assignBudget(ctx context.Context) (err error) {
 	state := rp.op.budgetState(s, cs)
 	for _, doc := range s.Revisions {
 		if rev := doc.Value; cs.Hosts[rev.Template.KubernetesRuntime()].Reachable() {
-			running := service.SlotsExcept(rev.Slots, rev.In(cs).MissingSlots())
+			running := service.SlotsExcept(rev.Slots, placement.MissingSlots(rev.In(cs)))
 			err = errors.Join(err, rp.starter.sendAssignments(ctx, nil, rev, running, func(a *workload.Assignment) { a.Sleep = s.Catalog.Value.Sleep }))
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -240,7 +241,7 @@ func (r *reconciler) updateWorkloadGauges() {
 			failed++
 		}
 		if s.IsPool() {
-			crashing += len(s.PoolAlerts(cs()))
+			crashing += len(health.PoolAlerts(s, cs()))
 		}
 	}
 	r.metrics.failedReleases.Set(float64(failed))

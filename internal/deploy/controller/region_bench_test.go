@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -142,9 +143,11 @@ func BenchmarkRegion(b *testing.B) {
 	run("pass after 84 restarts", func() { churn(84); pass() })
 	run("pass with no service resting", func() { churn(84); clear(t.reconciler.resting.rests); pass() })
 	run("plan small service", func() { churn(1); planner.Plan(t.cache.snapshot("s449"), t.cluster.clusterState()) })
-	run("spread warning", func() { t.cache.snapshot("s449").Revisions[0].Value.SpreadWarnings(t.cluster.clusterState()) })
+	run("spread warning", func() {
+		placement.SpreadWarnings(t.cache.snapshot("s449").Revisions[0].Value, t.cluster.clusterState())
+	})
 	run("place 3000", func() {
-		if _, err := (service.Revision{Name: "new-00001"}).Grow(3000, t.cluster.clusterState()); err != nil {
+		if _, err := placement.Grow((service.Revision{Name: "new-00001"}), 3000, t.cluster.clusterState()); err != nil {
 			b.Fatal(err)
 		}
 	})

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -68,7 +69,7 @@ func (rp *repairer) keepReplacements(ctx context.Context) error {
 		if err := rp.op.awaitReportsAfterElection(ctx, nil, rev.Value.Slots); err != nil {
 			return err
 		}
-		if cs := rp.op.clusterState(); len(rev.Value.In(cs).MissingSlots()) == 0 || !rp.op.cluster.wasRestored(cs) {
+		if cs := rp.op.clusterState(); len(placement.MissingSlots(rev.Value.In(cs))) == 0 || !rp.op.cluster.wasRestored(cs) {
 			continue
 		}
 		_ = rp.stopper.awaitAllReports(ctx, nil) // the saga reports a silent host
@@ -93,6 +94,6 @@ func (rp *repairer) stopStrays(ctx context.Context, work planner.Work) error {
 	}
 	rp.op.log.Warn("stopped unassigned instances", "service", rp.op.service, "reason", work.Reason)
 	return rp.op.awaitAtMost(ctx, nil, reportTimeout, func() (bool, time.Duration, error) {
-		return len(rp.op.snapshot().StraysToStop(rp.op.clusterState())) == 0, 0, nil
+		return len(planner.StraysToStop(rp.op.snapshot(), rp.op.clusterState())) == 0, 0, nil
 	})
 }

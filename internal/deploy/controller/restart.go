@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
@@ -53,7 +54,7 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 		rev = rs.op.snapshot().Revision(rev.Value.Name)
 		rev.Value.RestartGeneration = restartGen
 		for left := rev.Value.Slots; len(left) > 0; n++ {
-			left = rev.Value.In(rs.op.clusterState()).WorstFirst(left)
+			left = placement.WorstFirst(rev.Value.In(rs.op.clusterState()), left)
 			if err := rs.replaceOrMoveSlot(ctx, r, rev.Value, left[0]); err != nil {
 				return fmt.Errorf("cannot restart instance %s: %w", left[0].ID, err)
 			}
@@ -68,11 +69,11 @@ func (rs *restartSaga) replaceAllProcesses(ctx context.Context, r *saga.Run) err
 // identifies the restart request that the new instances belong to.
 func (rs *restartSaga) rebalance(ctx context.Context, r *saga.Run, revision string, restartGen int32) error {
 	for range rs.op.snapshot().Revision(revision).Value.Slots {
-		slot, _, ok := rs.op.snapshot().Revision(revision).Value.NextMove(rs.op.clusterState())
+		slot, _, ok := placement.NextMove(rs.op.snapshot().Revision(revision).Value, rs.op.clusterState())
 		if !ok {
 			return nil
 		}
-		if err := rs.move(ctx, r, revision, service.Removal{Slot: slot, Cause: service.CauseCrowded}, restartGen); err != nil {
+		if err := rs.move(ctx, r, revision, placement.Removal{Slot: slot, Cause: placement.CauseCrowded}, restartGen); err != nil {
 			return err
 		}
 	}
@@ -84,7 +85,7 @@ var errNotMoved = errors.New("the instances were not spread evenly")
 
 // move replaces a slot on a better host, and stops it once the replacement is ready. If there is no such host, or
 // the replacement fails, the slot stays and the error is errNotMoved.
-func (rs *restartSaga) move(ctx context.Context, r *saga.Run, revision string, old service.Removal, restartGen int32) error {
+func (rs *restartSaga) move(ctx context.Context, r *saga.Run, revision string, old placement.Removal, restartGen int32) error {
 	p, err := rs.replace(ctx, r, revision, old)
 	if err != nil {
 		return err
@@ -102,7 +103,7 @@ func (rs *restartSaga) move(ctx context.Context, r *saga.Run, revision string, o
 	if ctx.Err() != nil || r.Interrupted() != nil {
 		return failure
 	}
-	if _, err := rs.replace(ctx, r, revision, service.Removal{Slot: p.Added[0], Cause: service.CauseAbandoned}); err != nil {
+	if _, err := rs.replace(ctx, r, revision, placement.Removal{Slot: p.Added[0], Cause: placement.CauseAbandoned}); err != nil {
 		return err
 	}
 	if err := rs.slots.stop(ctx, r, revision, "failed to start"); err != nil {
@@ -112,10 +113,10 @@ func (rs *restartSaga) move(ctx context.Context, r *saga.Run, revision string, o
 }
 
 // replace stores the placement in which one slot of the named revision is replaced, if it can be.
-func (rs *restartSaga) replace(ctx context.Context, r *saga.Run, revision string, old service.Removal) (service.Placement, error) {
+func (rs *restartSaga) replace(ctx context.Context, r *saga.Run, revision string, old placement.Removal) (placement.Result, error) {
 	s := rs.op.snapshot()
 	rev := s.Revision(revision).Value
-	p := rev.Place(rev.SteadyGoal().Without(old.Cause, old.Slot), rs.op.clusterState())
+	p := placement.Place(rev, placement.SteadyGoal(rev).Without(old.Cause, old.Slot), rs.op.clusterState())
 	if !p.Changed() {
 		return p, nil
 	}
@@ -123,7 +124,7 @@ func (rs *restartSaga) replace(ctx context.Context, r *saga.Run, revision string
 }
 
 // startReplacement starts the slots that p adds, and waits until they are ready.
-func (rs *restartSaga) startReplacement(ctx context.Context, r *saga.Run, p service.Placement, restartGen int32) error {
+func (rs *restartSaga) startReplacement(ctx context.Context, r *saga.Run, p placement.Result, restartGen int32) error {
 	rev := p.Revision
 	rev.Slots, rev.RestartGeneration = p.Added, restartGen
 	if err := rs.starter.prepare(ctx, r, rev); err != nil {
@@ -138,17 +139,17 @@ func (rs *restartSaga) startReplacement(ctx context.Context, r *saga.Run, p serv
 // replaceOrMoveSlot is like replaceProcess, but tries another host if the slot's accepts no new instances,
 // or if the new process fails there.
 func (rs *restartSaga) replaceOrMoveSlot(ctx context.Context, r *saga.Run, rev service.Revision, slot service.Slot) error {
-	move := func(cause service.RemovalCause) error {
-		return rs.move(ctx, r, rev.Name, service.Removal{Slot: slot, Cause: cause}, rev.RestartGeneration)
+	move := func(cause placement.RemovalCause) error {
+		return rs.move(ctx, r, rev.Name, placement.Removal{Slot: slot, Cause: cause}, rev.RestartGeneration)
 	}
 	if rs.op.clusterState().UnschedulableReason(slot.Host) != "" {
-		if err := move(service.CauseUnfit); !errors.Is(err, errNotMoved) {
+		if err := move(placement.CauseUnfit); !errors.Is(err, errNotMoved) {
 			return err
 		}
 	}
 	err := rs.slots.replaceProcess(ctx, r, rev, slot)
-	if failed, ok := errors.AsType[*slotsFailedError](err); ok && len(rev.Blamed(failed.slots, rs.op.clusterState())) > 0 {
-		if err := move(service.CauseFailing); !errors.Is(err, errNotMoved) {
+	if failed, ok := errors.AsType[*slotsFailedError](err); ok && len(placement.Blamed(rev, failed.slots, rs.op.clusterState())) > 0 {
+		if err := move(placement.CauseFailing); !errors.Is(err, errNotMoved) {
 			return err
 		}
 	}
@@ -163,7 +164,7 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, revisi
 	if rev.RestartGeneration < restartGen {
 		catalog := s.Catalog
 		rev.RestartGeneration, catalog.Value.RestartGeneration = restartGen, restartGen
-		p := rev.Place(rev.RenewalGoal(cs), cs)
+		p := placement.Place(rev, placement.RenewalGoal(rev, cs), cs)
 		if err := rs.handover.beginReplacement(ctx, r, s, p, putCatalog(catalog)); err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -43,12 +44,12 @@ func (r *recovery) withholdRestoredRoutes(ctx context.Context, services ...*serv
 }
 
 // withholdBatch suspends publication of restored routes whose revisions are not ready yet.
-func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot, w *service.ClusterState, p service.RestoreProgress) error {
+func (r *recovery) withholdBatch(ctx context.Context, batch []*service.Snapshot, w *service.ClusterState, p planner.RestoreProgress) error {
 	var writes []any
 	for _, s := range batch {
 		s = r.cache.snapshot(s.Service)
 		routes := s.Routes.Value
-		if routes.Withheld || s.Routes.Version > r.leadership.FirstCommit || !s.Restoration().RestorePending(w, p) {
+		if routes.Withheld || s.Routes.Version > r.leadership.FirstCommit || !planner.RestorePending(s.Restoration(), w, p) {
 			continue
 		}
 		routes.Withheld = true
@@ -72,13 +73,13 @@ func (r *recovery) releaseRestoredRoutes(ctx context.Context) {
 	var pending []string
 	blocked, d := "", details{}
 	for _, s := range withheld {
-		if s.Restoration().RestorePending(w, progress) {
+		if planner.RestorePending(s.Restoration(), w, progress) {
 			pending = append(pending, s.Service)
 			primary := s.Revision(service.Primary(s.Catalog.Value.Traffic)).Value
 			if primary.Exclusive() && len(progress.Unreported) > 0 {
 				d["host"] = progress.Unreported[0]
 				blocked = " Exclusive services cannot start: " + unreportedHostAdvice(progress.Unreported[0]) + "."
-			} else if host := s.Restoration().HostWithoutRoom(primary, w); host != "" {
+			} else if host := planner.HostWithoutRoom(s.Restoration(), primary, w); host != "" {
 				d["host"] = host
 				blocked = " An exclusive service keeps its newer revision until you free or repair the disk of host {host}."
 			}
@@ -251,10 +252,10 @@ func (r *recovery) recordHosts(ctx context.Context, names []string) {
 }
 
 // restoreProgress summarizes which hosts and instances are back after a restore from backup.
-func (r *recovery) restoreProgress(w *service.ClusterState) service.RestoreProgress {
+func (r *recovery) restoreProgress(w *service.ClusterState) planner.RestoreProgress {
 	elapsed := time.Since(r.cluster.termStart)
 	awaited := func(host string) bool { return !w.Hosts[host].Reported && !w.Expired[host] && !w.IsRetired(host) }
-	return service.RestoreProgress{
+	return planner.RestoreProgress{
 		Elapsed:    elapsed,
 		Unreported: r.cluster.unreportedHosts(w),
 		// Hosts that joined after the backup are not in the store, so allow them time to connect.

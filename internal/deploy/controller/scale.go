@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
@@ -31,9 +32,9 @@ func (sc *scaleSaga) definition() saga.Definition {
 // place stores the slots that the active revisions should have.
 func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 	s, cs := sc.op.snapshot(), sc.op.clusterState()
-	placements, err := s.Scaling().PlaceActive(cs)
+	placements, err := placement.PlaceActive(s.Scaling(), cs)
 	requested := s.Catalog.Value.ObservedGeneration < r.Record.Generation
-	if errors.Is(err, service.ErrNoCapacity) && requested {
+	if errors.Is(err, placement.ErrNoCapacity) && requested {
 		return reportFailure(ctx, r, newFailure(service.FailureNoCapacity, "%v", err))
 	}
 	if err != nil {
@@ -55,17 +56,17 @@ func (sc *scaleSaga) place(ctx context.Context, r *saga.Run) error {
 }
 
 // reportPlacements records the placements as the result of the current step.
-func reportPlacements(r *saga.Run, placements []service.Placement, cs *service.ClusterState) {
+func reportPlacements(r *saga.Run, placements []placement.Result, cs *service.ClusterState) {
 	var count, added, stopping int
 	var lost, draining []service.Slot
 	for _, p := range placements {
 		count = max(count, len(p.Revision.Slots))
 		added += len(p.Added)
-		stopping += len(p.RemovedFor(service.CauseSurplus, service.CauseDraining))
-		lost = append(lost, p.RemovedFor(service.CauseLost)...)
-		draining = append(draining, p.RemovedFor(service.CauseDraining)...)
+		stopping += len(p.RemovedFor(placement.CauseSurplus, placement.CauseDraining))
+		lost = append(lost, p.RemovedFor(placement.CauseLost)...)
+		draining = append(draining, p.RemovedFor(placement.CauseDraining)...)
 	}
-	sortedHosts := func(slots []service.Slot) []string { return slices.Sorted(slices.Values(service.HostsOf(slots))) }
+	sortedHosts := func(slots []service.Slot) []string { return slices.Sorted(slices.Values(placement.HostsOf(slots))) }
 	lostHosts := strings.Join(sortedHosts(lost), ", ")
 	text := fmt.Sprintf("scaling to %s: %d added, %d to stop", plural(count, "instance"), added, stopping)
 	if lostHosts != "" {
@@ -80,8 +81,8 @@ func reportPlacements(r *saga.Run, placements []service.Placement, cs *service.C
 
 // verifyPlacement reports whether the active revisions still have the slots that they should have.
 func (sc *scaleSaga) verifyPlacement(context.Context, *saga.Run) (bool, error) {
-	placements, err := sc.op.snapshot().Scaling().PlaceActive(sc.op.clusterState())
-	return err == nil && !slices.ContainsFunc(placements, service.Placement.Changed), nil
+	placements, err := placement.PlaceActive(sc.op.snapshot().Scaling(), sc.op.clusterState())
+	return err == nil && !slices.ContainsFunc(placements, placement.Result.Changed), nil
 }
 
 func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
@@ -95,11 +96,11 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 			}
 		}
 		name := rev.Value.Name
-		if err := sc.starter.pullOrMove(ctx, r, rev.Value, sc.slots.due(service.OpStart, name)); err != nil {
+		if err := sc.starter.pullOrMove(ctx, r, rev.Value, sc.slots.due(placement.OpStart, name)); err != nil {
 			return err
 		}
 		s := sc.op.snapshot()
-		slots := s.Scaling().SlotsToAwait(s.Revision(name).Value, sc.op.clusterState())
+		slots := placement.SlotsToAwait(s.Scaling(), s.Revision(name).Value, sc.op.clusterState())
 		if err := sc.slots.awaitReady(ctx, r, name, slots, anyReadyProcess); err != nil {
 			return err
 		}
@@ -112,7 +113,7 @@ func (sc *scaleSaga) awaitReady(ctx context.Context, r *saga.Run) error {
 func (sc *scaleSaga) verifyReady(context.Context, *saga.Run) (bool, error) {
 	w := sc.op.clusterState()
 	for _, rev := range sc.op.snapshot().ActiveRevisions() {
-		slots := sc.op.snapshot().Scaling().SlotsToAwait(rev.Value, w)
+		slots := placement.SlotsToAwait(sc.op.snapshot().Scaling(), rev.Value, w)
 		if n, _ := sc.readiness.newHealthTracker(rev.Value, 0, true).countReady(slots, w); n < len(slots) {
 			return false, nil
 		}
@@ -146,7 +147,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 func (sc *scaleSaga) stopSurplusInstances(ctx context.Context, r *saga.Run) error {
 	stopped := 0
 	for _, rev := range sc.op.snapshot().ActiveRevisions() {
-		stopped += len(sc.slots.due(service.OpStop, rev.Value.Name))
+		stopped += len(sc.slots.due(placement.OpStop, rev.Value.Name))
 		if err := sc.slots.stop(ctx, r, rev.Value.Name, "scaled down or moved to another host"); err != nil {
 			return err
 		}

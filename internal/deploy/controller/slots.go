@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -14,22 +15,22 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
-// slotExecutor applies each [service.SlotOp]. Sagas call its methods in the order of their steps. The service's
+// slotExecutor applies each [placement.SlotOp]. Sagas call its methods in the order of their steps. The service's
 // worker and the autoscaler call apply for whatever is due. A method's *saga.Run is nil outside a saga.
 type slotExecutor struct{ *actions }
 
 // apply applies op to the slots of the named revision that are due for it.
-func (x *slotExecutor) apply(ctx context.Context, op service.SlotOp, revision string) error {
+func (x *slotExecutor) apply(ctx context.Context, op placement.SlotOp, revision string) error {
 	switch op {
-	case service.OpPlace:
+	case placement.OpPlace:
 		return x.keepUp(ctx, revision)
-	case service.OpStart:
+	case placement.OpStart:
 		return x.startMissing(ctx, revision)
-	case service.OpEndRestart:
+	case placement.OpEndRestart:
 		return x.endRestart(ctx, revision)
-	case service.OpWithdraw:
+	case placement.OpWithdraw:
 		return x.withdraw(ctx, revision, x.due(op, revision))
-	case service.OpStop:
+	case placement.OpStop:
 		reason := "instance no longer needed"
 		if s := x.op.snapshot(); s.Scaling().AutoscalerPlaces(s.Revision(revision).Value) {
 			reason = workload.StopScaledDown
@@ -39,8 +40,8 @@ func (x *slotExecutor) apply(ctx context.Context, op service.SlotOp, revision st
 	return fmt.Errorf("unknown slot operation %q", op)
 }
 
-func (x *slotExecutor) due(op service.SlotOp, revision string) []service.Slot {
-	return x.op.snapshot().Revision(revision).Value.In(x.op.clusterState()).Due(op)
+func (x *slotExecutor) due(op placement.SlotOp, revision string) []service.Slot {
+	return placement.Due(x.op.snapshot().Revision(revision).Value.In(x.op.clusterState()), op)
 }
 
 // putSlots returns the write that replaces a stored revision by next, which has other slots. It fails if the revision has
@@ -50,12 +51,12 @@ func putSlots(stored service.Doc[service.Revision], next service.Revision) store
 }
 
 // putPlacement is [putSlots] for a placement that was computed from s.
-func putPlacement(s *service.Snapshot, p service.Placement) store.Write {
+func putPlacement(s *service.Snapshot, p placement.Result) store.Write {
 	return putSlots(s.Revision(p.Revision.Name), p.Revision)
 }
 
 // store commits p, which was computed from s, together with the other writes.
-func (x *slotExecutor) store(ctx context.Context, r *saga.Run, s *service.Snapshot, p service.Placement, writes ...any) error {
+func (x *slotExecutor) store(ctx context.Context, r *saga.Run, s *service.Snapshot, p placement.Result, writes ...any) error {
 	writes = append(writes, putPlacement(s, p))
 	if r != nil {
 		return r.Checkpoint(ctx, writes...)
@@ -64,16 +65,16 @@ func (x *slotExecutor) store(ctx context.Context, r *saga.Run, s *service.Snapsh
 	return err
 }
 
-// keepUp stores the slots for a revision's [service.Scaling.UpkeepGoal].
+// keepUp stores the slots for a revision's [placement.UpkeepGoal].
 func (x *slotExecutor) keepUp(ctx context.Context, revision string) error {
 	s, cs := x.op.snapshot(), x.op.clusterState()
 	rev := s.Revision(revision).Value
-	p := rev.Place(s.Scaling().UpkeepGoal(rev, cs), cs)
+	p := placement.Place(rev, placement.UpkeepGoal(s.Scaling(), rev, cs), cs)
 	if !p.Changed() {
 		return nil
 	}
 	event := alert.New("SlotsMoved", "placing instances because {cause}", p.Describe(cs))
-	if len(p.RemovedFor(service.CauseFailing)) > 0 {
+	if len(p.RemovedFor(placement.CauseFailing)) > 0 {
 		event = movedEvent(p.Describe(cs))
 	}
 	err := x.store(ctx, nil, s, p, requireUnchanged(service.KindCatalog, s.Service, s.Catalog), x.op.serviceEventWrite("repair", event))
@@ -90,16 +91,16 @@ func movedEvent(cause string) alert.Alert {
 	return alert.New("RetryingElsewhere", "trying another host, because {cause}", cause)
 }
 
-// placeIncoming returns rev with n slots for its [service.Snapshot.IncomingGoal], changed by edit unless that is nil. It
+// placeIncoming returns rev with n slots for its [placement.IncomingGoal], changed by edit unless that is nil. It
 // avoids the hosts that have run out of disk space during this operation.
-func (x *slotExecutor) placeIncoming(rev service.Revision, n int, edit func(service.SlotGoal) service.SlotGoal) service.Placement {
+func (x *slotExecutor) placeIncoming(rev service.Revision, n int, edit func(placement.Goal) placement.Goal) placement.Result {
 	cs := x.op.clusterState()
-	goal := x.op.snapshot().IncomingGoal(rev, n, cs)
+	goal := placement.IncomingGoal(x.op.snapshot(), rev, n, cs)
 	if edit != nil {
 		goal = edit(goal)
 	}
 	x.starter.excludeFullHosts(cs, goal.DiskReserves)
-	return rev.Place(goal, cs)
+	return placement.Place(rev, goal, cs)
 }
 
 // prepareIncoming chooses hosts for a revision that is about to take over, and has them fetch and check its program. If a
@@ -107,16 +108,16 @@ func (x *slotExecutor) placeIncoming(rev service.Revision, n int, edit func(serv
 // count returns the number of instances. The crashing slots are replaced, since they would wait for their restart delay.
 func (x *slotExecutor) prepareIncoming(
 	ctx context.Context, r *saga.Run, rev service.Revision, count func() int, crashing []service.Slot,
-) (p service.Placement, err error) {
+) (p placement.Result, err error) {
 	if err := x.starter.awaitVolumes(ctx, rev.Template, ""); err != nil { // they may decide the host
 		return p, err
 	}
 	deadline := x.op.started.Add(rev.Template.EffectiveReadyTimeout())
 	var blamed []service.Slot
 	for {
-		p, err = x.awaitHosts(ctx, r, deadline, func() service.Placement {
-			return x.placeIncoming(rev, count(), func(g service.SlotGoal) service.SlotGoal {
-				return g.Without(service.CauseFailing, blamed...).Without(service.CauseRenewed, crashing...)
+		p, err = x.awaitHosts(ctx, r, deadline, func() placement.Result {
+			return x.placeIncoming(rev, count(), func(g placement.Goal) placement.Goal {
+				return g.Without(placement.CauseFailing, blamed...).Without(placement.CauseRenewed, crashing...)
 			})
 		})
 		if err != nil {
@@ -137,13 +138,13 @@ func (x *slotExecutor) prepareIncoming(
 		if !anotherMayWork || !time.Now().Before(deadline) {
 			return p, err
 		}
-		blamed = rev.Blamed(rev.Slots, x.op.clusterState())
+		blamed = placement.Blamed(rev, rev.Slots, x.op.clusterState())
 	}
 }
 
 // awaitHosts calls place until a host is connected, or until the deadline. Other deploys then see the added slots as taken.
-func (x *slotExecutor) awaitHosts(ctx context.Context, r *saga.Run, deadline time.Time, place func() service.Placement) (service.Placement, error) {
-	var p service.Placement
+func (x *slotExecutor) awaitHosts(ctx context.Context, r *saga.Run, deadline time.Time, place func() placement.Result) (placement.Result, error) {
+	var p placement.Result
 	usage := x.op.cache.usage
 	err := x.op.await(ctx, r, time.Until(deadline), func() (bool, time.Duration, error) {
 		if x.op.cluster.hostsReconnecting() {
@@ -152,33 +153,33 @@ func (x *slotExecutor) awaitHosts(ctx context.Context, r *saga.Run, deadline tim
 		usage.plan(x.op.service, nil)
 		p = place()
 		usage.plan(x.op.service, p.Added)
-		return p.Shortage == nil, 0, ignoreError(p.Shortage, service.ErrNoHost)
+		return p.Shortage == nil, 0, ignoreError(p.Shortage, placement.ErrNoHost)
 	})
 	switch {
 	case !errors.Is(err, errWaitTimeout):
 		return p, err
 	case x.op.clusterState().MassOutage:
-		return p, service.ErrMassOutage
+		return p, placement.ErrMassOutage
 	}
-	return p, service.ErrNoHost
+	return p, placement.ErrNoHost
 }
 
 // placeElsewhere returns rev with those of the failed slots replaced whose hosts seem to be at fault, as far as better hosts
 // have room.
-func placeElsewhere(rev service.Revision, failed []service.Slot, cs *service.ClusterState) service.Placement {
-	goal := service.SlotGoal{Count: len(rev.Slots)}
-	return rev.Place(goal.Without(service.CauseFailing, rev.Blamed(failed, cs)...), cs)
+func placeElsewhere(rev service.Revision, failed []service.Slot, cs *service.ClusterState) placement.Result {
+	goal := placement.Goal{Count: len(rev.Slots)}
+	return placement.Place(rev, goal.Without(placement.CauseFailing, placement.Blamed(rev, failed, cs)...), cs)
 }
 
 // canAvoidFailedHosts reports whether rev has slots on hosts that fail it, none of which is live, and all fit on other hosts.
 func (x *slotExecutor) canAvoidFailedHosts(rev service.Revision) bool {
 	cs := x.op.clusterState()
 	p := placeElsewhere(rev, rev.Slots, cs)
-	serves := func(s service.Removal) bool {
+	serves := func(s placement.Removal) bool {
 		_, live := findLive(rev.Processes(s.Slot, cs), 0)
 		return live
 	}
-	return p.Changed() && len(rev.Blamed(p.Revision.Slots, cs)) == 0 && !slices.ContainsFunc(p.Removed, serves)
+	return p.Changed() && len(placement.Blamed(rev, p.Revision.Slots, cs)) == 0 && !slices.ContainsFunc(p.Removed, serves)
 }
 
 // startMissing starts the slots that their hosts should run but do not report, and waits briefly for them to appear.
@@ -187,11 +188,11 @@ func (x *slotExecutor) startMissing(ctx context.Context, revision string) error 
 		return err
 	}
 	rev := x.op.snapshot().Revision(revision).Value
-	missing := x.due(service.OpStart, revision)
+	missing := x.due(placement.OpStart, revision)
 	if len(missing) == 0 {
 		return nil
 	}
-	reason := service.OpStart.Describe(missing[0])
+	reason := placement.OpStart.Describe(missing[0])
 	var err error
 	if x.op.isExclusive(revision) && len(x.op.snapshot().OtherProcesses(revision, x.op.clusterState())) > 0 {
 		err = x.handover.takeOverAgain(ctx, revision, reason)
@@ -243,7 +244,7 @@ func (x *slotExecutor) awaitReady(ctx context.Context, r *saga.Run, revision str
 		}
 		s := x.op.snapshot()
 		p := placeElsewhere(s.Revision(revision).Value, failed.slots, x.op.clusterState())
-		left := service.HostsOf(p.RemovedFor(service.CauseFailing))
+		left := placement.HostsOf(p.RemovedFor(placement.CauseFailing))
 		allMoved := p.Changed() && len(p.Removed) == len(failed.slots)
 		prolongsOutage := failed.timedOut && s.Routes.Value.Queueing()
 		circles := slices.ContainsFunc(left, func(host string) bool { return slices.Contains(tried, host) })
@@ -275,11 +276,11 @@ func (x *slotExecutor) withdraw(ctx context.Context, revision string, slots []se
 
 // stop stops the withdrawn slots of the named revision once no client uses them, and removes them from its record.
 func (x *slotExecutor) stop(ctx context.Context, r *saga.Run, revision, reason string) error {
-	if err := x.op.awaitReportsAfterElection(ctx, r, x.due(service.OpStop, revision)); err != nil {
+	if err := x.op.awaitReportsAfterElection(ctx, r, x.due(placement.OpStop, revision)); err != nil {
 		return err
 	}
 	rev := x.op.snapshot().Revision(revision).Value
-	rev.Leaving = rev.In(x.op.clusterState()).Due(service.OpStop)
+	rev.Leaving = placement.Due(rev.In(x.op.clusterState()), placement.OpStop)
 	if len(rev.Leaving) == 0 {
 		return nil
 	}

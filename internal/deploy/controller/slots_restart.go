@@ -12,7 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
-// This file takes a slot into and out of [service.SlotDoubled].
+// This file takes a slot into and out of [placement.SlotDoubled].
 
 // infiniteMinReady is an Assignment.MinReady that never elapses. The host then keeps the old process
 // running next to its replacement.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 )
 
 // spreadCheckInterval is long, because judging the spread of one revision looks at every host.
@@ -18,7 +19,7 @@ func (c *cluster) watchSpread(ctx context.Context) {
 		uneven := map[string]time.Time{}
 		for _, s := range c.cache.serviceSnapshots() {
 			for _, rev := range s.ActiveRevisions() {
-				if _, _, ok := rev.Value.NextMove(cs); !ok {
+				if _, _, ok := placement.NextMove(rev.Value, cs); !ok {
 					continue
 				}
 				since, seen := before[rev.Value.Name]

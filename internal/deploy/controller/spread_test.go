@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -26,11 +27,11 @@ func withReturnedHost(t *testing.T, f func(r *fixture, leader *replica)) {
 func TestSpread_InstancesReturnToAHostThatStaysUp(t *testing.T) {
 	t.Parallel()
 	withReturnedHost(t, func(r *fixture, leader *replica) {
-		time.Sleep(service.SpreadAfter - time.Minute)
+		time.Sleep(placement.SpreadAfter - time.Minute)
 		r.hosts.Disconnect("b")
 		time.Sleep(time.Minute)
 		r.hosts.Connect("b")
-		time.Sleep(service.SpreadAfter - time.Minute)
+		time.Sleep(placement.SpreadAfter - time.Minute)
 		if n := r.liveOn("b", rev1); n > 0 {
 			t.Fatalf("%d instances moved to a host that keeps leaving", n)
 		}
@@ -38,7 +39,7 @@ func TestSpread_InstancesReturnToAHostThatStaysUp(t *testing.T) {
 		r.within(2*time.Minute, "a move begins", func() bool { return r.revision(rev1).AssignedTo("b") })
 		leader.stop() // the next leader finishes the move, and begins the other
 		r.start(options{})
-		r.within(service.SpreadAfter+2*time.Minute, "the instances are spread", func() bool {
+		r.within(placement.SpreadAfter+2*time.Minute, "the instances are spread", func() bool {
 			return r.liveOn("a", rev1) == 2 && r.liveOn("b", rev1) == 2 && len(r.revision(rev1).Leaving) == 0
 		})
 		if n := minLive(); n < 4 {
@@ -52,7 +53,7 @@ func TestSpread_KeepsAnInstanceWhoseReplacementFails(t *testing.T) {
 	withReturnedHost(t, func(r *fixture, _ *replica) {
 		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
 		before := r.revision(rev1)
-		time.Sleep(3 * service.SpreadAfter)
+		time.Sleep(3 * placement.SpreadAfter)
 		after := r.revision(rev1)
 		if len(service.SlotsExcept(after.Slots, before.Slots)) > 0 || len(after.Leaving) > 0 || r.liveOn("a", rev1) != 4 {
 			t.Errorf("slots = %v, leaving = %v; want the original %v", after.Slots, after.Leaving, before.Slots)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -105,7 +106,7 @@ func (st *starter) prepare(ctx context.Context, r *saga.Run, rev service.Revisio
 	if needsPull(rev.Template) {
 		timeout = pullTimeout
 	}
-	return sendFor(ctx, st.op, r, rev, service.HostsOf(rev.Slots), func(ctx context.Context, host string) error {
+	return sendFor(ctx, st.op, r, rev, placement.HostsOf(rev.Slots), func(ctx context.Context, host string) error {
 		err := st.send(ctx, r, host, timeout, func(ctx context.Context) error { return st.prepareOn(ctx, host, rev) })
 		if err != nil && ctx.Err() == nil && !errors.Is(err, errcode.Exhausted) && st.op.clusterState().Hosts[host].Reachable() {
 			st.op.cluster.failures.Fail(rev, host, "the program cannot be installed", time.Now())
@@ -148,7 +149,7 @@ func (st *starter) pullAndAssign(ctx context.Context, r *saga.Run, rev service.R
 		return st.assign(ctx, r, rev, slots)
 	}
 	exclusive := st.op.isExclusive(rev.Name)
-	err := sendEach(ctx, st.op, r, service.HostsOf(slots), func(ctx context.Context, host string) error {
+	err := sendEach(ctx, st.op, r, placement.HostsOf(slots), func(ctx context.Context, host string) error {
 		if err := withTimeout(ctx, pullTimeout, func(ctx context.Context) error { return st.prepareOn(ctx, host, rev) }); err != nil {
 			st.pullFailures.Store(rev.Name, fmt.Sprintf("host %s has failed to download %s, and keeps trying: %v", host, rev.Name, err))
 		}
@@ -179,8 +180,8 @@ func (st *starter) pullOrMove(ctx context.Context, r *saga.Run, rev service.Revi
 	}
 	s, cs := st.op.snapshot(), st.op.clusterState()
 	rev = s.Revision(rev.Name).Value
-	slow := rev.In(cs).MissingSlots()
-	for _, host := range service.HostsOf(slow) {
+	slow := placement.MissingSlots(rev.In(cs))
+	for _, host := range placement.HostsOf(slow) {
 		cs.Failures.Suspect(rev, host, "the download is slow", cs.Now)
 	}
 	p := placeElsewhere(rev, slow, cs)
@@ -190,7 +191,7 @@ func (st *starter) pullOrMove(ctx context.Context, r *saga.Run, rev service.Revi
 			return err
 		}
 	}
-	return st.pullAndAssign(ctx, r, p.Revision, p.Revision.In(cs).MissingSlots())
+	return st.pullAndAssign(ctx, r, p.Revision, placement.MissingSlots(p.Revision.In(cs)))
 }
 
 // assign tells each slot's host to keep an instance of rev running in that slot. If the service forbids

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -170,7 +172,7 @@ func (st *stopper) stopIfUnused(ctx context.Context, r *saga.Run, revision, reas
 		st.op.log.Info("not stopping a revision that may still receive requests", "revision", revision, "reason", blocker)
 		return nil
 	}
-	err := st.op.commit(ctx, putSlots(rev, rev.Value.Shrink(0)),
+	err := st.op.commit(ctx, putSlots(rev, placement.Shrink(rev.Value, 0)),
 		requireUnchanged(service.KindCatalog, st.op.service, s.Catalog), requireUnchanged(service.KindRoutes, st.op.service, s.Routes))
 	if err != nil {
 		return err
@@ -218,7 +220,7 @@ func (st *stopper) evictWhenUnrouted(ctx context.Context, r *saga.Run, revision 
 	if len(rev.Value.Slots) == 0 {
 		return nil
 	}
-	evicted := rev.Value.Shrink(0).ServeUntilStopped(rev.Value.Slots)
+	evicted := placement.Shrink(rev.Value, 0).ServeUntilStopped(rev.Value.Slots)
 	return st.op.commit(ctx, putSlots(rev, evicted), requireUnchanged(service.KindRoutes, st.op.service, s.Routes))
 }
 
@@ -262,7 +264,7 @@ func (st *stopper) forgetStopsOnLostHosts(rev service.Revision) service.Revision
 
 // stopStrays stops processes that are not assigned to any slot, after removing them from the view.
 func (st *stopper) stopStrays(ctx context.Context) error {
-	strays := st.op.snapshot().StraysToStop(st.op.clusterState())
+	strays := planner.StraysToStop(st.op.snapshot(), st.op.clusterState())
 	if err := st.withdraw(ctx, nil, strays, "no assignment"); err != nil {
 		return err
 	}

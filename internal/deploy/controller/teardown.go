@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -109,7 +110,7 @@ func (t *teardownSaga) stopOrphans(ctx context.Context, r *saga.Run) (n int, err
 		return 0, nil
 	}
 	err = t.op.await(ctx, r, reportTimeout, func() (bool, time.Duration, error) {
-		n = len(t.op.snapshot().StraysToStop(t.op.clusterState()))
+		n = len(planner.StraysToStop(t.op.snapshot(), t.op.clusterState()))
 		return n > 0, 0, nil
 	})
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -178,7 +179,7 @@ func (o *operation) commitPlacement(ctx context.Context, s *service.Snapshot, st
 	defer o.cluster.placing.Release(1)
 	state := o.clusterState()
 	for _, r := range placed {
-		if !service.Fits(s.Revision(r.Name).Value, r, state) {
+		if !placement.Fits(s.Revision(r.Name).Value, r, state) {
 			return 0, fmt.Errorf("%w: the capacity for %s was reserved by another service", saga.ErrStale, r.Name)
 		}
 	}

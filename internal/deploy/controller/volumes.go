@@ -13,10 +13,12 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -29,7 +31,7 @@ func (sc *storeCache) volume(name string) service.Doc[service.Volume] {
 	return sc.volumes[name]
 }
 
-// volumeProblems returns the [service.ClusterState.VolumeProblem] of each managed volume that has one.
+// volumeProblems returns the [volume.Problem] of each managed volume that has one.
 func (sc *storeCache) volumeProblems(state func() *service.ClusterState) map[string]string {
 	sc.mu.Lock()
 	volumes := maps.Clone(sc.volumes)
@@ -41,7 +43,7 @@ func (sc *storeCache) volumeProblems(state func() *service.ClusterState) map[str
 		}
 		cs := state()
 		unknown := cs.HostsArriving && !cs.Hosts[v.Value.Host].Reported && !v.Value.Missing
-		if problem := cs.VolumeProblem(name); problem != "" && !unknown {
+		if problem := volume.Problem(cs, name); problem != "" && !unknown {
 			out[name] = problem
 		}
 	}
@@ -56,15 +58,15 @@ func (sc *storeCache) volumeAlerts(cs *service.ClusterState, isReturning func(vo
 			continue
 		}
 		v := cs.Volume(name)
-		if problem == service.VolumeHostUnreachable && v.Missing {
-			problem = service.VolumeDataMissing
+		if problem == volume.HostUnreachable && v.Missing {
+			problem = volume.DataMissing
 		}
-		if problem == service.VolumeCopyConflict {
+		if problem == volume.CopyConflict {
 			out.Raise(condition.VolumeDataLost, "The data of volume {volume} on host {host} may be outdated ({cause}): {advice}.",
-				name, v.Host, problem, cs.LostDataHint(name))
-		} else if problem != service.VolumeHostUnreachable {
+				name, v.Host, problem, volume.LostDataHint(cs, name))
+		} else if problem != volume.HostUnreachable {
 			out.Raise(condition.VolumeDataLost, "The data of volume {volume} was on host {host}, and is gone ({cause}): {advice}.",
-				name, v.Host, problem, cs.LostDataHint(name))
+				name, v.Host, problem, volume.LostDataHint(cs, name))
 		}
 	}
 	return out
@@ -125,7 +127,7 @@ func (o *observer) rival(name string, stored service.Volume) string {
 	if !undated && !cs.LostPeriod.EndedAfter(stored.Created) {
 		return ""
 	}
-	if copies := slices.DeleteFunc(cs.CopiesOfVolume(name, stored.Host), cs.IsRetired); len(copies) > 0 {
+	if copies := slices.DeleteFunc(volume.Copies(cs, name, stored.Host), cs.IsRetired); len(copies) > 0 {
 		return copies[len(copies)-1]
 	}
 	return ""
@@ -141,10 +143,10 @@ func (o *observer) movedTo(name string, stored service.Volume) string {
 	if restored, err := ulid.Parse(cs.LostPeriod.To); err == nil && stored.Created.After(restored.Timestamp()) {
 		return ""
 	}
-	for _, host := range cs.CopiesOfVolume(name, stored.Host) {
+	for _, host := range volume.Copies(cs, name, stored.Host) {
 		isNewer := func(w fleet.VolumeWriter) bool {
 			rev := o.cache.snapshot(w.Service).Revision(w.Revision).Value
-			return w.Volume == name && (cs.LostPeriod.Created(w.RevisionUID) || len(rev.UnrecordedSlots(host, cs)) > 0)
+			return w.Volume == name && (cs.LostPeriod.Created(w.RevisionUID) || len(placement.UnrecordedSlots(rev, host, cs)) > 0)
 		}
 		if o.mayHaveLostVolumesOf(host, cs) && slices.ContainsFunc(cs.Hosts[host].VolumeWriters, isNewer) {
 			return host
@@ -156,7 +158,7 @@ func (o *observer) movedTo(name string, stored service.Volume) string {
 // followVolumes moves the slots of work.Revision to the host that has its volumes, or their replacements.
 func (rp *repairer) followVolumes(ctx context.Context, work planner.Work) error {
 	rev, cs := rp.op.snapshot().Revision(work.Revision), rp.op.clusterState()
-	moved, host := rev.Value.FollowVolumes(cs)
+	moved, host := placement.FollowVolumes(rev.Value, cs)
 	if host == "" {
 		return nil
 	}
@@ -171,7 +173,7 @@ func (rp *repairer) followVolumes(ctx context.Context, work planner.Work) error 
 // is the given host, unless one of those volumes already has another. All are pinned in one commit, so concurrent
 // deploys agree.
 func (w *writer) pinNewVolumes(ctx context.Context, t workload.Template, host string, cs *service.ClusterState) error {
-	names := slices.DeleteFunc(t.VolumeNames(), func(name string) bool { return !cs.IsNewVolume(name) })
+	names := slices.DeleteFunc(t.VolumeNames(), func(name string) bool { return !volume.IsNew(cs, name) })
 	if len(names) == 0 {
 		return nil
 	}
@@ -183,12 +185,12 @@ func (w *writer) pinNewVolumes(ctx context.Context, t workload.Template, host st
 		return err
 	}
 	return retryStale(func() error {
-		group, home := cs.VolumeGroup(names, append(state.Templates(definitions), t))
+		group, home := volume.Group(cs, names, append(state.Templates(definitions), t))
 		var writes []any
 		for _, name := range group {
-			if version := w.cache.volume(name).Version; cs.IsNewVolume(name) {
+			if version := w.cache.volume(name).Version; volume.IsNew(cs, name) {
 				writes = append(writes, put(service.KindVolume, name, version, service.Volume{Host: cmp.Or(home, host), Managed: true}))
-			} else if home == "" && !cs.IsRetired(cs.HostOfVolume(name)) && cs.HostOfVolume(name) != "" {
+			} else if home == "" && !cs.IsRetired(volume.HostOf(cs, name)) && volume.HostOf(cs, name) != "" {
 				return saga.ErrStale // it was pinned just now
 			}
 		}
@@ -197,7 +199,7 @@ func (w *writer) pinNewVolumes(ctx context.Context, t workload.Template, host st
 }
 
 // bindVolumes records that host has the data of t's managed and local volumes. It must succeed just before an
-// instance of t is assigned there, and fails as [service.ClusterState.CheckVolumeHost] does.
+// instance of t is assigned there, and fails as [volume.CheckHost] does.
 func (w *writer) bindVolumes(ctx context.Context, t workload.Template, host string, cs *service.ClusterState) error {
 	if err := w.pinNewVolumes(ctx, t, host, cs); err != nil {
 		return err
@@ -214,7 +216,7 @@ func (w *writer) bindVolumes(ctx context.Context, t workload.Template, host stri
 				writes = append(writes, put(service.KindVolume, name, old.Version, next))
 			}
 		}
-		if err := cs.CheckVolumeHost(t, host); errors.Is(err, service.ErrVolumeHostAway) {
+		if err := volume.CheckHost(cs, t, host); errors.Is(err, volume.ErrHostAway) {
 			return errcode.Wrap(errcode.Unavailable, "", err)
 		} else if err != nil {
 			return err
@@ -230,17 +232,17 @@ func (st *starter) pinVolumes(ctx context.Context, rev service.Revision) (again 
 		return false, nil
 	}
 	cs := st.op.clusterState()
-	if first, err := rev.Grow(1, cs); err == nil { // a revision without instances may get some later
+	if first, err := placement.Grow(rev, 1, cs); err == nil { // a revision without instances may get some later
 		if err := st.op.writer.pinNewVolumes(ctx, rev.Template, first.Slots[0].Host, cs); err != nil {
 			return false, err
 		}
 	}
-	return len(cs.SlotsAwayFromVolumes(rev.Template, rev.Slots)) > 0, nil
+	return len(placement.SlotsAwayFromVolumes(cs, rev.Template, rev.Slots)) > 0, nil
 }
 
 // BindVolumes records that host has the data of the local volumes of a job's run, whose worker another
 // controller is about to assign to it. It fails if the data is on another host, or as
-// [service.ClusterState.CheckVolumes] does.
+// [volume.CheckWriters] does.
 func (c *Controller) BindVolumes(ctx context.Context, run service.Revision, host string) error {
 	return c.bindVolumes(ctx, run.Template, host, func(w fleet.VolumeWriter) bool {
 		return w.RevisionUID == run.UID || service.IsCommandOf(run.Service, w)
@@ -260,7 +262,7 @@ func (c *Controller) bindVolumes(ctx context.Context, t workload.Template, host 
 		return err
 	}
 	cs := term.cluster.clusterState()
-	if err := cs.CheckVolumes(t, func(writerHost string, w fleet.VolumeWriter) bool { return writerHost == host && isOwn(w) }); err != nil {
+	if err := volume.CheckWriters(cs, t, func(writerHost string, w fleet.VolumeWriter) bool { return writerHost == host && isOwn(w) }); err != nil {
 		return err
 	}
 	return term.writer.bindVolumes(ctx, t, host, cs)
@@ -274,7 +276,7 @@ func (op *operation) checkVolumeMove(revision string) error {
 	return nil
 }
 
-// awaitVolumes returns the error of [service.Snapshot.CheckVolumes], unless it ends within reportTimeout.
+// awaitVolumes returns the error of [volume.CheckWriters], unless it ends within reportTimeout.
 // Hosts report the end of a writer only with their next heartbeat.
 func (st *starter) awaitVolumes(ctx context.Context, t workload.Template, host string) error {
 	if len(t.AllVolumes()) == 0 {
@@ -282,7 +284,7 @@ func (st *starter) awaitVolumes(ctx context.Context, t workload.Template, host s
 	}
 	var problem error
 	err := st.op.await(ctx, nil, reportTimeout+st.op.cluster.tracker.arrivalTimeLeft(), func() (bool, time.Duration, error) {
-		problem = st.op.snapshot().CheckVolumes(t, host, st.op.clusterState())
+		problem = volume.CheckWritersOf(st.op.snapshot(), t, host, st.op.clusterState())
 		return problem == nil, pollInterval, nil
 	})
 	if errors.Is(err, errWaitTimeout) {
@@ -302,7 +304,7 @@ func (c *cluster) checkReconciled(w *service.ClusterState) error {
 		return nil
 	}
 	if c.tracker.arrivalTimeLeft() > 0 { // the store does not list the hosts that joined after the backup
-		return service.ErrHostsReconnecting
+		return volume.ErrHostsReconnecting
 	}
 	for _, name := range c.unreportedHosts(w) {
 		if c.mayHaveLostVolumesOf(name, w) {
@@ -353,7 +355,7 @@ func (r *recovery) recordVolumes(ctx context.Context) {
 		old := r.cache.volume(name)
 		next := o.Volume(name)
 		if w.Hosts[next.Host].Connected && w.Hosts[next.Host].Reported {
-			next.Missing = problems[name] == service.VolumeDataMissing
+			next.Missing = problems[name] == volume.DataMissing
 		}
 		if surveyed && w.LostPeriod.EndedAfter(next.Created) {
 			next.Surveyed = w.LostPeriod.To

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -390,7 +391,7 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 			r.mount("db", localVolume)
 			time.Sleep(5 * time.Minute)
 			r.expect("")
-			if problem := r.deploySaga("db").Error; !strings.Contains(problem, service.RetiredVolumeHint) {
+			if problem := r.deploySaga("db").Error; !strings.Contains(problem, volume.RetiredHint) {
 				r.t.Errorf("the error %q does not say how to continue", problem)
 			}
 			r.hosts.SetVolumes("a", localVolume, "fresh")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -60,5 +61,5 @@ func (w *Writer) preview(ctx context.Context, d service.Desired) (alert.List, er
 		return nil, err
 	}
 	s.Desired.Value, s.DesiredDigest = d, d.Template.Digest(w.Store.Incarnation())
-	return s.Preview(cs), nil
+	return planner.Preview(s, cs), nil
 }

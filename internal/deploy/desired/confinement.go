@@ -3,6 +3,7 @@ package desired
 import (
 	"context"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
@@ -21,9 +22,9 @@ func (w *Writer) checkConfinement(ctx context.Context, t workload.Template, user
 		return err
 	}
 	if user.NeedsIsolation {
-		if err := cs.CheckIsolation(t); err != nil {
+		if err := placement.CheckIsolation(cs, t); err != nil {
 			return err
 		}
 	}
-	return cs.CheckLimits(t)
+	return placement.CheckLimits(cs, t)
 }

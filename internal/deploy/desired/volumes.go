@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -32,21 +33,21 @@ func (w *Writer) claimVolumes(ctx context.Context, tx *records.Tx, name string, 
 		if slices.ContainsFunc(added[:i], sameName) {
 			continue
 		}
-		volume, version, _, err := records.Get(ctx, w.Store, service.KindVolume, v.Name)
+		stored, version, _, err := records.Get(ctx, w.Store, service.KindVolume, v.Name)
 		if err != nil {
 			return err
 		}
-		if volume.Host != "" && !slices.ContainsFunc(before.AllVolumes(), sameName) {
-			host, _, _, err := records.Get(ctx, w.Store, service.KindHost, volume.Host)
+		if stored.Host != "" && !slices.ContainsFunc(before.AllVolumes(), sameName) {
+			host, _, _, err := records.Get(ctx, w.Store, service.KindHost, stored.Host)
 			if err != nil {
 				return err
 			}
 			if host.Retired {
-				return errcode.New(errcode.Invalid, volume.LostDataHint(v.Name),
-					"cannot write to volume %s: its data was on the retired host %s; nothing was changed", v.Name, volume.Host)
+				return errcode.New(errcode.Invalid, volume.HintWithoutCopy(stored, v.Name),
+					"cannot write to volume %s: its data was on the retired host %s; nothing was changed", v.Name, stored.Host)
 			}
 		}
-		records.Put(tx, service.KindVolume, v.Name, version, volume)
+		records.Put(tx, service.KindVolume, v.Name, version, stored)
 	}
 	return w.checkOtherWriters(ctx, name, added)
 }

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
@@ -21,7 +23,7 @@ func (e *explainer) actions() (out alert.List) {
 	out = e.orphanedRouteAlerts()
 	if e.IsLeader {
 		for _, rev := range e.stored.ActiveRevisions() {
-			out = append(out, rev.Value.SpreadWarnings(e.cluster)...)
+			out = append(out, placement.SpreadWarnings(rev.Value, e.cluster)...)
 			out = append(out, e.restartAdvice(rev.Value)...)
 		}
 	}
@@ -148,7 +150,7 @@ func saturationAlerts(name string, gateways []service.KnownGateway, scale, confi
 // lastingWarnings are never the report's summary: they can last forever, and would hide other problems.
 func (e *explainer) lastingWarnings() (out alert.List) {
 	for _, r := range e.stored.ActiveRevisions() {
-		out = append(out, service.LimitWarnings(r.Value, e.cluster)...)
+		out = append(out, health.LimitWarnings(r.Value, e.cluster)...)
 	}
 	return append(out, e.stored.Desired.Value.ListenerWarnings(e.stored.Catalog.Value, e.cluster)...)
 }

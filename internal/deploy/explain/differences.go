@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -127,12 +128,12 @@ func (e *explainer) explainInstanceProblems(r service.Revision) (out alert.List)
 	short := func(reason alert.Reason, template string, values ...any) {
 		out = append(out, e.liveCountLine(reason, r).Append(" "+template, values...))
 	}
-	blocked := cmp.Or(e.cluster.CheckCapacity(), e.stored.Scaling().DrainObstacle(e.cluster))
+	blocked := cmp.Or(placement.CheckCapacity(e.cluster), placement.DrainObstacle(e.stored.Scaling(), e.cluster))
 	if r.Template.KubernetesRuntime() != "" {
 		draining = -1 // its instances stay
 	}
 	delay := cmp.Or(e.cluster.PauseReason(r.Template.KubernetesRuntime()), r.In(e.cluster).PodWait(r.Slots, 0).Text)
-	switch gone, lost := r.SlotsOnLostHosts(e.cluster), r.In(e.cluster).MissingSlots(); {
+	switch gone, lost := placement.SlotsOnLostHosts(r, e.cluster), placement.MissingSlots(r.In(e.cluster)); {
 	case draining >= 0 && blocked != nil:
 		short("DrainBlocked", "Cannot move instances off host {host}: {error}.", active[draining].Host, blocked)
 	case draining >= 0:

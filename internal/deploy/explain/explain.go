@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -17,7 +18,7 @@ import (
 type Input struct {
 	Snapshot     *service.Snapshot
 	Cluster      *service.ClusterState // live state of hosts, instances and gateways
-	Health       service.Health
+	Health       health.Summary
 	Verdicts     map[string]service.InstanceHealth // by instance ID
 	Slow         map[string]bool                   // IDs of the instances that were ejected for their latency
 	Rollout      service.RolloutStatus
@@ -144,8 +145,8 @@ func (e *explainer) summary() alert.Alert {
 		a = unreachableGatewayAlert(e.cluster.Gateways[behind])
 	case len(e.differences()) > 0:
 		a = alert.New("OutOfSync", "{cause}", append(e.unreachableHostAlerts(), e.differences()...)[0].Message)
-	case e.Health.Stopped && len(e.stored.Desired.Value.StoppedNotice()) > 0:
-		return e.stored.Desired.Value.StoppedNotice()[0]
+	case e.Health.Stopped && len(health.StoppedNotice(e.stored.Desired.Value)) > 0:
+		return health.StoppedNotice(e.stored.Desired.Value)[0]
 	case e.Health.Dormant > 0 && len(e.describeSleep()) > 0:
 		return e.describeSleep()[0].Append(" Traffic: {traffic}.", e.formatAppliedTraffic())
 	}

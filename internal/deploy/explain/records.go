@@ -6,8 +6,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -146,7 +148,7 @@ func (e *explainer) sagaStepLines(r saga.Record) (out alert.List) {
 // stepActivity describes what a running step is doing, or returns "" if its name is enough.
 func (e *explainer) stepActivity(step string) string {
 	onHosts := e.stored.Desired.Value.Template.KubernetesRuntime() == ""
-	if err := e.cluster.CheckCapacity(); err != nil && e.IsLeader && onHosts && (step == "install" || step == "place") {
+	if err := placement.CheckCapacity(e.cluster); err != nil && e.IsLeader && onHosts && (step == "install" || step == "place") {
 		return "waiting because " + err.Error()
 	}
 	const acks, ready = "waiting for gateways to apply the route change", "waiting for instances to become ready"
@@ -221,14 +223,14 @@ func (e *explainer) describeRevisions() (out alert.List) {
 		}
 		if r := doc.Value; len(r.Slots) > 0 {
 			for _, v := range r.Template.AllVolumes() {
-				volume, problem := e.cluster.Volume(v.Name), e.cluster.VolumeProblem(v.Name)
-				lost := problem == service.VolumeDataMissing || problem == service.VolumeHostRetired
+				host, problem := volume.HostOf(e.cluster, v.Name), volume.Problem(e.cluster, v.Name)
+				lost := problem == volume.DataMissing || problem == volume.HostRetired
 				out = append(out, alert.New("RevisionVolume", "{revision} runs only on hosts with the volume that it mounts at {path}: {volume}.",
 					r.Name, v.Path, v.Source()).
 					AppendIf(v.SingleWriter(), " It allows one writer, so the handover is exclusive.").
-					AppendIf(volume.Host != "" && !lost, " Its data is on host {host}.", volume.Host).
-					AppendIf(problem == service.VolumeCopyConflict, " It may be outdated: {advice}.", e.cluster.LostDataHint(v.Name)).
-					AppendIf(lost, " Its data was on host {host}, and is gone: {advice}.", volume.Host, e.cluster.LostDataHint(v.Name)))
+					AppendIf(host != "" && !lost, " Its data is on host {host}.", host).
+					AppendIf(problem == volume.CopyConflict, " It may be outdated: {advice}.", volume.LostDataHint(e.cluster, v.Name)).
+					AppendIf(lost, " Its data was on host {host}, and is gone: {advice}.", host, volume.LostDataHint(e.cluster, v.Name)))
 			}
 		}
 	}

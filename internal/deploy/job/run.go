@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -205,7 +206,7 @@ func (r Run) Revision() service.Revision {
 // others until there are n. If not all fit, it adds those that do, and returns the reason.
 func (r Run) Place(n int, misplaced []service.Slot, cs *service.ClusterState) (Workers, error) {
 	before := r.Revision()
-	p := before.Place(before.WorkerGoal(n, r.Spec.Parallelism, misplaced, cs), cs)
+	p := placement.Place(before, placement.WorkerGoal(before, n, r.Spec.Parallelism, misplaced, cs), cs)
 	rev := p.Revision
 	hosts := slices.Clone(r.Workers.Hosts)
 	for i := len(rev.Slots) - len(p.Added); i < len(rev.Slots); i++ {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
@@ -29,7 +30,7 @@ type hostChoice struct {
 
 func newHostChoice(r job.Run, cs *service.ClusterState) hostChoice {
 	c := hostChoice{revision: r.Revision(), failures: cs.Failures}
-	c.usable = c.revision.OtherHosts(2, cs)
+	c.usable = placement.OtherHosts(c.revision, 2, cs)
 	for _, s := range r.Workers.Slots {
 		if cs.Hosts[s.Host].Reachable() && !slices.Contains(c.usable, s.Host) {
 			c.usable = append(c.usable, s.Host)
@@ -69,10 +70,10 @@ func (c hostChoice) misplacedWorkers(tasks taskqueue.Progress, cs *service.Clust
 	idle := slices.DeleteFunc(slices.Clone(c.revision.Slots), func(s service.Slot) bool { return busy[s.ID] })
 	stranded := len(idle) > 0 && tasks.Ready == 0 && !slices.ContainsFunc(idle, func(s service.Slot) bool { return !failedOn[s.Host] })
 	if shunned := slices.DeleteFunc(slices.Clone(idle), func(s service.Slot) bool { return !c.shuns(s.Host) }); len(shunned) > 0 {
-		if len(c.revision.OtherHosts(1, cs)) > 0 {
+		if len(placement.OtherHosts(c.revision, 1, cs)) > 0 {
 			return shunned, failedOn
 		}
-	} else if stranded && len(c.revision.OtherHosts(1, cs.Avoiding(failedOn))) > 0 {
+	} else if stranded && len(placement.OtherHosts(c.revision, 1, cs.Avoiding(failedOn))) > 0 {
 		return idle[:1], failedOn
 	}
 	return nil, failedOn

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -75,7 +76,7 @@ func (p planner) planScale() Work {
 	}
 	for _, doc := range p.snapshot.ActiveRevisions() {
 		r := doc.Value
-		goal := r.ResizeGoal(p.snapshot.Scaling().InstanceCount(r), p.cluster)
+		goal := placement.ResizeGoal(r, p.snapshot.Scaling().InstanceCount(r), p.cluster)
 		if reason := goal.ReasonToMove(p.cluster); reason != "" {
 			return Work{Kind: service.WorkScale, Reason: reason}
 		}
@@ -127,7 +128,7 @@ func (p planner) planMarkApplied() Work {
 }
 
 func (p planner) canPlace() bool {
-	_, err := p.snapshot.Scaling().PlaceActive(p.cluster)
+	_, err := placement.PlaceActive(p.snapshot.Scaling(), p.cluster)
 	return err == nil
 }
 
@@ -136,7 +137,7 @@ func (p planner) canPlace() bool {
 func (p planner) planScaleIfPossible() Work {
 	work := p.planScale()
 	requested := !p.snapshot.Desired.Value.IsApplied(&p.snapshot.Catalog.Value)
-	if work.Kind != WorkNone && !requested && p.snapshot.Scaling().Shortage(p.cluster) != nil {
+	if work.Kind != WorkNone && !requested && placement.Shortage(p.snapshot.Scaling(), p.cluster) != nil {
 		return Work{}
 	}
 	return work

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -29,13 +30,13 @@ func (p planner) planExpireWarm() Work {
 	r := s.Revision(name).Value
 	work := Work{Kind: WorkExpireWarm, Revision: name}
 	switch {
-	case service.OnOvercommittedHost(r, cs):
+	case placement.OnOvercommittedHost(r, cs):
 		work.Reason = "other instances need the memory of " + name
 	case s.Stopped():
 		work.Reason = "the service is stopped"
 	case cs.WarmExpired(name):
 		work.Reason = "the fast rollback window for " + name + " has expired"
-	case errors.Is(r.Place(s.WarmGoal(r, cs), cs).Shortage, service.ErrNoCapacity):
+	case errors.Is(placement.Place(r, placement.WarmGoal(s, r, cs), cs).Shortage, placement.ErrNoCapacity):
 		work.Reason = "no other host has room for " + name
 	default:
 		return Work{}
@@ -90,7 +91,7 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 // planStopStrays plans to stop processes that have no slot in any revision. Typically, their host was
 // disconnected when the slot was removed.
 func (p planner) planStopStrays() Work {
-	if strays := p.snapshot.StraysToStop(p.cluster); len(strays) > 0 {
+	if strays := StraysToStop(p.snapshot, p.cluster); len(strays) > 0 {
 		return Work{Kind: WorkStopStrays, Reason: fmt.Sprintf("instance %s is running on host %s but is no longer needed", strays[0].Slot, strays[0].Host)}
 	}
 	return Work{}

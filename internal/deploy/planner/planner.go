@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
@@ -51,8 +52,8 @@ func (p planner) nextWork() Work {
 	needs := ""
 	for _, next := range []func() Work{
 		p.planFollowVolumes, p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible,
-		p.planExpireWarm, p.planSlots(service.OpPlace), p.planRestart, p.planMarkApplied, p.planRepairRoutes, p.planRejectedRoute,
-		p.planSlots(service.OpStart), p.planSlots(service.OpEndRestart), p.planExitEvents, p.planSlots(service.OpWithdraw), p.planSlots(service.OpStop),
+		p.planExpireWarm, p.planSlots(placement.OpPlace), p.planRestart, p.planMarkApplied, p.planRepairRoutes, p.planRejectedRoute,
+		p.planSlots(placement.OpStart), p.planSlots(placement.OpEndRestart), p.planExitEvents, p.planSlots(placement.OpWithdraw), p.planSlots(placement.OpStop),
 		p.planStopRelease, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {
 		work := next()

@@ -2,6 +2,13 @@ package planner
 
 import (
 	"fmt"
+	"slices"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/list"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // planRenumberSlots plans to make room for a restored revision beside a later one with the same name.
@@ -36,10 +43,73 @@ func (p planner) planOldVolume() (work Work, blocking bool) {
 func (p planner) planFollowVolumes() Work {
 	for i := range p.snapshot.Revisions {
 		if r := &p.snapshot.Revisions[i].Value; len(r.Slots) > 0 && p.snapshot.Catalog.Value.KeepsRunning(r.Name) {
-			if _, host := r.FollowVolumes(p.cluster); host != "" {
+			if _, host := placement.FollowVolumes(*r, p.cluster); host != "" {
 				return Work{Kind: WorkFollowVolumes, Revision: r.Name, Reason: fmt.Sprintf("the data or an instance of %s is on host %s", r.Name, host)}
 			}
 		}
 	}
 	return Work{}
+}
+
+// RestoreProgress describes which hosts and instances are back after a restore from backup.
+type RestoreProgress struct {
+	// Elapsed is the time since the leader took over.
+	Elapsed time.Duration
+	// HostsReported is true once every host has reported its instances or is considered lost.
+	HostsReported bool
+	// Unreported lists the known hosts whose instances are unknown, including lost hosts.
+	Unreported []string
+	// Ready reports whether an instance can take traffic.
+	Ready func(fleet.Instance) bool
+}
+
+// RestorePending reports whether routes restored from a backup must still be held back, so that
+// clients keep using their cached ones. It waits for all instances of each routed revision to be
+// ready. After the revision's ready timeout, one ready instance is enough.
+func RestorePending(s service.Restoration, cs *service.ClusterState, p RestoreProgress) bool {
+	if r := s.Routes.Value.Current; len(r.Splits) == 0 && len(r.Hosts) > 0 && !r.Deleted && s.Catalog.Value.Latest == "" {
+		return !p.HostsReported || len(cs.InstancesOf(s.Service)) > 0 // it only claims paths, and the service may have been deployed since
+	}
+	for _, split := range s.Routes.Value.Current.Splits {
+		rev, ready := s.Revision(split.Revision).Value, 0
+		if s.UsesOldVolume(rev.Name, cs) {
+			return true
+		}
+		for _, slot := range rev.Slots {
+			if slices.ContainsFunc(rev.Processes(slot, cs), p.Ready) {
+				ready++
+			}
+		}
+		if ready == len(rev.Slots) || ready > 0 && p.Elapsed > rev.Template.EffectiveReadyTimeout() {
+			continue
+		}
+		if rev.Exclusive() && len(p.Unreported) > 0 {
+			return true // any of these hosts may run an instance that the backup does not record
+		}
+		if HostWithoutRoom(s, rev, cs) != "" {
+			return true
+		}
+		// An exclusive revision cannot become ready until the running one has stopped.
+		if !p.HostsReported || !rev.Exclusive() && len(s.UnroutedInstances(cs)) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// HostWithoutRoom returns a host on which the restored, exclusive revision r might fail to start because its disk is full or
+// read-only, while a later revision runs. That one must not stop, because the store cannot start it again.
+// It returns "" if there is no such host.
+func HostWithoutRoom(s service.Restoration, r service.Revision, cs *service.ClusterState) string {
+	if !r.Exclusive() || len(s.UnrecordedInstances(cs)) == 0 {
+		return ""
+	}
+	slot, _ := list.Find(placement.MissingSlots(r.In(cs)), func(slot service.Slot) bool { return cs.Hosts[slot.Host].UnschedulableReason != "" })
+	return slot.Host
+}
+
+// StartBlockedByRestore reports whether r's missing instances must wait after a restore from backup.
+// They wait if r is configured to run alone and a revision newer than the backup may be running.
+func StartBlockedByRestore(s service.Restoration, r service.Revision, cs *service.ClusterState) bool {
+	return r.Exclusive() && len(placement.MissingSlots(r.In(cs))) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(cs)) > 0)
 }

@@ -3,6 +3,7 @@ package planner
 import (
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -45,7 +46,7 @@ func (p planner) planRoomForDeploy() (_ Work, wait bool) {
 	s, c, d := p.snapshot, p.snapshot.Catalog.Value, p.snapshot.Desired.Value
 	if s.Releases().RollingBack() {
 		_, failed := s.Operations().FailedTrafficChange()
-		return Work{}, !failed && !s.CurrentRollout().YieldsToFix() && !p.snapshot.Operations().HasUnfinishedSaga() && s.Scaling().Shortage(p.cluster) == nil
+		return Work{}, !failed && !s.CurrentRollout().YieldsToFix() && !p.snapshot.Operations().HasUnfinishedSaga() && placement.Shortage(s.Scaling(), p.cluster) == nil
 	}
 	if d.Strategy.With(d.StrategyOverride).MaxSurge == "" {
 		return Work{}, false
@@ -53,7 +54,7 @@ func (p planner) planRoomForDeploy() (_ Work, wait bool) {
 	if c.Warm != "" {
 		return Work{Kind: WorkExpireWarm, Revision: c.Warm, Reason: "the next deploy limits its surge"}, true
 	}
-	for _, rule := range []func() Work{p.planSlots(service.OpStop), p.planRevisionCleanup} {
+	for _, rule := range []func() Work{p.planSlots(placement.OpStop), p.planRevisionCleanup} {
 		if work := rule(); work.Kind != WorkNone {
 			return work, true
 		}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service/servicetest"
 )
 
 func TestPlan_TurnOfAnOpenSaga(t *testing.T) {
@@ -32,8 +33,8 @@ func TestPlan_TurnOfAnOpenSaga(t *testing.T) {
 		{"an undo goes on", service.WorkDeploy, saga.Compensating, "deploy", resumeSaga, false},
 		{"one that has failed holds up everything", service.WorkDeploy, failedUndo, "deploy", holdWorker, false},
 	} {
-		s := steadySnapshot()
-		cs := healthyCluster(s)
+		s := servicetest.SteadySnapshot()
+		cs := servicetest.HealthyCluster(s)
 		if tc.later != "" {
 			s.Desired.Value = s.Desired.Value.Next(tc.later, service.Author{})
 		}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -43,7 +44,7 @@ func (w Work) compatibleWithSleep() bool {
 		WorkStopStrays, WorkStopRelease, WorkExpireWarm, WorkRenumberSlots:
 		return true
 	}
-	return w.Op == service.OpWithdraw || w.Op == service.OpStop
+	return w.Op == placement.OpWithdraw || w.Op == placement.OpStop
 }
 
 // wakeCause returns why the service, or a slot that missed its wake-up, must be woken before next.

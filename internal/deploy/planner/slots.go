@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 )
 
 // planSlots returns the rule that plans op for the first revision that needs it.
-func (p planner) planSlots(op service.SlotOp) func() Work {
+func (p planner) planSlots(op placement.SlotOp) func() Work {
 	return func() Work {
 		for i := range p.snapshot.Revisions {
 			r := &p.snapshot.Revisions[i].Value
@@ -25,49 +27,49 @@ func (p planner) planSlots(op service.SlotOp) func() Work {
 }
 
 // workerMay reports whether the service's worker may apply op to r outside a saga.
-func (p planner) workerMay(op service.SlotOp, r *service.Revision) bool {
+func (p planner) workerMay(op placement.SlotOp, r *service.Revision) bool {
 	s, cs := p.snapshot, p.cluster
-	if op == service.OpEndRestart {
+	if op == placement.OpEndRestart {
 		return !s.Operations().HasOpenSaga(service.WorkRestart)
 	}
 	if !s.Catalog.Value.KeepsRunning(r.Name) {
 		return false // its deploy or its cleanup looks after it
 	}
 	switch op {
-	case service.OpPlace:
+	case placement.OpPlace:
 		return !s.MustStayStopped(*r)
-	case service.OpStart:
-		restoring := s.Restoration().UsesOldVolume(r.Name, cs) || s.Restoration().StartBlockedByRestore(*r, cs)
+	case placement.OpStart:
+		restoring := s.Restoration().UsesOldVolume(r.Name, cs) || StartBlockedByRestore(s.Restoration(), *r, cs)
 		paused := cs.PauseReason(r.Template.KubernetesRuntime()) != ""
 		return !s.MustStayStopped(*r) && !restoring && !paused && !cs.RecentlyScaled(r.Name)
 	}
 	// A handover stops the slots that it replaces in its own order.
 	handingOver := s.Operations().HasUnfinishedSaga() && (r.Exclusive() || s.Scaling().MayHandOverToExclusive())
-	return len(r.Leaving) > 0 && !handingOver && (op == service.OpWithdraw || !s.Scaling().AutoscalerPlaces(*r))
+	return len(r.Leaving) > 0 && !handingOver && (op == placement.OpWithdraw || !s.Scaling().AutoscalerPlaces(*r))
 }
 
 // slotWork returns the work of applying op to r, if it is due.
-func (p planner) slotWork(op service.SlotOp, r *service.Revision) Work {
+func (p planner) slotWork(op placement.SlotOp, r *service.Revision) Work {
 	s, cs := p.snapshot, p.cluster
 	work := Work{Kind: WorkSlots, Op: op, Revision: r.Name}
-	if op == service.OpPlace {
-		placement := r.Place(s.Scaling().UpkeepGoal(*r, cs), cs)
-		if !placement.Changed() {
+	if op == placement.OpPlace {
+		placed := placement.Place(*r, placement.UpkeepGoal(s.Scaling(), *r, cs), cs)
+		if !placed.Changed() {
 			return Work{}
 		}
-		work.Reason = placement.Describe(cs)
+		work.Reason = placed.Describe(cs)
 		return work
 	}
-	due := r.In(cs).Due(op)
+	due := placement.Due(r.In(cs), op)
 	if len(due) == 0 {
 		return Work{}
 	}
 	work.Reason = op.Describe(due[0])
-	if op != service.OpStart {
+	if op != placement.OpStart {
 		return work
 	}
-	switch err := s.CheckVolumes(r.Template, "", cs); {
-	case errors.Is(err, service.ErrHostsReconnecting):
+	switch err := volume.CheckWritersOf(s, r.Template, "", cs); {
+	case errors.Is(err, volume.ErrHostsReconnecting):
 		return Work{}
 	case err != nil:
 		return Work{NeedsOperator: fmt.Sprintf("instance %s is not started: %v", due[0].ID, err)}

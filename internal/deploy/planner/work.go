@@ -1,8 +1,8 @@
 package planner
 
 import (
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 )
 
@@ -36,7 +36,7 @@ type Work struct {
 	// SagaVersion is Saga's version in the store. Zero starts a new saga.
 	SagaVersion uint64
 	Revision    string
-	Op          service.SlotOp // set only for WorkSlots
+	Op          placement.SlotOp // set only for WorkSlots
 	Reason      string
 	// Cause is Reason with its code. It is set only for WorkWake.
 	Cause alert.Alert

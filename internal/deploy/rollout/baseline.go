@@ -2,6 +2,7 @@ package rollout
 
 import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/judge"
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 )
@@ -10,7 +11,7 @@ import (
 
 // cannotServe reports whether a baseline is of no use for the steps of a deploy. retried is as for [StrategyAtHandover].
 func cannotServe(s *service.Snapshot, baseline service.Revision, retried bool, cs *service.ClusterState) bool {
-	lost := len(baseline.SlotsOnLostHosts(cs)) == len(baseline.Slots)
+	lost := len(placement.SlotsOnLostHosts(baseline, cs)) == len(baseline.Slots)
 	if lost || isDead(baseline, cs) {
 		return true
 	}

@@ -72,7 +72,7 @@ func (s Scaling) Autoscaled() bool {
 func (s Scaling) ScalingSpec(r Revision) autoscale.Spec {
 	v := s.CurrentRollout()
 	spec := s.EffectiveDesired().Autoscaling.spec(r.Template, v.Serving(r.Name))
-	if v.Phase == PhaseProgressing && v.surrenders(r.Name) {
+	if v.Phase == PhaseProgressing && v.Surrenders(r.Name) {
 		spec.Yielded = v.Serving(v.Revision)
 	}
 	return spec
@@ -139,17 +139,17 @@ func (r RunningRevision) AwaitsFirstInstance() bool {
 	started := func(i fleet.Instance) bool {
 		return i.State == fleet.InstanceLive || i.State == fleet.InstanceUnhealthy || i.CrashLooping()
 	}
-	return !slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s, r.cluster), started) })
+	return !slices.ContainsFunc(r.Slots, func(s Slot) bool { return slices.ContainsFunc(r.Processes(s, r.Cluster), started) })
 }
 
 // BusySlots returns the slots of r whose instances are working on a request or a task.
 func (r RunningRevision) BusySlots() []Slot {
 	busy := map[string]bool{}
-	for _, id := range r.cluster.Busy(r.Revision) {
+	for _, id := range r.Cluster.Busy(r.Revision) {
 		busy[id] = true
 	}
 	return filter(r.Slots, func(s Slot) bool {
-		return slices.ContainsFunc(r.Processes(s, r.cluster), func(i fleet.Instance) bool { return busy[i.ID] && i.State.HasProcess() })
+		return slices.ContainsFunc(r.Processes(s, r.Cluster), func(i fleet.Instance) bool { return busy[i.ID] && i.State.HasProcess() })
 	})
 }
 

@@ -1,13 +1,11 @@
 package service
 
 import (
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // desiredAfter returns the desired state of a service that was deployed in generation 1, and has had these commands since.
@@ -116,49 +114,5 @@ func TestChange_HistoryIsBoundedButKeepsTheRelease(t *testing.T) {
 	d := desiredAfter("deploy" + strings.Repeat(" scale", 3*MaxChanges))
 	if len(d.Changes) != MaxChanges+1 || d.Changes[0].Generation != 2 {
 		t.Errorf("%d changes from generation %d, want %d from 2", len(d.Changes), d.Changes[0].Generation, MaxChanges+1)
-	}
-}
-
-func TestPreview_ListsOperations(t *testing.T) {
-	t.Parallel()
-	newRelease := func(edit func(*Desired)) func(*Snapshot) {
-		return func(s *Snapshot) {
-			desireSecond(s)
-			edit(&s.Desired.Value)
-		}
-	}
-	for name, tc := range map[string]struct {
-		edit func(*Snapshot)
-		want []string
-	}{
-		"nothing": {func(*Snapshot) {}, nil},
-		"a count": {func(s *Snapshot) { s.Desired.Value.Instances = 2 }, []string{"start 1 instance (on b) of s-00001"}},
-		"a canary": {
-			newRelease(func(d *Desired) {
-				d.Instances, d.Strategy.Canary, d.Template.ReleaseCommand = 8, []int{25}, []string{"migrate"}
-			}),
-			[]string{
-				"create revision s-00002", "run its release command", "start 2 instances (on a, b) of s-00002",
-				"route s.localhost: 75% to s-00001, 25% to s-00002",
-			},
-		},
-		"an exclusive handover": {
-			newRelease(func(d *Desired) { d.Template.Handover = workload.HandoverExclusive }),
-			[]string{
-				"create revision s-00002", "stop 1 instance (on a) of s-00001, while gateways queue requests",
-				"start 1 instance (on a) of s-00002", "route s.localhost: 100% to s-00002",
-			},
-		},
-	} {
-		s := steadySnapshot()
-		cs := healthyCluster(s)
-		tc.edit(s)
-		var got []string
-		for _, op := range s.Preview(cs) {
-			got = append(got, op.Message)
-		}
-		if !slices.Equal(got, tc.want) {
-			t.Errorf("%s: operations = %q, want %q", name, got, tc.want)
-		}
 	}
 }

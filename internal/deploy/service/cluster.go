@@ -51,7 +51,7 @@ type ClusterState struct {
 	// Failures records where programs have failed, so that placement avoids those hosts. Nil is an empty log.
 	Failures *FailureLog
 
-	avoided map[string]bool // see Avoiding
+	Avoided map[string]bool // see Avoiding
 }
 
 // Observer supplies the parts of a [ClusterState] that are computed only when a rule needs them.
@@ -89,9 +89,9 @@ type PlacementObserver interface {
 	Reservations() *Reservations
 	// UnhealthyReason returns why placement avoids the host, or "".
 	UnhealthyReason(host string) string
-	// Shortage returns the [Scaling.Shortage] of the named service.
+	// Shortage returns the [placement.Shortage] of the named service.
 	Shortage(service string) error
-	// StartingElsewhere returns the sorted services whose [Snapshot.FallbackHosts] include host.
+	// StartingElsewhere returns the sorted services whose [placement.FallbackHosts] include host.
 	StartingElsewhere(host string) []string
 	// Volume returns the record of the named volume, completed by what hosts declare and report.
 	Volume(name string) Volume

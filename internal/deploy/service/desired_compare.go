@@ -86,9 +86,9 @@ func (r RunningRevision) ServingObstacle() string {
 	obstacle := NoReadyInstance
 	serves := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive || i.Sleep.Asleep() }
 	for _, s := range r.ActiveSlots() {
-		if r.cluster.HostUnreachable(s.Host) {
+		if r.Cluster.HostUnreachable(s.Host) {
 			obstacle = "host " + s.Host + " is unreachable"
-		} else if !r.cluster.Lost(s.Host) && slices.ContainsFunc(r.Processes(s, r.cluster), serves) {
+		} else if !r.Cluster.Lost(s.Host) && slices.ContainsFunc(r.Processes(s, r.Cluster), serves) {
 			return ""
 		}
 	}

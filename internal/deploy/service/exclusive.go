@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
@@ -34,40 +33,16 @@ func (r RunningRevision) Predecessors() []fleet.Instance {
 // pass on.
 func (r RunningRevision) Outgoing() []fleet.Instance {
 	slots := NewSlotFinder(r.Revision)
-	return filter(r.cluster.InstancesOf(r.Service), func(i fleet.Instance) bool { return !slots.IsCurrent(i) && !r.cluster.IsRetired(i.Host) })
+	return filter(r.Cluster.InstancesOf(r.Service), func(i fleet.Instance) bool { return !slots.IsCurrent(i) && !r.Cluster.IsRetired(i.Host) })
 }
 
 // MayStillRun returns those of r's slots whose processes are not known to have exited. Those on retired hosts have.
 func (r RunningRevision) MayStillRun(slots []Slot) []Slot {
 	return filter(slots, func(s Slot) bool {
 		runs := func(i fleet.Instance) bool { return i.State != fleet.InstanceExited }
-		h := r.cluster.Hosts[s.Host]
-		return !r.cluster.IsRetired(s.Host) && (h.Connected && !h.Reported || slices.ContainsFunc(r.Processes(s, r.cluster), runs))
+		h := r.Cluster.Hosts[s.Host]
+		return !r.Cluster.IsRetired(s.Host) && (h.Connected && !h.Reported || slices.ContainsFunc(r.Processes(s, r.Cluster), runs))
 	})
-}
-
-// exclusiveStrayGracePeriod is the delay before stopping a process that has no slot, in a service
-// that runs one revision at a time. The host may be about to report that the process is draining, and
-// a stop command would override the drain timeout.
-const exclusiveStrayGracePeriod = 2 * time.Second
-
-// strayGracePeriod returns how long process i, which has no slot, may run before it is stopped.
-func (s *Snapshot) strayGracePeriod(i fleet.Instance, cs *ClusterState) time.Duration {
-	switch primary := s.Revision(Primary(s.Catalog.Value.Traffic)).Value; {
-	case s.Restoration().StartBlockedByRestore(primary, cs):
-		return 0 // requests are queued until the strays have stopped
-	case s.Desired.Value.Deleted && s.Restoration().Unknown(i, cs):
-		return 0 // it would count as orphaned once the deletion has finished
-	case i.State != fleet.InstanceDraining && (primary.Exclusive() || primary.Name == "" && s.Desired.Value.Template.Exclusive()):
-		return exclusiveStrayGracePeriod
-	case i.Displaced():
-		t := s.Revision(i.Revision).Value.Template
-		return StrayGracePeriod + t.ScaleDownDrainTime() + t.StopTime()
-	case i.State == fleet.InstanceDraining && s.Scaling().Autoscaled(): // it may have been scaled down
-		t := s.Revision(i.Revision).Value.Template
-		return max(StrayGracePeriod, t.ScaleDownDrainTime()+t.GracePeriodOrDefault())
-	}
-	return StrayGracePeriod
 }
 
 // ReplaceSlots marks each instance in old to be stopped, and places a new one on the same host.

@@ -114,11 +114,11 @@ func latestProcess(list []fleet.Instance) (last fleet.Instance, exits int, ok bo
 // SlotExits returns a slot's unexpected exits since the last requested restart, how long its current process has
 // been live, and a description of the last exit. Launches that failed because of the host are not exits.
 func (r RunningRevision) SlotExits(slot Slot) (exits int, liveFor time.Duration, last string) {
-	i, exits, _ := latestProcess(r.Processes(slot, r.cluster))
+	i, exits, _ := latestProcess(r.Processes(slot, r.Cluster))
 	if exits -= i.FailedLaunches; i.HostError {
 		exits--
 	}
-	return exits, r.cluster.LiveFor(i), lastExitText(i)
+	return exits, r.Cluster.LiveFor(i), lastExitText(i)
 }
 
 func lastExitText(i fleet.Instance) string {

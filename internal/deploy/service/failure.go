@@ -151,7 +151,7 @@ func (s Operations) FailedTrafficCommand() (saga.Record, bool) {
 // CrashingSlots returns the slots of r that have been restarted and have no live process.
 func (r RunningRevision) CrashingSlots() []Slot {
 	return slices.DeleteFunc(slices.Clone(r.Slots), func(s Slot) bool {
-		all := r.Processes(s, r.cluster)
+		all := r.Processes(s, r.Cluster)
 		return slices.ContainsFunc(all, func(i fleet.Instance) bool { return i.State == fleet.InstanceLive }) ||
 			!slices.ContainsFunc(all, func(i fleet.Instance) bool { return i.Restarts > 0 })
 	})

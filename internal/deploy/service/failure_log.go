@@ -128,8 +128,8 @@ func (l *FailureLog) DoesNotFit(r Revision, host string, freeBytes int64, now ti
 	l.update(r, now, func(h *hostResults) { h.tooSmall[host] = freeBytes })
 }
 
-// tooSmall returns the set of hosts on which r did not fit, and that have not gained a tenth more free disk space since.
-func (l *FailureLog) tooSmall(r Revision, states map[string]fleet.HostState) (hosts map[string]bool) {
+// TooSmallHosts returns the set of hosts on which r did not fit, and that have not gained a tenth more free disk space since.
+func (l *FailureLog) TooSmallHosts(r Revision, states map[string]fleet.HostState) (hosts map[string]bool) {
 	if l == nil {
 		return nil
 	}
@@ -144,8 +144,8 @@ func (l *FailureLog) tooSmall(r Revision, states map[string]fleet.HostState) (ho
 	return hosts
 }
 
-// onlySuspects reports whether r's failure on host was recorded by [FailureLog.Suspect] alone.
-func (l *FailureLog) onlySuspects(r Revision, host string) bool {
+// OnlySuspects reports whether r's failure on host was recorded by [FailureLog.Suspect] alone.
+func (l *FailureLog) OnlySuspects(r Revision, host string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	h := l.workloads[r.Service][r.Digest]
@@ -205,8 +205,8 @@ func (l *FailureLog) Blames(r Revision, host string) bool {
 	return h != nil && h.blamesHosts() && !h.failed[host].at.IsZero()
 }
 
-// hasFailed reports whether r has failed on host, whatever the cause.
-func (l *FailureLog) hasFailed(r Revision, host string) bool {
+// HasFailed reports whether r has failed on host, whatever the cause.
+func (l *FailureLog) HasFailed(r Revision, host string) bool {
 	if l == nil {
 		return false
 	}
@@ -259,7 +259,7 @@ func (l *FailureLog) Alerts(workload string) (out condition.Alerts) {
 		out.Raise(condition.HostUnhealthy, "Workloads failed on host {host}, and then succeeded on other hosts: {workloads}. They avoid it for now. "+
 			"The symptom for {workload} is that {cause}. If the host is faulty, run `fairlead cluster hosts drain {host}`. "+
 			"If a dependency was briefly down instead, run `fairlead cluster hosts undrain {host}`.",
-			host, names[:min(len(names), maxListedHosts)], names[0], causes[host][names[0]])
+			host, names[:min(len(names), MaxListedHosts)], names[0], causes[host][names[0]])
 	}
 	return out
 }

@@ -51,20 +51,3 @@ func ReadOnlyText(labels []string) string {
 func IsCommandOf(workload string, w fleet.VolumeWriter) bool {
 	return w.Service == workload && w.Task && w.Shared
 }
-
-// commandHost returns the host on which a one-off instance of r's workload writes to network storage that r must
-// not write from elsewhere, or "".
-func (r Revision) commandHost(cs *ClusterState) string {
-	if !r.Template.WritesNetworkVolume() {
-		return ""
-	}
-	writes := func(w fleet.VolumeWriter) bool {
-		return IsCommandOf(r.Service, w) && slices.Contains(r.Template.VolumeNames(), w.Volume)
-	}
-	for name, h := range cs.Hosts {
-		if !h.Left && !cs.IsRetired(name) && slices.ContainsFunc(h.VolumeWriters, writes) {
-			return name
-		}
-	}
-	return ""
-}

@@ -1,9 +1,7 @@
 package service
 
 import (
-	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -35,28 +33,6 @@ func PodAdvice(code saga.Code) string {
 		return ""
 	}
 	return "Check " + podAdvice[code] + "."
-}
-
-// runtimeError explains why no slot can be placed on f's Kubernetes runtime or, if it has none, on hosts that do not
-// exist.
-func (f hostFilter) runtimeError() error {
-	cs, name := f.cluster, f.template.KubernetesRuntime()
-	known := filter(slices.Sorted(maps.Keys(cs.Hosts)), func(host string) bool { return cs.Hosts[host].Kubernetes && !cs.Lost(host) })
-	cause := ""
-	switch {
-	case name == "":
-		cause = "the cluster has only Kubernetes runtimes"
-	case !cs.Hosts[name].Kubernetes:
-		cause = "no runtime named " + name + " has joined"
-	case cs.Lost(name):
-		cause = "runtime " + name + " is retired or revoked"
-	default:
-		return fmt.Errorf("%w (runtime %s: %s)", ErrNoCapacity, name, f.rejection(name, 0))
-	}
-	if !cs.OnlyRuntimes {
-		known = append(known, workload.RuntimeHosts)
-	}
-	return fmt.Errorf("%w (%s; deploy with --runtime %s)", ErrNoCapacity, cause, cmp.Or(strings.Join(known, " or "), "NAME"))
 }
 
 // PauseReason returns why the named runtime cannot start or stop pods for now. It returns "" if it can, if it will
@@ -102,7 +78,7 @@ func (r RunningRevision) PodWait(slots []Slot, restartGeneration int32) (worst P
 	expected := false
 	for _, s := range slots {
 		leaving, current := false, false
-		for _, i := range r.Processes(s, r.cluster) {
+		for _, i := range r.Processes(s, r.Cluster) {
 			if i.Displaced() {
 				leaving = true
 			} else if i.RestartGeneration >= restartGeneration {
@@ -120,7 +96,7 @@ func (r RunningRevision) PodWait(slots []Slot, restartGeneration int32) (worst P
 
 // Disrupted reports whether Kubernetes has taken away the slot's pod, and its successor is not live yet.
 func (r RunningRevision) Disrupted(s Slot) bool {
-	all := r.Processes(s, r.cluster)
+	all := r.Processes(s, r.Cluster)
 	return slices.ContainsFunc(all, func(i fleet.Instance) bool {
 		replaces := func(o fleet.Instance) bool {
 			return o.ID != i.ID && o.RestartGeneration == i.RestartGeneration && o.Restarts == i.Restarts

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -73,7 +72,7 @@ func (s *Snapshot) PoolWorker(p fleet.Placement) (queue string, mayLease bool, e
 	if r.Template.Kind != workload.PoolWorkload || r.UID != p.RevisionUID {
 		return "", false, ErrNotPoolWorker
 	}
-	placed := slices.ContainsFunc(slices.Concat(r.Slots, r.replacedSlots()), func(slot Slot) bool { return slot.ID == p.Slot && slot.Host == p.Host })
+	placed := slices.ContainsFunc(slices.Concat(r.Slots, r.ReplacedSlots()), func(slot Slot) bool { return slot.ID == p.Slot && slot.Host == p.Host })
 	serving := s.Catalog.Value.Serves(r.Name) && !s.Desired.Value.Deleted
 	return r.Template.Queue, placed && serving, nil
 }
@@ -93,21 +92,6 @@ func (s *Snapshot) CollectDelay() time.Duration {
 		return 0
 	}
 	return CollectAfter
-}
-
-// PoolAlerts returns an alert if instances of a pool's serving revision keep exiting. Discovery raises
-// the corresponding alerts for services.
-func (s *Snapshot) PoolAlerts(cs *ClusterState) (out condition.Alerts) {
-	if !s.IsPool() || s.Desired.Value.Deleted {
-		return nil
-	}
-	r := s.Revision(Primary(s.Catalog.Value.Traffic)).Value
-	crashing := filter(r.Slots, func(slot Slot) bool { return r.In(cs).SlotHealth(slot, nil) == InstanceCrashing })
-	if len(crashing) > 0 {
-		out.Raise(condition.CrashLoop, "{count} of {total} instances of {revision} keep exiting. Run `fairlead logs {service} --previous`.",
-			len(crashing), len(r.Slots), r.Name, s.Service)
-	}
-	return out
 }
 
 // Summary describes which revisions are in use, as in "web-00002 serves all traffic".

@@ -1,20 +1,20 @@
-package service
+package service_test
 
 import (
-	"slices"
 	"testing"
 
-	"github.com/fairlead-platform/fairlead/internal/schema/condition"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service/servicetest"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 func TestReachability_RejectedRouteKeepsOldRevision(t *testing.T) {
-	s := steadySnapshot()
-	addSecondRevision(s, RevisionServing, "")
+	s := servicetest.SteadySnapshot()
+	servicetest.AddSecondRevision(s, service.RevisionServing, "")
 	old := routing.Route{Service: "s", Splits: []routing.Split{{Revision: "s-00002", Percent: 100, Group: "s-00002", Allowed: []string{"s-00002"}}}}
-	s.Routes.Value.Earlier = []PublishedRoute{{Sequence: 5, Route: old}}
-	w := healthyCluster(s)
+	s.Routes.Value.Earlier = []service.PublishedRoute{{Sequence: 5, Route: old}}
+	w := servicetest.HealthyCluster(s)
 	if _, reached := s.Routing().Reachability(w).MayRouteToRevision("s-00002"); reached {
 		t.Fatal("the old revision is reachable through an up-to-date gateway")
 	}
@@ -28,28 +28,16 @@ func TestReachability_RejectedRouteKeepsOldRevision(t *testing.T) {
 }
 
 func TestReachability_IgnoresQueueingRoutes(t *testing.T) {
-	s := steadySnapshot()
-	s.Routes.Value.Current = WithQueueing(s.Routes.Value.Current)
-	if _, reached := s.Routing().Reachability(healthyCluster(s)).MayRouteToRevision("s-00001"); reached {
+	s := servicetest.SteadySnapshot()
+	s.Routes.Value.Current = service.WithQueueing(s.Routes.Value.Current)
+	if _, reached := s.Routing().Reachability(servicetest.HealthyCluster(s)).MayRouteToRevision("s-00001"); reached {
 		t.Error("the revision is reachable although its requests are queued")
 	}
 }
 
-func TestAlerts_NoShortageForTheOldSideOfAHandover(t *testing.T) {
-	for target, want := range map[string]bool{"s-00001": true, "s-00002": false} {
-		s := steadySnapshot()
-		s.Routes.Value.Current = WithQueueing(routing.Route{Service: "s", Splits: []routing.Split{{Revision: target, Percent: 100}}})
-		cs := healthyCluster(s)
-		fake(cs).shortage = func(string) error { return ErrNoCapacity }
-		if got := slices.ContainsFunc(s.Alerts(cs), func(a condition.Alert) bool { return a.Reason == "PlacementBlocked" }); got != want {
-			t.Errorf("requests wait for %s: PlacementBlocked = %v, want %v", target, got, want)
-		}
-	}
-}
-
 func TestRequestGroup_IsScopedToService(t *testing.T) {
-	a := Revision{Name: "a-00001", Service: "a", Template: workload.Template{Group: "workers"}}
-	b := Revision{Name: "b-00001", Service: "b", Template: workload.Template{Group: "workers"}}
+	a := service.Revision{Name: "a-00001", Service: "a", Template: workload.Template{Group: "workers"}}
+	b := service.Revision{Name: "b-00001", Service: "b", Template: workload.Template{Group: "workers"}}
 	if a.RequestGroup() != "a.workers" || b.RequestGroup() != "b.workers" {
 		t.Errorf("%s, %s", a.RequestGroup(), b.RequestGroup())
 	}

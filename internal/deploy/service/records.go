@@ -154,7 +154,7 @@ type Revision struct {
 	// Leaving lists the slots to stop. A slot is added before the stop command is sent and removed once
 	// its host has persisted the command or, in an exclusive service, has reported the exit.
 	Leaving []Slot `json:"leaving,omitempty"`
-	// AwaitingReplacement lists the IDs of leaving slots that may still receive requests. See [SlotOutgoing].
+	// AwaitingReplacement lists the IDs of leaving slots that may still receive requests. See [placement.SlotOutgoing].
 	AwaitingReplacement []string `json:"awaitingReplacement,omitempty"`
 	// FailedHosts holds when instances were moved off each host because they failed there, so that a new
 	// leader also avoids it.

@@ -83,7 +83,7 @@ func (s Routing) UnavailableRevision(r routing.Route, cs *ClusterState, matters 
 	for _, split := range r.Splits {
 		rev := s.Revision(split.Revision).Value
 		// Instances in an unknown state may be serving, so do not queue their requests.
-		if !split.Hold && matters(split.Revision) && !rev.In(cs).hasLiveInstance() &&
+		if !split.Hold && matters(split.Revision) && !rev.In(cs).HasLiveInstance() &&
 			len(rev.SlotsOnPartitionedHosts(cs)) == 0 && !rev.In(cs).awaitingReports() {
 			return split.Revision
 		}
@@ -101,7 +101,7 @@ func (s Routing) awaitingReports(r routing.Route, cs *ClusterState) bool {
 // awaitingReports reports whether any of the revision's hosts has yet to list its instances to this
 // leader. It ignores hosts that have been unreachable long enough to count as lost.
 func (r RunningRevision) awaitingReports() bool {
-	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !r.cluster.Hosts[s.Host].Reported && !r.cluster.Expired[s.Host] })
+	return slices.ContainsFunc(r.Slots, func(s Slot) bool { return !r.Cluster.Hosts[s.Host].Reported && !r.Cluster.Expired[s.Host] })
 }
 
 // FallbackRoute returns the route to use while the routes record is corrupt: the last readable one,
@@ -141,21 +141,21 @@ func (s Routing) routesCorrupt() bool { return s.CorruptRoutes().Kind != "" }
 // canServe reports whether r sends traffic somewhere, and only to revisions with a live instance.
 func (s Routing) canServe(r routing.Route, cs *ClusterState) bool {
 	splits := filter(r.Splits, func(split routing.Split) bool { return split.Percent > 0 })
-	isDown := func(split routing.Split) bool { return !s.Revision(split.Revision).Value.In(cs).hasLiveInstance() }
+	isDown := func(split routing.Split) bool { return !s.Revision(split.Revision).Value.In(cs).HasLiveInstance() }
 	return len(splits) > 0 && !slices.ContainsFunc(splits, isDown)
 }
 
-// hasLiveInstance reports whether the revision can answer requests, if necessary by waking up.
-func (r RunningRevision) hasLiveInstance() bool {
+// HasLiveInstance reports whether the revision can answer requests, if necessary by waking up.
+func (r RunningRevision) HasLiveInstance() bool {
 	isLive := func(i fleet.Instance) bool { return i.State == fleet.InstanceLive || i.Sleep.Asleep() }
-	return slices.ContainsFunc(r.WorkingSlots(), func(s Slot) bool { return slices.ContainsFunc(r.Processes(s, r.cluster), isLive) })
+	return slices.ContainsFunc(r.WorkingSlots(), func(s Slot) bool { return slices.ContainsFunc(r.Processes(s, r.Cluster), isLive) })
 }
 
 // RestartingProcesses returns a slot's running process and its newest replacement, which may have exited and be
 // waiting to start again. ok is false unless the slot has both, and its host is reachable.
 func (r RunningRevision) RestartingProcesses(slot Slot) (old, next fleet.Instance, ok bool) {
-	all := r.Processes(slot, r.cluster)
-	if len(all) < 2 || !r.cluster.Hosts[slot.Host].Reachable() {
+	all := r.Processes(slot, r.Cluster)
+	if len(all) < 2 || !r.Cluster.Hosts[slot.Host].Reachable() {
 		return old, next, false
 	}
 	all = filter(all, func(i fleet.Instance) bool { return i.Host == slot.Host && i.State != fleet.InstanceDraining })
@@ -186,7 +186,7 @@ func (r Revision) ProcessToKeep(old, next fleet.Instance, nextReady bool) fleet.
 // HasStoppableSlots reports whether a stop can complete now for any leaving slot. That requires a
 // connected host, or one that an operator has removed, whose processes are assumed to have exited.
 func (r Revision) HasStoppableSlots(cs *ClusterState) bool {
-	return slices.ContainsFunc(r.Leaving, func(s Slot) bool { return cs.canStopOn(s.Host) })
+	return slices.ContainsFunc(r.Leaving, func(s Slot) bool { return cs.CanStopOn(s.Host) })
 }
 
 // RetentionReason returns why the revision must not be stopped and retired yet, or "". It does not
@@ -236,36 +236,6 @@ func (s *Snapshot) AbandonedReason(r Revision) string {
 		}
 	}
 	return ""
-}
-
-// StraysToStop returns the running or restarting processes that have no slot in any revision and are safe to stop.
-// A process is included only after a grace period.
-func (s *Snapshot) StraysToStop(cs *ClusterState) []fleet.Instance {
-	if s.Routes.Value.Withheld {
-		return nil
-	}
-	var out []fleet.Instance
-	var reach *Reachability
-	slots := s.SlotFinder()
-	for _, i := range cs.InstancesOf(s.Service) {
-		if i.Ended() || slots.HasSlot(i) || !cs.Hosts[i.Host].Connected ||
-			cs.StrayDuration(SlotKey(i.Slot, i.RevisionUID)) < s.strayGracePeriod(i, cs) {
-			continue
-		}
-		if s.Restoration().Orphaned(i, cs) {
-			continue
-		}
-		if reach == nil {
-			reach = new(s.Routing().Reachability(cs))
-		}
-		// A surplus slot of a routed revision can stop. A process of an unrecorded revision must keep
-		// running while a gateway may route to it.
-		if _, reached := reach.MayRouteToProcess(i); reached && (reach.All || !s.Revision(i.Revision).Value.Owns(i)) {
-			continue
-		}
-		out = append(out, i)
-	}
-	return out
 }
 
 // SlotKey joins a slot ID and its revision's UID into a key that is unique even if names are reused.

@@ -32,8 +32,8 @@ func (p LostPeriod) EndedAfter(t time.Time) bool {
 	return !t.IsZero() && t.Before(p.End())
 }
 
-// timeOfULID returns the time in an ID that begins like a ULID.
-func timeOfULID(id string) time.Time {
+// TimeOfULID returns the time in an ID that begins like a ULID.
+func TimeOfULID(id string) time.Time {
 	var milliseconds int64
 	for _, digit := range id[:min(len(id), 10)] {
 		milliseconds = milliseconds<<5 | int64(strings.IndexRune("0123456789ABCDEFGHJKMNPQRSTVWXYZ", digit))
@@ -89,7 +89,7 @@ func (s Restoration) WouldOverlap(i fleet.Instance, cs *ClusterState) bool {
 // UnrecordedInstances returns the running instances whose revision is not in the store. After a backup is
 // restored, these are the instances that were deployed since the backup.
 func (s Restoration) UnrecordedInstances(cs *ClusterState) []fleet.Instance {
-	return slices.DeleteFunc(s.unroutedInstances(cs), func(i fleet.Instance) bool {
+	return slices.DeleteFunc(s.UnroutedInstances(cs), func(i fleet.Instance) bool {
 		return s.Revision(i.Revision).Value.Owns(i)
 	})
 }
@@ -100,8 +100,8 @@ func (s Restoration) RunsLaterRevision(cs *ClusterState) bool {
 	return latest.UID != "" && slices.ContainsFunc(s.UnrecordedInstances(cs), func(i fleet.Instance) bool { return i.RevisionUID > latest.UID })
 }
 
-// unroutedInstances returns the running instances to which the stored routes send no requests.
-func (s Restoration) unroutedInstances(cs *ClusterState) []fleet.Instance {
+// UnroutedInstances returns the running instances to which the stored routes send no requests.
+func (s Restoration) UnroutedInstances(cs *ClusterState) []fleet.Instance {
 	slots := s.SlotFinder()
 	return filter(cs.InstancesOf(s.Service), func(i fleet.Instance) bool {
 		routed := RoutesTo(s.Routes.Value.Current, i.Revision) && slots.HasSlot(i)
@@ -141,63 +141,6 @@ func (r Revision) RenumberSlots(cs *ClusterState) (_ Revision, changed bool) {
 		r.Leaving = leaving
 	}
 	return r, r.NextIndex != before
-}
-
-// RestoreProgress describes which hosts and instances are back after a restore from backup.
-type RestoreProgress struct {
-	// Elapsed is the time since the leader took over.
-	Elapsed time.Duration
-	// HostsReported is true once every host has reported its instances or is considered lost.
-	HostsReported bool
-	// Unreported lists the known hosts whose instances are unknown, including lost hosts.
-	Unreported []string
-	// Ready reports whether an instance can take traffic.
-	Ready func(fleet.Instance) bool
-}
-
-// RestorePending reports whether routes restored from a backup must still be held back, so that
-// clients keep using their cached ones. It waits for all instances of each routed revision to be
-// ready. After the revision's ready timeout, one ready instance is enough.
-func (s Restoration) RestorePending(cs *ClusterState, p RestoreProgress) bool {
-	if r := s.Routes.Value.Current; len(r.Splits) == 0 && len(r.Hosts) > 0 && !r.Deleted && s.Catalog.Value.Latest == "" {
-		return !p.HostsReported || len(cs.InstancesOf(s.Service)) > 0 // it only claims paths, and the service may have been deployed since
-	}
-	for _, split := range s.Routes.Value.Current.Splits {
-		rev, ready := s.Revision(split.Revision).Value, 0
-		if s.UsesOldVolume(rev.Name, cs) {
-			return true
-		}
-		for _, slot := range rev.Slots {
-			if slices.ContainsFunc(rev.Processes(slot, cs), p.Ready) {
-				ready++
-			}
-		}
-		if ready == len(rev.Slots) || ready > 0 && p.Elapsed > rev.Template.EffectiveReadyTimeout() {
-			continue
-		}
-		if rev.Exclusive() && len(p.Unreported) > 0 {
-			return true // any of these hosts may run an instance that the backup does not record
-		}
-		if s.HostWithoutRoom(rev, cs) != "" {
-			return true
-		}
-		// An exclusive revision cannot become ready until the running one has stopped.
-		if !p.HostsReported || !rev.Exclusive() && len(s.unroutedInstances(cs)) > 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// HostWithoutRoom returns a host on which the restored, exclusive revision r might fail to start because its disk is full or
-// read-only, while a later revision runs. That one must not stop, because the store cannot start it again.
-// It returns "" if there is no such host.
-func (s Restoration) HostWithoutRoom(r Revision, cs *ClusterState) string {
-	if !r.Exclusive() || len(s.UnrecordedInstances(cs)) == 0 {
-		return ""
-	}
-	slot, _ := find(r.In(cs).MissingSlots(), func(slot Slot) bool { return cs.Hosts[slot.Host].UnschedulableReason != "" })
-	return slot.Host
 }
 
 // VolumeMove protects a service's data after the store is restored from a backup. If the service was switched
@@ -291,16 +234,10 @@ func (s Routing) guessCachedRoute(cs *ClusterState) routing.Route {
 	return plan
 }
 
-// StartBlockedByRestore reports whether r's missing instances must wait after a restore from backup.
-// They wait if r is configured to run alone and a revision newer than the backup may be running.
-func (s Restoration) StartBlockedByRestore(r Revision, cs *ClusterState) bool {
-	return r.Exclusive() && len(r.In(cs).MissingSlots()) > 0 && (s.Routes.Value.Withheld || len(s.UnrecordedInstances(cs)) > 0)
-}
-
 // End returns the time of the restore, or zero if there has been none.
 func (p LostPeriod) End() time.Time {
 	if p.To == "" {
 		return time.Time{}
 	}
-	return timeOfULID(p.To)
+	return TimeOfULID(p.To)
 }

@@ -1,9 +1,11 @@
-package service
+package service_test
 
 import (
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service/servicetest"
 )
 
 func TestRetentionReason_KeepsDesiredRevision(t *testing.T) {
@@ -17,11 +19,11 @@ func TestRetentionReason_KeepsDesiredRevision(t *testing.T) {
 		"no longer desired":             {false, "", false},
 		"no longer desired, superseded": {false, saga.Superseded, false},
 	} {
-		s := steadySnapshot()
+		s := servicetest.SteadySnapshot()
 		if c.wanted {
-			desireSecond(s)
+			servicetest.DesireSecond(s)
 		}
-		addSecondRevision(s, RevisionFailed, c.deploy)
+		servicetest.AddSecondRevision(s, service.RevisionFailed, c.deploy)
 		if reason := s.RetentionReason(s.Revisions[1].Value); (reason != "") != c.kept {
 			t.Errorf("%s: unexpected RetentionReason %q", name, reason)
 		}

@@ -313,7 +313,7 @@ func (v RolloutView) countAt(revision string, share int) int {
 		return max(slots, 1)
 	case v.Phase == PhaseConfirming, !bounded && (!isNew || v.Strategy.SlowStart):
 		return full
-	case v.surrenders(revision):
+	case v.Surrenders(revision):
 		return max((full*share+50)/100, 1) // rounding both counts up would use up a surge of one
 	case isNew:
 		return max(percentOfCount(full, share), 1)
@@ -387,9 +387,9 @@ func (s Releases) AwaitsExit(cs *ClusterState) bool {
 	})
 }
 
-// surrenders reports whether the revision's instances are being replaced by the other revision's. Their
+// Surrenders reports whether the revision's instances are being replaced by the other revision's. Their
 // health must not hold that up.
-func (v RolloutView) surrenders(revision string) bool {
+func (v RolloutView) Surrenders(revision string) bool {
 	return v.Phase == PhaseRollingBack && revision == v.Revision ||
 		v.Phase == PhaseProgressing && revision == v.Baseline && v.Strategy.MaxSurge != ""
 }

@@ -1,24 +1,27 @@
-package service
+package service_test
 
 import (
 	"fmt"
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service/servicetest"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
 // halfwaySnapshot returns a service of two instances with a surge of one. Each of its two revisions has
 // one instance and half of the traffic.
-func halfwaySnapshot(phase Phase) *Snapshot {
-	s := steadySnapshot()
-	addSecondRevision(s, RevisionServing, "")
-	desireSecond(s)
+func halfwaySnapshot(phase service.Phase) *service.Snapshot {
+	s := servicetest.SteadySnapshot()
+	servicetest.AddSecondRevision(s, service.RevisionServing, "")
+	servicetest.DesireSecond(s)
 	s.Desired.Value.Instances = 2
 	c := &s.Catalog.Value
 	c.Latest, c.ObservedGeneration, c.Instances = "s-00002", 2, 2
-	c.Traffic = []TrafficShare{{Revision: "s-00001", Percent: 50, Group: "s-00001"}, {Revision: "s-00002", Percent: 50, Group: "s-00002"}}
-	c.Rollout = Rollout{Revision: "s-00002", Baseline: "s-00001", Generation: 2, Phase: phase, Percent: 50, Strategy: Strategy{MaxSurge: "1"}.WithDefaults(false)}
+	c.Traffic = []service.TrafficShare{{Revision: "s-00001", Percent: 50, Group: "s-00001"}, {Revision: "s-00002", Percent: 50, Group: "s-00002"}}
+	c.Rollout = service.Rollout{Revision: "s-00002", Baseline: "s-00001", Generation: 2, Phase: phase, Percent: 50, Strategy: service.Strategy{MaxSurge: "1"}.WithDefaults(false)}
 	s.Routes.Value.Current = s.Routing().AppliedRoute()
 	return s
 }
@@ -27,10 +30,10 @@ func halfwaySnapshot(phase Phase) *Snapshot {
 func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
 	for _, step := range []struct {
 		name, stopped string
-		s             *Snapshot
+		s             *service.Snapshot
 	}{
-		{"rollout", "s-00001", halfwaySnapshot(PhaseProgressing)},
-		{"rollback", "s-00002", halfwaySnapshot(PhaseRollingBack)},
+		{"rollout", "s-00001", halfwaySnapshot(service.PhaseProgressing)},
+		{"rollback", "s-00002", halfwaySnapshot(service.PhaseRollingBack)},
 	} {
 		for _, tc := range []struct {
 			state    fleet.InstanceState
@@ -45,8 +48,8 @@ func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
 			{fleet.InstanceDraining, "a", time.Hour, true}, // it cannot be killed
 		} {
 			t.Run(fmt.Sprint(step.name, tc), func(t *testing.T) {
-				cs := healthyCluster(step.s)
-				fake(cs).strayDuration = func(string) time.Duration { return tc.since }
+				cs := servicetest.HealthyCluster(step.s)
+				servicetest.Fake(cs).OnStrayDuration = func(string) time.Duration { return tc.since }
 				reports := cs.Reports("s")
 				reports.All = append(reports.All, fleet.Instance{ID: "x", Slot: step.stopped + ".9", Service: "s", Revision: step.stopped, Host: tc.host, State: tc.state})
 				if proceeds := step.s.CurrentRollout().Resized(cs); proceeds != tc.proceeds {
@@ -57,24 +60,24 @@ func TestSurge_WaitsForStoppedProcessesToExit(t *testing.T) {
 	}
 }
 
-func TestObservedTrafficSummary_DoesNotSayThatADeadRevisionServes(t *testing.T) {
-	c := Catalog{Traffic: []TrafficShare{{Revision: "web-00001", Percent: 100}}}
-	s := steadySnapshot()
-	cs, r := healthyCluster(s), s.Revisions[0].Value
-	r, c.Traffic[0].Revision = r.Evict(r.Slots), r.Name
-	for _, awaited := range [][]Slot{nil, r.Leaving} {
-		got := c.ObservedTrafficSummary(map[string]string{r.Name: r.ServeUntilStopped(awaited).In(cs).ServingObstacle()})
-		if (got == c.TrafficSummary()) != (awaited != nil) {
-			t.Errorf("with %v awaiting replacement: %q", awaited, got)
+func TestWithinSource_QualifiesAnyShareButAll(t *testing.T) {
+	const summary = "web-00001 serves all traffic"
+	for percent, qualified := range map[int]bool{0: true, 50: true, 100: false} {
+		if got := service.WithinSource(summary, "hosts", true, percent); (got != summary) != qualified {
+			t.Errorf("at %d%%: %s", percent, got)
 		}
 	}
 }
 
-func TestWithinSource_QualifiesAnyShareButAll(t *testing.T) {
-	const summary = "web-00001 serves all traffic"
-	for percent, qualified := range map[int]bool{0: true, 50: true, 100: false} {
-		if got := WithinSource(summary, "hosts", true, percent); (got != summary) != qualified {
-			t.Errorf("at %d%%: %s", percent, got)
+func TestObservedTrafficSummary_DoesNotSayThatADeadRevisionServes(t *testing.T) {
+	c := service.Catalog{Traffic: []service.TrafficShare{{Revision: "web-00001", Percent: 100}}}
+	s := servicetest.SteadySnapshot()
+	cs, r := servicetest.HealthyCluster(s), s.Revisions[0].Value
+	r, c.Traffic[0].Revision = placement.Evict(r, r.Slots), r.Name
+	for _, awaited := range [][]service.Slot{nil, r.Leaving} {
+		got := c.ObservedTrafficSummary(map[string]string{r.Name: r.ServeUntilStopped(awaited).In(cs).ServingObstacle()})
+		if (got == c.TrafficSummary()) != (awaited != nil) {
+			t.Errorf("with %v awaiting replacement: %q", awaited, got)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package service
+package service_test
 
 import (
 	"testing"
@@ -6,18 +6,20 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service/servicetest"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
 func TestRouters_SyncStateComparesIncarnationAndCounter(t *testing.T) {
-	s := steadySnapshot()
-	w := healthyCluster(s)
+	s := servicetest.SteadySnapshot()
+	w := servicetest.HealthyCluster(s)
 	published := s.Routes.Version
 	for serving, want := range map[view.Version]routing.SyncState{
-		{}:                        routing.SyncBehind,
-		versionAt(1, published-1): routing.SyncBehind,
-		versionAt(1, published):   routing.SyncCurrent,
+		{}:                                    routing.SyncBehind,
+		servicetest.VersionAt(1, published-1): routing.SyncBehind,
+		servicetest.VersionAt(1, published):   routing.SyncCurrent,
 		{Incarnation: "other", Epoch: 1, Counter: published}:     routing.SyncBehind,
 		{Incarnation: "other", Epoch: 1, Counter: published + 1}: routing.SyncBehind,
 	} {
@@ -33,18 +35,18 @@ func TestRouters_ReportsGatewayAndClientStatus(t *testing.T) {
 		return routing.Route{Service: "s", Splits: []routing.Split{{Revision: revision, Percent: 100, Group: revision, Allowed: []string{revision}}}}
 	}
 	at := func(counter uint64) view.Version { return view.Version{Incarnation: "i", Epoch: 1, Counter: counter} }
-	s := &Snapshot{Service: "s", Routes: Doc[Routes]{Version: 20, Value: Routes{
-		Service: "s", Current: plan("s-00002"), Earlier: []PublishedRoute{{Sequence: 10, Route: plan("s-00001")}},
+	s := &service.Snapshot{Service: "s", Routes: service.Doc[service.Routes]{Version: 20, Value: service.Routes{
+		Service: "s", Current: plan("s-00002"), Earlier: []service.PublishedRoute{{Sequence: 10, Route: plan("s-00001")}},
 	}}}
 	serves := func(serves, persisted uint64, sinceLastSeen time.Duration) *routing.GatewayState {
 		return &routing.GatewayState{Connected: sinceLastSeen == 0, Serving: at(serves), Persisted: at(persisted), SinceLastSeen: sinceLastSeen}
 	}
-	w := &ClusterState{
-		Observer: ReportsOnly{}, Incarnation: "i", Sequence: 30, Gateways: []KnownGateway{
-			{Gateway: Gateway{Name: "g1"}, State: serves(20, 20, 0)},
-			{Gateway: Gateway{Name: "g2"}, State: serves(20, 10, 0)},
-			{Gateway: Gateway{Name: "g3"}, State: serves(10, 10, time.Minute), SinceLastSeen: time.Minute},
-			{Gateway: Gateway{Name: "g4"}, State: &routing.GatewayState{Connected: true, Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Persisted: at(20)}},
+	w := &service.ClusterState{
+		Observer: service.ReportsOnly{}, Incarnation: "i", Sequence: 30, Gateways: []service.KnownGateway{
+			{Gateway: service.Gateway{Name: "g1"}, State: serves(20, 20, 0)},
+			{Gateway: service.Gateway{Name: "g2"}, State: serves(20, 10, 0)},
+			{Gateway: service.Gateway{Name: "g3"}, State: serves(10, 10, time.Minute), SinceLastSeen: time.Minute},
+			{Gateway: service.Gateway{Name: "g4"}, State: &routing.GatewayState{Connected: true, Serving: view.Version{Incarnation: "other", Epoch: 1, Counter: 9}, Persisted: at(20)}},
 		},
 	}
 	h := routing.Subscriptions{Subscribers: []routing.Subscription{

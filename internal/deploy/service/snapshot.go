@@ -194,3 +194,16 @@ func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
 		return s.Catalog.Value.Referenced(r.Value.Name) && !s.MustStayStopped(r.Value)
 	})
 }
+
+// MainRevision returns the revision with the most traffic or, for a pool, the one in use. It returns false if the
+// workload has never been deployed successfully.
+func (s *Snapshot) MainRevision() (Revision, bool) {
+	name, highest := s.EffectiveLatestRevision(), 0
+	for _, share := range s.Catalog.Value.Traffic {
+		if share.Percent > highest {
+			name, highest = share.Revision, share.Percent
+		}
+	}
+	r := s.Revision(name)
+	return r.Value, r.Exists()
+}

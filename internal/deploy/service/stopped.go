@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 )
 
@@ -16,31 +15,19 @@ import (
 // Stopped reports whether the workload has a fixed count of zero.
 func (s *Snapshot) Stopped() bool {
 	d := &s.Desired.Value
-	return d.mayBeStopped() && s.Desired.Exists() && !d.Deleted && s.EffectiveDesired().Instances == 0
+	return d.MayBeStopped() && s.Desired.Exists() && !d.Deleted && s.EffectiveDesired().Instances == 0
 }
 
-// mayBeStopped reports whether the count is zero, or would be if the latest deploy failed.
-func (d *Desired) mayBeStopped() bool {
+// MayBeStopped reports whether the count is zero, or would be if the latest deploy failed.
+func (d *Desired) MayBeStopped() bool {
 	return d.Instances == 0 || d.PreviousSettings != nil && d.PreviousSettings.Instances == 0
-}
-
-// ApplyStartOrStop accounts for a start or stop in d that has not been carried out yet. The instances of a start
-// count as pending. Those that are to stop do not count, because gateways already refuse the workload's requests.
-func (h *Health) ApplyStartOrStop(d *Desired) {
-	stops := d.Instances == 0 && (d.PreviousSettings == nil || d.PreviousSettings.Instances == 0) && d.Service != "" && !d.Deleted
-	switch {
-	case h.Stopped && !d.mayBeStopped():
-		h.Stopped, h.Pending = false, d.Instances
-	case stops && !h.Stopped && !h.NoRevision:
-		*h = Health{Observed: h.Observed, Restoring: h.Restoring, UnreachableHosts: h.UnreachableHosts, Stopped: true, Exiting: true}
-	}
 }
 
 // UnconfirmedStop names the unreachable hosts on which a stopped workload may still run. It is "" if there are none.
 func (s *Snapshot) UnconfirmedStop(cs *ClusterState) string {
 	var hosts []string
 	for _, doc := range s.Revisions {
-		hosts = append(hosts, doc.Value.hostsWithUnconfirmedStops(cs)...)
+		hosts = append(hosts, doc.Value.HostsWithUnconfirmedStops(cs)...)
 	}
 	hosts = slices.Compact(slices.Sorted(slices.Values(hosts)))
 	if len(hosts) == 0 || !s.Stopped() {
@@ -49,8 +36,8 @@ func (s *Snapshot) UnconfirmedStop(cs *ClusterState) string {
 	return "it may still run, and write, on these unreachable hosts: " + strings.Join(hosts, ", ")
 }
 
-// hostsWithUnconfirmedStops returns the unreachable host of each instance that is marked to stop.
-func (r Revision) hostsWithUnconfirmedStops(cs *ClusterState) (hosts []string) {
+// HostsWithUnconfirmedStops returns the unreachable host of each instance that is marked to stop.
+func (r Revision) HostsWithUnconfirmedStops(cs *ClusterState) (hosts []string) {
 	for _, slot := range r.Leaving {
 		if !cs.Hosts[slot.Host].Reachable() && !cs.IsRetired(slot.Host) {
 			hosts = append(hosts, slot.Host)
@@ -59,15 +46,8 @@ func (r Revision) hostsWithUnconfirmedStops(cs *ClusterState) (hosts []string) {
 	return hosts
 }
 
-// hasProcess reports whether a reachable host has one of r's processes, or has just returned and may have one.
-func (r Revision) hasProcess(cs *ClusterState) bool {
-	runs := func(i fleet.Instance) bool { return r.Owns(i) && i.State.HasProcess() && cs.Hosts[i.Host].Reachable() }
-	unreported := func(s Slot) bool { return cs.Hosts[s.Host].Reachable() && !cs.Hosts[s.Host].Reported }
-	return slices.ContainsFunc(cs.InstancesOf(r.Service), runs) || slices.ContainsFunc(r.Leaving, unreported)
-}
-
-// wasStopped reports whether the count that was last applied is zero.
-func (s *Snapshot) wasStopped() bool {
+// WasStopped reports whether the count that was last applied is zero.
+func (s *Snapshot) WasStopped() bool {
 	return s.Catalog.Value.Latest != "" && s.Catalog.Value.Instances == 0
 }
 
@@ -123,14 +103,6 @@ func (d Desired) StartCommand() string {
 		command += fmt.Sprint(" --idle-timeout ", a.IdleTimeout)
 	}
 	return command
-}
-
-// StoppedNotice says how to start the workload. It is empty unless d stops it.
-func (d Desired) StoppedNotice() (out alert.List) {
-	if d.Instances == 0 && d.Service != "" && !d.Deleted {
-		out.Add(alert.Reason(ReasonStopped), "{service} is set to run no instances. To start it, run `{command}`.", d.Service, d.StartCommand())
-	}
-	return out
 }
 
 // HasExitingProcess reports whether a connected host still runs a process whose slot has been removed.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
@@ -95,7 +96,7 @@ func (wt *watcher) newResult(outcome string, r saga.Record, reason string) *Resu
 	e := &Result{Outcome: outcome, Revision: r.Subject, Reason: reason, Serving: c.Summary(wt.desired.Value.Template.Kind), Traffic: c.Traffic}
 	e.Pool = wt.isPool
 	if outcome == "done" {
-		if notice := wt.desired.Value.StoppedNotice(); len(notice) > 0 {
+		if notice := health.StoppedNotice(wt.desired.Value); len(notice) > 0 {
 			e.Serving, e.Stopped = notice[0].Message, true
 		}
 	}

@@ -1,0 +1,95 @@
+package volume
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+)
+
+// RetiredHint tells the user what to do about a volume whose host was retired.
+const RetiredHint = "declare a volume with a new name, holding the restored data or empty to start afresh, and mount that"
+
+// ErrHostsReconnecting is the error of a check that must wait until hosts have had time to connect.
+var ErrHostsReconnecting = errors.New("hosts are still reconnecting")
+
+// CheckKnown returns an error if v's data is missing. It also does if v needs a single writer or would be
+// created, and a host that has not reported may write to the volume or have its data.
+func CheckKnown(cs *service.ClusterState, v workload.VolumeMount) error {
+	if !v.OnNetwork() && HostOf(cs, v.Name) != "" {
+		if stored := cs.Volume(v.Name); cs.LostPeriod.EndedAfter(stored.Created) && stored.Surveyed != cs.LostPeriod.To && !v.ReadOnly {
+			if err := cs.CheckReconciled(); err != nil { // another host may have newer data
+				return fmt.Errorf("cannot use volume %s yet: %w", v.Name, err)
+			}
+		}
+		return checkDataPresent(cs, v.Name) // the host that has the data admits one writer
+	}
+	if !v.SingleWriter() && !IsNew(cs, v.Name) {
+		return nil
+	}
+	if err := cs.CheckReconciled(); err != nil {
+		return fmt.Errorf("cannot use volume %s yet: %w", v.Name, err)
+	}
+	if host := cs.DoubtfulVolumes()[v.Name]; host != "" {
+		return fmt.Errorf("volume %s may have been written on the retired host %s after the restored backup: %s", v.Name, host, RetiredHint)
+	}
+	return nil
+}
+
+// CheckWriters returns an error if an instance of t could give a volume a second writer, or miss its
+// data. It relies on hosts' reports, because a restored store does not know every writer. It disregards
+// the writers for which isOwn is true. Another writer is a [saga.Failure] with [service.FailureVolumeInUse].
+func CheckWriters(cs *service.ClusterState, t workload.Template, isOwn func(host string, w fleet.VolumeWriter) bool) error {
+	for _, v := range t.AllVolumes() {
+		if err := CheckKnown(cs, v); err != nil {
+			return err
+		}
+		host, other := "", fleet.VolumeWriter{}
+		for name, h := range cs.Hosts {
+			for _, w := range h.VolumeWriters {
+				// A host that has shut down resumes only the slots that the store cannot judge.
+				gone := cs.IsRetired(name) || h.Left && !cs.LostPeriod.Created(w.RevisionUID)
+				conflicts := v.ConflictsWith(workload.VolumeMount{Name: w.Volume, SubPath: w.SubPath, Shared: w.Shared})
+				if conflicts && !gone && !isOwn(name, w) && (host == "" || name < host) {
+					host, other = name, w
+				}
+			}
+		}
+		if host != "" {
+			return inUseError(cs, host, other)
+		}
+	}
+	return nil
+}
+
+func inUseError(cs *service.ClusterState, host string, w fleet.VolumeWriter) error {
+	advice := fmt.Sprintf("run `fairlead delete %s`, or keep it and delete this workload", w.Service)
+	if !cs.Hosts[host].Connected {
+		advice = fmt.Sprintf("reconnect the host, or shut it down and run `fairlead cluster hosts retire %s`", host)
+	} else if w.Task {
+		advice = "wait for its task or command to finish"
+	}
+	return &saga.Failure{
+		Code:   service.FailureVolumeInUse,
+		Reason: fmt.Sprintf("cannot write to volume %s: %s on host %s writes to it; %s", w.Volume, w.Revision, host, advice),
+	}
+}
+
+// CheckWritersOf is [CheckWriters] for an instance of the service that is to start on host
+// now. If host is "", the exclusive handover is still to come, and will stop the service's other writers.
+func CheckWritersOf(s *service.Snapshot, t workload.Template, host string, cs *service.ClusterState) error {
+	return CheckWriters(cs, t, func(writerHost string, w fleet.VolumeWriter) bool {
+		writer := s.Revision(w.Revision).Value
+		recorded := writer.UID == w.RevisionUID
+		if service.IsCommandOf(s.Service, w) && !t.IsDatabase() {
+			return host == "" || host == writerHost // placement keeps the instance on that host
+		}
+		if w.Task && recorded && writer.Release.Slot.Host == writerHost { // deploys wait for a release command
+			return host == "" || host == writerHost && !writer.Release.MayRun()
+		}
+		return !w.Task && w.Service == s.Service && (recorded || t.Exclusive() && (host == "" || host == writerHost))
+	})
+}
