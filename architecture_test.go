@@ -45,9 +45,10 @@ var allowed = map[string]string{
 	"discovery": framework + " stream " + deployRecords,
 	"region":    framework + " stream deploy",
 	"access":    framework + " stream deploy discovery",
+	"external":  framework + " stream deploy discovery",
 	"backup":    framework + " stream deploy discovery access region migrate",
-	"api":       framework + " stream deploy discovery access region migrate backup",
-	"daemon":    framework + " stream deploy discovery access region migrate backup api console gateway agent relay prober host",
+	"api":       framework + " stream deploy discovery access region external migrate backup",
+	"daemon":    framework + " stream deploy discovery access region external migrate backup api console gateway agent relay prober host",
 
 	"cli": "base schema bucket stream agent host prober/netprobe console migrate backup/backupfile backup/backupset backup/restic daemon/options " +
 		"deploy/manifest deploy/compose deploy/exposure deploy/image deploy/sourcedir " + deployRecords,

@@ -54,6 +54,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
 	"github.com/fairlead-platform/fairlead/internal/discovery/timeline"
+	"github.com/fairlead-platform/fairlead/internal/external/sourcelist"
+	"github.com/fairlead-platform/fairlead/internal/external/transport"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
@@ -303,6 +305,8 @@ type deps struct {
 	health     *healthReader
 	access     *accessReader
 	settings   *settingsStore
+	lists      *sourcelist.Lists
+	transport  *transport.Checker
 	failover   failoverPolicies
 	timeline   *timeline.Recorder
 	forwards   callCounts
@@ -355,6 +359,14 @@ func newDeps(c Config) *deps {
 	d.health = &healthReader{state: d.state, leader: c.Leader, discovery: c.Discovery, tables: c.Store, sources: c.Sources}
 	d.access = &accessReader{state: d.state, gateways: c.Gateways}
 	d.settings = &settingsStore{Records: c.Store, Bucket: c.Bucket}
+	d.lists = &sourcelist.Lists{
+		Store: c.Store, Discovery: c.Discovery, Clients: c.Views, Orchestrators: c.Sources, Static: c.Static,
+		LiveMove: c.Leader.Move, CheckDeployedClients: d.checkDeployedClients,
+	}
+	d.transport = &transport.Checker{
+		Discovery: c.Discovery, GroupsSelectedBy: d.lists.GroupsSelectedBy, Dial: d.dialPlaintext,
+		Client: identity.ServiceClient{Credential: c.Credential, Revoked: c.Revocations},
+	}
 	d.failover = failoverPolicies{region: c.Region, settings: d.settings, describe: c.DescribeFailover}
 	d.defaults = &defaultaccess.Manager{
 		Store: c.Store, Observer: c.Unlisted, Access: d.state.Access, Exists: d.health.checkServiceExists,

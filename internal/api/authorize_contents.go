@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/external/sourcelist"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
@@ -114,7 +115,7 @@ func (p *permissions) checkSettings(ctx context.Context, name string, oldSpec, n
 	}
 	owner, err := ownership.Owner(ctx, p.store, name)
 	// Static endpoints can be any address, including those of other teams' instances.
-	if !sameSelections(old, spec, false) || spec == nil && owner == ownership.Static {
+	if !sourcelist.SameSelections(old, spec, false) || spec == nil && owner == ownership.Static {
 		if err := p.check(ctx, rbac.OperateCluster, ""); err != nil {
 			return fmt.Errorf("cannot change its endpoints: %w", err)
 		}
@@ -128,7 +129,7 @@ func (p *permissions) checkSettings(ctx context.Context, name string, oldSpec, n
 	if err := p.checkConsulTags(old.GetConsulTags(), spec.GetConsulTags()); err != nil {
 		return err
 	}
-	if !sameSelections(old, spec, true) || spec == nil && (owner == ownership.Orchestrator || old == nil && owner == ownership.Sources) {
+	if !sourcelist.SameSelections(old, spec, true) || spec == nil && (owner == ownership.Orchestrator || old == nil && owner == ownership.Sources) {
 		if err := p.check(ctx, rbac.ConfigureCluster, ""); err != nil {
 			return fmt.Errorf("cannot change its sources: %w", err)
 		}

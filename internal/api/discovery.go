@@ -50,7 +50,7 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListIn
 	out.Guards = wire.MapSlice(a.Discovery.FractionGuards(name), fractionGuardProto)
 	out.Traffic = wire.MapSlice(a.Discovery.Traffic(name), revisionTrafficProto)
 	out.Routes = wire.MapSlice(a.Discovery.Routes(name), routeHealthProto)
-	out.SourceTraffic, err = a.sourceTraffic(ctx, name)
+	out.SourceTraffic, err = a.lists.Status(ctx, name)
 	return out, records.IgnoreCorrupt(err)
 }
 

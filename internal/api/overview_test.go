@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -208,7 +209,7 @@ func TestRollout_OmitsAComparisonThatDidNotEndIt(t *testing.T) {
 		var r service.RolloutStatus
 		r.Revision, r.Phase, r.Reason = "web-00002", service.PhaseRolledBack, reason
 		r.Analysis = canary.Result{Revision: canary.Summary{Requests: 40}}
-		if got := rolloutStatusProto(r).GetRevisionSample().GetRequests(); got != want {
+		if got := workloadpb.RolloutProto(r).GetRevisionSample().GetRequests(); got != want {
 			t.Errorf("%s: the sample has %d requests, want %d", reason, got, want)
 		}
 	}

@@ -241,6 +241,12 @@ func (d *deps) dialEndpoint(ctx context.Context, service string, e *view.Endpoin
 	return conn, release, err
 }
 
+// dialPlaintext is dialEndpoint for an address that belongs to no known instance.
+func (d *deps) dialPlaintext(ctx context.Context, address string) (net.Conn, error) {
+	conn, _, err := d.dialEndpoint(ctx, "", &view.Endpoint{Address: address}, "")
+	return conn, err
+}
+
 // isAddressOf reports whether address is that of an instance or of its tunnel.
 func isAddressOf(i *fleet.Instance, address string) bool {
 	host, _, _ := net.SplitHostPort(i.Address)

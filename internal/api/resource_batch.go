@@ -29,8 +29,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/external/sourcelist"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -583,4 +585,9 @@ func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err er
 	result, err := b.deleteResource(&pb.DeleteResourceRequest{Kind: r.Kind, Name: r.Name, Force: force})
 	r.Action, r.Notes = result.GetAction(), result.GetNotes()
 	return false, err
+}
+
+// listsDeployed reports whether r is the settings of a service that lists its deployment as a source.
+func listsDeployed(r *pb.Resource) bool {
+	return sourcelist.FromProto(r.GetService()).Has(policy.DeployedSource)
 }

@@ -181,7 +181,7 @@ func (a *serviceAPI) RestartService(ctx context.Context, req *fairleadv1.Restart
 }
 
 func (a *serviceAPI) SetTraffic(ctx context.Context, req *fairleadv1.SetTrafficRequest) (*fairleadv1.SetTrafficResponse, error) {
-	if handled, err := a.setSourceTraffic(ctx, req); handled {
+	if handled, err := a.lists.SetTraffic(ctx, req); handled {
 		return &fairleadv1.SetTrafficResponse{}, err
 	}
 	if proto.Size(req.GetStrategy()) > 0 {
@@ -200,7 +200,7 @@ func (a *serviceAPI) SetTraffic(ctx context.Context, req *fairleadv1.SetTrafficR
 
 func (a *serviceAPI) RollbackService(ctx context.Context, req *fairleadv1.RollbackServiceRequest) (*fairleadv1.RollbackServiceResponse, error) {
 	moved := &fairleadv1.RollbackServiceResponse{}
-	if handled, err := a.rollBackMove(ctx, req, moved); handled {
+	if handled, err := a.lists.RollBack(ctx, req, moved); handled {
 		return moved, err
 	}
 	generation, choice, err := a.writer.Rollback(ctx, desiredStateRequest(ctx, req), desired.RollbackOptions{
@@ -221,7 +221,7 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *fairleadv1.Rollba
 
 // AbortService cancels and undoes a service's rollout, or discards a failed release.
 func (a *serviceAPI) AbortService(ctx context.Context, req *fairleadv1.AbortServiceRequest) (*fairleadv1.AbortServiceResponse, error) {
-	if handled, err := a.abortMove(ctx, req.GetService()); handled {
+	if handled, err := a.lists.Abort(ctx, req.GetService()); handled {
 		return &fairleadv1.AbortServiceResponse{}, err
 	}
 	generation, err := a.writer.Abort(ctx, desiredStateRequest(ctx, req))
@@ -230,7 +230,7 @@ func (a *serviceAPI) AbortService(ctx context.Context, req *fairleadv1.AbortServ
 
 // RetryService retries a failed deploy, rollback or traffic change.
 func (a *serviceAPI) RetryService(ctx context.Context, req *fairleadv1.RetryServiceRequest) (*fairleadv1.RetryServiceResponse, error) {
-	if handled, err := a.retryMove(ctx, req.GetService()); handled {
+	if handled, err := a.lists.Retry(ctx, req.GetService()); handled {
 		return &fairleadv1.RetryServiceResponse{}, err
 	}
 	generation, err := a.retry(ctx, desiredStateRequest(ctx, req))
@@ -238,7 +238,7 @@ func (a *serviceAPI) RetryService(ctx context.Context, req *fairleadv1.RetryServ
 }
 
 func (a *serviceAPI) PauseService(ctx context.Context, req *fairleadv1.PauseServiceRequest) (*fairleadv1.PauseServiceResponse, error) {
-	if handled, err := a.pauseMove(ctx, req.GetService(), true); handled {
+	if handled, err := a.lists.Pause(ctx, req.GetService(), true); handled {
 		return &fairleadv1.PauseServiceResponse{}, err
 	}
 	generation, err := a.writer.Pause(ctx, desiredStateRequest(ctx, req))
@@ -246,7 +246,7 @@ func (a *serviceAPI) PauseService(ctx context.Context, req *fairleadv1.PauseServ
 }
 
 func (a *serviceAPI) ResumeService(ctx context.Context, req *fairleadv1.ResumeServiceRequest) (*fairleadv1.ResumeServiceResponse, error) {
-	if handled, err := a.pauseMove(ctx, req.GetService(), false); handled {
+	if handled, err := a.lists.Pause(ctx, req.GetService(), false); handled {
 		return &fairleadv1.ResumeServiceResponse{}, err
 	}
 	generation, err := a.writer.Resume(ctx, desiredStateRequest(ctx, req))
@@ -293,9 +293,9 @@ func (a *serviceAPI) observedTraffic(ctx context.Context, name string, traffic [
 
 // withinSource qualifies the summary of a deployment's traffic if the service has other sources.
 func (a *serviceAPI) withinSource(ctx context.Context, name, summary string) string {
-	s, _ := a.readSources(ctx, name) // the result matters more than this note
-	if x, listed := s.sources.Deployed(); listed && s.sources.External() {
-		return service.WithinSource(summary, x.Name, s.sources.Weighted, x.Percent)
+	sources, _, _ := a.lists.Get(ctx, name) // the result matters more than this note
+	if x, listed := sources.Deployed(); listed && sources.External() {
+		return service.WithinSource(summary, x.Name, sources.Weighted, x.Percent)
 	}
 	return summary
 }

@@ -178,7 +178,7 @@ func (a *serviceAPI) explainRouteHealth(name string) (lines alert.List) {
 
 // explainSources describes the traffic and health of the sources that a service names, and its latest move.
 func (a *serviceAPI) explainSources(ctx context.Context, name string) (lines alert.List) {
-	t, err := a.sourceTraffic(ctx, name)
+	t, err := a.lists.Status(ctx, name)
 	if err != nil {
 		lines.Add("SourcesUnreadable", "Its list of sources cannot be read: {error}. Apply its manifest again.", err)
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
-	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -145,23 +144,6 @@ func (d *deps) checkMTLSTraffic(ctx context.Context, name string, traffic []*pb.
 	return d.checkMTLSClients(ctx, name)
 }
 
-// checkMTLSMove applies checkPlaintextClients if deployed instances with mutual TLS get a larger share of the traffic, or
-// become the only source. The region's requirement does not excuse that, because it leaves other sources alone.
-func (d *deps) checkMTLSMove(ctx context.Context, old storedSources, next policy.Sources) error {
-	before, _ := old.sources.Deployed()
-	deployed, listed := next.Deployed()
-	grows := next.Weighted && next.DesiredPercents()[deployed.Name] > before.Percent || len(next.List) == 1 && before.Percent < 100
-	if !listed || !grows || !old.sources.External() {
-		return nil
-	}
-	current, _, _, _ := records.Get(ctx, d.Store, service.KindDesired, old.service)
-	c, revisions := d.readRevisions(ctx, old.service)
-	if !current.Template.MTLS && !slices.ContainsFunc(revisions, func(r service.Revision) bool { return r.Template.MTLS && c.Serves(r.Name) }) {
-		return nil
-	}
-	return d.checkPlaintextClients(ctx, old.service)
-}
-
 // checkMTLSClients is checkPlaintextClients, unless the region requires mutual TLS anyway.
 func (d *deps) checkMTLSClients(ctx context.Context, name string) error {
 	if required, err := d.state.RequiresMTLS(ctx); required || err != nil {
@@ -178,4 +160,14 @@ func (d *deps) checkPlaintextClients(ctx context.Context, name string) error {
 	}
 	sinks, err := d.defaults.Sinks()
 	return cmp.Or(err, d.defaults.MTLS.CheckClients(ctx, sinks, name))
+}
+
+// checkDeployedClients applies checkPlaintextClients if the service's deployed instances use mutual TLS.
+func (d *deps) checkDeployedClients(ctx context.Context, name string) error {
+	current, _, _, _ := records.Get(ctx, d.Store, service.KindDesired, name)
+	c, revisions := d.readRevisions(ctx, name)
+	if !current.Template.MTLS && !slices.ContainsFunc(revisions, func(r service.Revision) bool { return r.Template.MTLS && c.Serves(r.Name) }) {
+		return nil
+	}
+	return d.checkPlaintextClients(ctx, name)
 }

@@ -3,21 +3,17 @@ package api
 import (
 	"cmp"
 	"context"
-	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
-	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/schema/canary"
-	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // GetRollout returns the progress of a service's latest revision.
 func (a *serviceAPI) GetRollout(ctx context.Context, req *fairleadv1.GetRolloutRequest) (*fairleadv1.GetRolloutResponse, error) {
-	sources, sourcesErr := a.sourceTraffic(ctx, req.GetService())
+	sources, sourcesErr := a.lists.Status(ctx, req.GetService())
 	if _, _, err := a.state.Desired(ctx, req.GetService()); err != nil && sources == nil {
 		return nil, err
 	}
@@ -28,7 +24,7 @@ func (a *serviceAPI) GetRollout(ctx context.Context, req *fairleadv1.GetRolloutR
 // PromoteService ends the current step of a rollout, or all of its steps.
 func (a *serviceAPI) PromoteService(ctx context.Context, req *fairleadv1.PromoteServiceRequest) (*fairleadv1.PromoteServiceResponse, error) {
 	moved := &fairleadv1.PromoteServiceResponse{}
-	if handled, err := a.promoteMove(ctx, req, moved); handled {
+	if handled, err := a.lists.Promote(ctx, req, moved); handled {
 		return moved, err
 	}
 	generation, revision, percent, err := a.writer.Promote(ctx, desiredStateRequest(ctx, req), desired.PromoteOptions{
@@ -55,37 +51,9 @@ func rolloutStatus(leader Leader, name string, c service.Catalog) service.Rollou
 
 // rolloutProto returns nil if c has no rollout.
 func rolloutProto(leader Leader, name string, c service.Catalog) *fairleadv1.Rollout {
-	out := rolloutStatusProto(rolloutStatus(leader, name, c))
+	out := workloadpb.RolloutProto(rolloutStatus(leader, name, c))
 	if out != nil {
 		out.LastVerified = c.Verified
 	}
 	return out
-}
-
-// rolloutStatusProto returns nil for a zero rollout.
-func rolloutStatusProto(r service.RolloutStatus) *fairleadv1.Rollout {
-	if r.Revision == "" {
-		return nil
-	}
-	if r.Reason == service.ReasonAborted || r.Reason == alert.Reason(service.FailureRelease) {
-		r.Analysis = canary.Result{} // no comparison ended the rollout, so the stored one is that of an earlier step
-	}
-	out := &fairleadv1.Rollout{
-		Revision: r.Revision, Baseline: r.Baseline, Generation: r.Generation, Strategy: workloadpb.StrategyProto(r.Strategy),
-		Phase: string(r.Phase), ReasonCode: string(r.Reason), Message: r.Message, Since: wire.TimestampProto(r.Since),
-		Step: int32(r.Step), Percent: int32(r.Serving), Waiting: r.Waiting,
-		RevisionSample: sampleProto(r.Analysis.Revision, r.Crashes),
-		BaselineSample: sampleProto(r.Analysis.Baseline, r.BaselineCrashes),
-	}
-	if r.Phase == service.PhaseWatching && r.WatchLeft > 0 {
-		out.WatchUntil = wire.TimestampProto(time.Now().Add(r.WatchLeft))
-	}
-	return out
-}
-
-func sampleProto(s canary.Summary, crashes int) *fairleadv1.RevisionSample {
-	return &fairleadv1.RevisionSample{
-		Requests: s.Requests, Errors: s.Errors, ClientErrors: s.ClientErrors, Crashes: int32(crashes), Route: s.Route,
-		P50: wire.DurationProto(s.P50), P95: wire.DurationProto(s.P95), Overdue: s.Overdue, Unfinished: s.Unfinished,
-	}
 }

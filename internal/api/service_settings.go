@@ -23,6 +23,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
+	"github.com/fairlead-platform/fairlead/internal/external/sourcelist"
+	"github.com/fairlead-platform/fairlead/internal/external/transport"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -89,13 +91,13 @@ func (h *serviceSettings) Load(ctx context.Context, name string) (*pb.ServiceSet
 	contract, _, contractErr := h.settings.Contract(ctx, name)
 	p, policyErr := h.settings.Policy(ctx, name)
 	e, _, exposed, exposureErr := records.Get(ctx, h.Store, policy.KindExposure, name)
-	sources, sourcesErr := h.readSources(ctx, name)
+	sources, move, sourcesErr := h.lists.Get(ctx, name)
 	out := &pb.ServiceSettings{
 		Health:           withoutDefaults(contractProto(contract), contractProto(eligibility.DefaultContract())),
 		Policy:           withoutDefaults(policyProto(p), policyProto(policy.DefaultPolicy())),
 		DisruptionBudget: withoutDefaults(jsonProto(p.DisruptionBudget, &pb.DisruptionBudget{}), nil),
 		Aliases:          p.Aliases, ConsulTags: p.ConsulTags,
-		SourceRollout: workloadpb.StrategyProto(sources.move.Declared),
+		SourceRollout: workloadpb.StrategyProto(move.Declared),
 	}
 	if exposed {
 		out.Exposure = exposureProto(e)
@@ -103,7 +105,7 @@ func (h *serviceSettings) Load(ctx context.Context, name string) (*pb.ServiceSet
 	for _, port := range p.Ports {
 		out.Ports = append(out.Ports, &pb.ServicePort{Name: port.Name, Port: wire.ClampInt32(port.Number), Protocol: string(port.Protocol)})
 	}
-	setSources(out, sources.sources)
+	sourcelist.SetProto(out, sources)
 	return out, cmp.Or(contractErr, policyErr, exposureErr, sourcesErr)
 }
 
@@ -144,7 +146,7 @@ func (h *serviceSettings) ReportStatus(ctx context.Context, _ *pb.ServiceSetting
 		Health: contractProto(contract), Policy: policyProto(p), Regions: conditionsProto(h.failover.conditions(ctx, name)), BoundSources: bound,
 	}
 	status.Url, status.Access = h.access.lookup(ctx, name)
-	traffic, trafficErr := h.sourceTraffic(ctx, name)
+	traffic, trafficErr := h.lists.Status(ctx, name)
 	status.SourceTraffic, status.NamedBy = traffic, conditionsProto(h.routesNaming(ctx, name))
 	apikind.SetStatus(r, status)
 	return cmp.Or(contractErr, policyErr, err, sourcesErr, trafficErr)
@@ -307,6 +309,14 @@ func (h *serviceSettings) store(ctx context.Context, c *settingsChange, spec *pb
 	return err
 }
 
+func (h *serviceSettings) storeSources(ctx context.Context, c *settingsChange, spec *pb.ServiceSettings, owner string) error {
+	ownerless, err := h.lists.Set(ctx, sourcelist.Change{Name: c.Name, Spec: spec, Owner: owner, Force: c.Force})
+	if err != nil || !ownerless {
+		return err
+	}
+	return h.declare(ctx, c.Name)
+}
+
 func (h *serviceSettings) storeContract(ctx context.Context, r settingsWrite, m *pb.HealthContract) error {
 	stored, declared, storedErr := h.settings.Contract(ctx, r.Service)
 	if m == nil && !declared && storedErr == nil {
@@ -329,7 +339,7 @@ func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, c *s
 	}
 	old, _ := h.settings.Policy(ctx, r.Service) // a corrupt one is replaced
 	aliases, err := h.storeAliases(ctx, r.Service, spec.GetAliases(), old.Aliases)
-	if p.Ports, p.Aliases, p.ConsulTags = portsOf(spec), aliases, spec.GetConsulTags(); err != nil {
+	if p.Ports, p.Aliases, p.ConsulTags = sourcelist.PortsOf(spec), aliases, spec.GetConsulTags(); err != nil {
 		return err
 	}
 	effective, deployed, err := h.withDeployedFields(ctx, r.Service, p)
@@ -346,8 +356,10 @@ func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, c *s
 		return err
 	}
 	if spec != nil && !deployed && !force {
-		change := transportChange{service: r.Service, exists: c.Exists, old: old, next: p, oldSources: sourcesOf(c.Old), newSources: sourcesOf(spec)}
-		if err := h.checkTransport(ctx, change); err != nil {
+		change := transport.Change{
+			Service: r.Service, Exists: c.Exists, Old: old, Next: p, OldSources: sourcelist.FromProto(c.Old), NewSources: sourcelist.FromProto(spec),
+		}
+		if err := h.transport.Check(ctx, change); err != nil {
 			return err
 		}
 	}

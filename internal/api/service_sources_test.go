@@ -128,7 +128,7 @@ func TestSources_MoveCommands(t *testing.T) {
 	w.wantShares("new weights", w.declare("hello", target), "a=90 b=10 Progressing")
 	w.wantShares("promote", errorOf(w.services.PromoteService(w.ctx, &pb.PromoteServiceRequest{Service: "hello"})), "a=50 b=50 Progressing")
 	w.wantShares("pause", errorOf(w.services.PauseService(w.ctx, &pb.PauseServiceRequest{Service: "hello"})), "a=50 b=50 Progressing")
-	if s, err := (&deps{Config: w.config}).readSources(w.ctx, "hello"); err != nil || !s.move.Paused {
+	if _, move, err := newDeps(w.config).lists.Get(w.ctx, "hello"); err != nil || !move.Paused {
 		t.Errorf("the move is not paused: %v", err)
 	}
 	w.wantShares("the same manifest", w.declare("hello", target), "a=50 b=50 Progressing")
@@ -302,7 +302,7 @@ func TestSources_UnknownHealthIsNotHealthy(t *testing.T) {
 			}
 		}
 	}
-	if traffic, _ := (&deps{Config: w.config}).sourceTraffic(w.ctx, "hello"); traffic.Sources[1].Healthy != 0 || traffic.Sources[1].Unknown != 1 {
+	if traffic, _ := newDeps(w.config).lists.Status(w.ctx, "hello"); traffic.Sources[1].Healthy != 0 || traffic.Sources[1].Unknown != 1 {
 		t.Errorf("status = %v", traffic)
 	}
 	force := &pb.SetTrafficRequest{Service: "hello", Force: true, Traffic: []*pb.TrafficTarget{{Revision: "b", Percent: 100}}}

@@ -52,7 +52,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	out.NamedBy = conditionsProto(a.routesNaming(ctx, name))
 	out.Regions = conditionsProto(a.failover.conditions(ctx, name))
 	cluster, err := a.state.ClusterState(ctx)
-	sources, sourcesErr := a.sourceTraffic(ctx, name)
+	sources, sourcesErr := a.lists.Status(ctx, name)
 	if out.SourceTraffic = sources; err != nil || sourcesErr != nil {
 		return nil, cmp.Or(err, sourcesErr)
 	}

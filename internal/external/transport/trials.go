@@ -1,4 +1,4 @@
-package api
+package transport
 
 import (
 	"context"
@@ -12,8 +12,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/base/identity"
-	"github.com/fairlead-platform/fairlead/view"
 )
 
 // This file connects to instances as their clients would after a change of settings.
@@ -37,7 +35,7 @@ type trialTarget struct {
 type trial func(ctx context.Context, t trialTarget, conn net.Conn, dialErr error) error
 
 // runTrials returns the first refusal.
-func (d *deps) runTrials(ctx context.Context, targets []trialTarget, try trial) error {
+func (k *Checker) runTrials(ctx context.Context, targets []trialTarget, try trial) error {
 	bounded, cancel := context.WithTimeout(ctx, allTrialsTimeout)
 	defer cancel()
 	trials, trialsCtx := errgroup.WithContext(bounded)
@@ -46,7 +44,7 @@ func (d *deps) runTrials(ctx context.Context, targets []trialTarget, try trial) 
 		trials.Go(func() error {
 			ctx, cancel := context.WithTimeout(trialsCtx, trialTimeout)
 			defer cancel()
-			conn, _, err := d.dialEndpoint(ctx, "", &view.Endpoint{Address: t.address}, "")
+			conn, err := k.Dial(ctx, t.address)
 			if err != nil {
 				return try(ctx, t, nil, err)
 			}
@@ -62,9 +60,9 @@ func (d *deps) runTrials(ctx context.Context, targets []trialTarget, try trial) 
 }
 
 // reachesAny reports whether one of the targets accepts a connection.
-func (d *deps) reachesAny(ctx context.Context, targets []trialTarget) bool {
+func (k *Checker) reachesAny(ctx context.Context, targets []trialTarget) bool {
 	reached := errors.New("reached") // ends the other attempts
-	return errors.Is(d.runTrials(ctx, targets, func(_ context.Context, _ trialTarget, _ net.Conn, dialErr error) error {
+	return errors.Is(k.runTrials(ctx, targets, func(_ context.Context, _ trialTarget, _ net.Conn, dialErr error) error {
 		if dialErr != nil {
 			return nil
 		}
@@ -73,8 +71,8 @@ func (d *deps) reachesAny(ctx context.Context, targets []trialTarget) bool {
 }
 
 // handshake verifies the instance's identity. In TLS 1.3 that succeeds even if the instance then refuses the control plane.
-func (d *deps) handshake(ctx context.Context, conn net.Conn, service string) error {
-	_, release, err := identity.ServiceClient{Credential: d.Credential, Revoked: d.Revocations}.Handshake(ctx, conn, service, "")
+func (k *Checker) handshake(ctx context.Context, conn net.Conn, service string) error {
+	_, release, err := k.Client.Handshake(ctx, conn, service, "")
 	if err == nil {
 		release()
 	}
@@ -82,7 +80,7 @@ func (d *deps) handshake(ctx context.Context, conn net.Conn, service string) err
 }
 
 // requireHandshake passes over an instance that cannot be reached only if it does not serve.
-func (d *deps) requireHandshake(service string) trial {
+func (k *Checker) requireHandshake(service string) trial {
 	return func(ctx context.Context, t trialTarget, conn net.Conn, dialErr error) error {
 		if dialErr != nil && t.serving {
 			return errcode.New(errcode.Conflict, "let the control plane reach it"+trialOverride,
@@ -91,7 +89,7 @@ func (d *deps) requireHandshake(service string) trial {
 		if dialErr != nil {
 			return nil
 		}
-		if err := d.handshake(ctx, conn, service); err != nil {
+		if err := k.handshake(ctx, conn, service); err != nil {
 			return errcode.New(errcode.Conflict,
 				"first make it serve TLS 1.3 with the identity service/"+service+", as docs/reference/mtls.md describes"+trialOverride,
 				"cannot use mTLS: instance %s does not complete a handshake, so its requests would fail: %v", t.name, err).WithReason("HandshakeFailed")
@@ -102,9 +100,9 @@ func (d *deps) requireHandshake(service string) trial {
 
 // requireNoHandshake refuses any instance that serves mutual TLS. No request shows, for every protocol, that it
 // also accepts plaintext.
-func (d *deps) requireNoHandshake(service string) trial {
+func (k *Checker) requireNoHandshake(service string) trial {
 	return func(ctx context.Context, t trialTarget, conn net.Conn, dialErr error) error {
-		if dialErr != nil || d.handshake(ctx, conn, service) != nil {
+		if dialErr != nil || k.handshake(ctx, conn, service) != nil {
 			return nil
 		}
 		return errcode.New(errcode.Conflict, "keep policy.mtls; if the instances accept plaintext too, add --force",

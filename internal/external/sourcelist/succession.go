@@ -1,4 +1,4 @@
-package api
+package sourcelist
 
 import (
 	"slices"
@@ -21,7 +21,7 @@ type sourceLink struct {
 }
 
 // succession compares the stored sources with the next ones. owner is the name's.
-func (d *deps) succession(old storedSources, next policy.Sources, owner string) (out succession) {
+func (l *Lists) succession(old stored, next policy.Sources, owner string) (out succession) {
 	present := old.sources.List
 	if !old.sources.Declared() && owner == ownership.Host {
 		present = []policy.Source{{Type: policy.DeployedSource}}
@@ -29,7 +29,7 @@ func (d *deps) succession(old storedSources, next policy.Sources, owner string) 
 	for _, x := range next.List {
 		var selected []string
 		if !slices.ContainsFunc(present, x.SameSelector) {
-			selected = d.groupsSelectedBy(old.service, x)
+			selected = l.GroupsSelectedBy(old.service, x)
 		}
 		for _, name := range selected {
 			out = append(out, sourceLink{former: name, next: x.Name})
@@ -47,12 +47,12 @@ func (d *deps) succession(old storedSources, next policy.Sources, owner string) 
 	return out
 }
 
-// groupsSelectedBy returns the present sources that have a registered or discovered instance which x would select.
-func (d *deps) groupsSelectedBy(service string, x policy.Source) (groups []string) {
+// GroupsSelectedBy returns the present sources that have a registered or discovered instance which x would select.
+func (l *Lists) GroupsSelectedBy(service string, x policy.Source) (groups []string) {
 	if x.Type != policy.RegisteredSource {
-		return d.Sources.GroupsSelectedBy(service, x)
+		return l.Orchestrators.GroupsSelectedBy(service, x)
 	}
-	d.Discovery.VisitVerdicts(service, func(s *engine.InstanceStatus) {
+	l.Discovery.VisitVerdicts(service, func(s *engine.InstanceStatus) {
 		matches := x.Revision == "" || x.Revision == s.WithGroup("").Revision
 		registered := s.Source == registry.Lease && !s.Gone
 		if registered && matches && !slices.Contains(groups, s.Group) {
@@ -74,7 +74,7 @@ func (s succession) heirsOf(former string) (names []string) {
 
 // servedShares returns the shares of the next sources that send the requests where they go now. There are none
 // if a source with traffic is dropped, or divided among several.
-func (s succession) servedShares(old storedSources, next policy.Sources) (_ map[string]int, known bool) {
+func (s succession) servedShares(old stored, next policy.Sources) (_ map[string]int, known bool) {
 	served := old.sources.Percents()
 	if !old.sources.Weighted { // the requests follow the instances
 		for name, h := range old.health {
@@ -94,7 +94,7 @@ func (s succession) servedShares(old storedSources, next policy.Sources) (_ map[
 
 // replacesFallback reports whether a source that has no traffic, and would get some if the latest move were
 // rolled back, will not have the instances that served.
-func (s succession) replacesFallback(old storedSources) bool {
+func (s succession) replacesFallback(old stored) bool {
 	for name := range withoutZeros(old.move.From) {
 		if !old.sources.HasTraffic(name) && !slices.Contains(s.heirsOf(name), name) {
 			return true

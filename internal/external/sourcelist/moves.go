@@ -1,4 +1,4 @@
-package api
+package sourcelist
 
 import (
 	"cmp"
@@ -22,17 +22,20 @@ import (
 
 // This file applies the traffic and rollout commands to a service's sources.
 
+// maxAttempts limits how often a command is repeated after a conflict.
+const maxAttempts = 3
+
 // changeMove stores the sources and move that edit leaves, and repeats it after a conflict. edit returns
 // false if the command concerns the service's revisions instead. So does changeMove, which does not call
 // edit unless the service lists sources.
-func (d *deps) changeMove(ctx context.Context, name string, edit func(*storedSources, deployment) (bool, error)) (handled bool, err error) {
-	for range maxBatchAttempts {
-		s, readErr := d.readSources(ctx, name)
+func (l *Lists) changeMove(ctx context.Context, name string, edit func(*stored, deployment) (bool, error)) (handled bool, err error) {
+	for range maxAttempts {
+		s, readErr := l.read(ctx, name)
 		if readErr != nil || !s.sources.External() || s.sources.OnlyEndpoints() {
 			readErr = records.IgnoreCorrupt(readErr)
 			return readErr != nil, readErr
 		}
-		deployed, readErr := d.readDeployment(ctx, name)
+		deployed, readErr := l.readDeployment(ctx, name)
 		if readErr != nil {
 			return true, readErr
 		}
@@ -42,10 +45,10 @@ func (d *deps) changeMove(ctx context.Context, name string, edit func(*storedSou
 		tx := records.Tx{Transaction: store.Transaction{Essential: true}}
 		records.Put(&tx, policy.KindSources, name, s.sourcesVersion, s.sources)
 		records.Put(&tx, rollout.KindMove, name, s.moveVersion, s.move)
-		if meta, version, found, _ := records.Get(ctx, d.Store, ownership.KindSettings, name); found {
+		if meta, version, found, _ := records.Get(ctx, l.Store, ownership.KindSettings, name); found {
 			records.Put(&tx, ownership.KindSettings, name, version, meta) // an edit of the earlier weights must conflict
 		}
-		if err = tx.Commit(ctx, d.Store); store.AsConflict(err) == nil {
+		if err = tx.Commit(ctx, l.Store); store.AsConflict(err) == nil {
 			break
 		}
 	}
@@ -60,9 +63,9 @@ type deployment struct {
 	changedAt time.Time
 }
 
-func (d *deps) readDeployment(ctx context.Context, name string) (deployment, error) {
-	desired, _, found, err := records.Get(ctx, d.Store, service.KindDesired, name)
-	c, _, _, catalogErr := records.Get(ctx, d.Store, service.KindCatalog, name)
+func (l *Lists) readDeployment(ctx context.Context, name string) (deployment, error) {
+	desired, _, found, err := records.Get(ctx, l.Store, service.KindDesired, name)
+	c, _, _, catalogErr := records.Get(ctx, l.Store, service.KindCatalog, name)
 	return deployment{
 		exists: found && !desired.Deleted, changedAt: desired.At, paused: desired.Paused,
 		busy: found && !desired.Deleted && (!desired.IsApplied(&c) || c.Rollout.SetsTraffic()),
@@ -70,21 +73,21 @@ func (d *deps) readDeployment(ctx context.Context, name string) (deployment, err
 }
 
 // follow makes the sources' shares those of the move m.
-func (s *storedSources) follow(m rollout.Move) {
+func (s *stored) follow(m rollout.Move) {
 	m.Since = time.Now()
 	s.move, s.sources = m, s.sources.WithPercents(m.Shares())
 }
 
-func (s *storedSources) names() string {
+func (s *stored) names() string {
 	return strings.Join(wire.MapSlice(s.sources.List, func(x policy.Source) string { return x.Name }), ", ")
 }
 
-// setSourceTraffic handles a request that names sources.
-func (d *deps) setSourceTraffic(ctx context.Context, req *pb.SetTrafficRequest) (handled bool, _ error) {
-	return d.changeMove(ctx, req.GetService(), func(s *storedSources, deployed deployment) (bool, error) {
+// SetTraffic handles a request that names sources.
+func (l *Lists) SetTraffic(ctx context.Context, req *pb.SetTrafficRequest) (handled bool, _ error) {
+	return l.changeMove(ctx, req.GetService(), func(s *stored, deployed deployment) (bool, error) {
 		_, concernsSource := s.sources.Find(func(x policy.Source) bool {
 			_, tagged := req.GetTags()[x.Tag]
-			return tagged && x.Tag != "" || slices.Contains(slices.AppendSeq(revisionNames(req.GetTraffic()), maps.Values(req.GetTags())), x.Name)
+			return tagged && x.Tag != "" || slices.Contains(targetsOf(req), x.Name)
 		})
 		if !concernsSource && deployed.exists {
 			return false, nil
@@ -93,28 +96,28 @@ func (d *deps) setSourceTraffic(ctx context.Context, req *pb.SetTrafficRequest) 
 		if err != nil {
 			return true, err
 		}
-		p, err := d.settings.Policy(ctx, s.service)
+		p, _, _, err := records.Get(ctx, l.Store, policy.Kind, s.service)
 		if invalid := next.Validate(s.service, p.Ports); err != nil || invalid != nil {
-			return true, cmp.Or(err, errcode.Wrap(errcode.Invalid, sourcesHint, invalid))
+			return true, cmp.Or(err, errcode.Wrap(errcode.Invalid, hint, invalid))
 		}
 		if len(req.GetTraffic()) == 0 {
 			s.sources = next
 			return true, nil
 		}
-		if err := d.checkMoveClients(ctx, *s, next, p.Ports); err != nil && !req.GetForce() {
+		if err := l.checkMoveClients(ctx, *s, next, p.Ports); err != nil && !req.GetForce() {
 			return true, err
 		}
-		return true, d.moveTo(s, next, s.move.Declared.With(workloadpb.StrategyFromProto(req.GetStrategy())), req.GetForce())
+		return true, l.moveTo(s, next, s.move.Declared.With(workloadpb.StrategyFromProto(req.GetStrategy())), req.GetForce())
 	})
 }
 
 // moveTo starts the move to the weights of next.
-func (d *deps) moveTo(s *storedSources, next policy.Sources, strategy service.Strategy, force bool) error {
+func (l *Lists) moveTo(s *stored, next policy.Sources, strategy service.Strategy, force bool) error {
 	if err := checkMoveStrategy(strategy, next); err != nil {
 		return err
 	}
-	heirs := d.succession(*s, next, "")
-	health := d.sourceHealth(s, heirs)
+	heirs := l.succession(*s, next, "")
+	health := l.sourceHealth(s, heirs)
 	next, move := startMove(*s, next, heirs, s.move, strategy)
 	if s.move.Phase == service.PhaseWatching && maps.Equal(withoutZeros(next.Percents()), withoutZeros(s.move.To)) {
 		move = s.move // repeating a command does not end the watch
@@ -128,9 +131,9 @@ func (d *deps) moveTo(s *storedSources, next policy.Sources, strategy service.St
 }
 
 // withTraffic returns the sources with the weights and tags in req.
-func (s *storedSources) withTraffic(req *pb.SetTrafficRequest) (policy.Sources, error) {
+func (s *stored) withTraffic(req *pb.SetTrafficRequest) (policy.Sources, error) {
 	next, weights, total := s.sources.WithPercents(s.sources.Percents()), map[string]int{}, 0
-	for _, name := range slices.AppendSeq(revisionNames(req.GetTraffic()), maps.Values(req.GetTags())) {
+	for _, name := range targetsOf(req) {
 		if _, listed := next.Get(name); !listed && name != "" {
 			return next, errcode.New(errcode.Invalid, "name only sources ("+s.names()+"), or only deployed revisions", "%s has no source %q", s.service, name)
 		}
@@ -164,9 +167,9 @@ func noMove(name, command string) error {
 	return errcode.New(errcode.Conflict, "run: fairlead status "+name, "%s has no move between sources to %s", name, command)
 }
 
-// promoteMove ends a step of a move's canary, and fills in the response.
-func (d *deps) promoteMove(ctx context.Context, req *pb.PromoteServiceRequest, out *pb.PromoteServiceResponse) (handled bool, _ error) {
-	return d.changeMove(ctx, req.GetService(), func(s *storedSources, deployed deployment) (bool, error) {
+// Promote ends a step of a move's canary, and fills in the response.
+func (l *Lists) Promote(ctx context.Context, req *pb.PromoteServiceRequest, out *pb.PromoteServiceResponse) (handled bool, _ error) {
+	return l.changeMove(ctx, req.GetService(), func(s *stored, deployed deployment) (bool, error) {
 		m, expected := s.move, req.GetExpectedRevision()
 		switch stepping := m.Phase == service.PhaseProgressing; {
 		case deployed.exists && (expected == "" && (!stepping || deployed.busy) || expected != "" && expected != m.Revision):
@@ -183,11 +186,11 @@ func (d *deps) promoteMove(ctx context.Context, req *pb.PromoteServiceRequest, o
 	})
 }
 
-// pauseMove holds a move at its canary step, or lets it continue. The command is not handled if it also
+// Pause holds a move at its canary step, or lets it continue. The command is not handled if it also
 // concerns the service's revisions.
-func (d *deps) pauseMove(ctx context.Context, name string, pause bool) (handled bool, _ error) {
+func (l *Lists) Pause(ctx context.Context, name string, pause bool) (handled bool, _ error) {
 	alsoRevisions := false
-	handled, err := d.changeMove(ctx, name, func(s *storedSources, deployed deployment) (bool, error) {
+	handled, err := l.changeMove(ctx, name, func(s *stored, deployed deployment) (bool, error) {
 		if s.move.Phase != service.PhaseProgressing && deployed.exists {
 			return false, nil
 		}
@@ -200,9 +203,9 @@ func (d *deps) pauseMove(ctx context.Context, name string, pause bool) (handled 
 	return handled && (err != nil || !alsoRevisions), err
 }
 
-// abortMove returns the traffic to where it was before an unverified move.
-func (d *deps) abortMove(ctx context.Context, name string) (handled bool, _ error) {
-	return d.changeMove(ctx, name, func(s *storedSources, deployed deployment) (bool, error) {
+// Abort returns the traffic to where it was before an unverified move.
+func (l *Lists) Abort(ctx context.Context, name string) (handled bool, _ error) {
+	return l.changeMove(ctx, name, func(s *stored, deployed deployment) (bool, error) {
 		rolledBack := s.move.Phase == service.PhaseRolledBack && s.move.Reason != service.ReasonAborted
 		switch {
 		case deployed.busy, deployed.exists && !s.move.Active() && !rolledBack:
@@ -218,22 +221,22 @@ func (d *deps) abortMove(ctx context.Context, name string) (handled bool, _ erro
 	})
 }
 
-// retryMove repeats a move that was rolled back.
-func (d *deps) retryMove(ctx context.Context, name string) (handled bool, _ error) {
-	return d.changeMove(ctx, name, func(s *storedSources, deployed deployment) (bool, error) {
+// Retry repeats a move that was rolled back.
+func (l *Lists) Retry(ctx context.Context, name string) (handled bool, _ error) {
+	return l.changeMove(ctx, name, func(s *stored, deployed deployment) (bool, error) {
 		switch rolledBack := s.move.Phase == service.PhaseRolledBack; {
 		case deployed.busy, deployed.exists && !rolledBack:
 			return false, nil
 		case !rolledBack:
 			return true, noMove(name, "retry")
 		}
-		return true, d.moveTo(s, s.sources, s.move.Strategy, false)
+		return true, l.moveTo(s, s.sources, s.move.Strategy, false)
 	})
 }
 
-// rollBackMove undoes the latest move, unless the deployment has changed since, and fills in the response.
-func (d *deps) rollBackMove(ctx context.Context, req *pb.RollbackServiceRequest, out *pb.RollbackServiceResponse) (handled bool, err error) {
-	handled, err = d.changeMove(ctx, req.GetService(), func(s *storedSources, deployed deployment) (bool, error) {
+// RollBack undoes the latest move, unless the deployment has changed since, and fills in the response.
+func (l *Lists) RollBack(ctx context.Context, req *pb.RollbackServiceRequest, out *pb.RollbackServiceResponse) (handled bool, err error) {
+	handled, err = l.changeMove(ctx, req.GetService(), func(s *stored, deployed deployment) (bool, error) {
 		m := s.move
 		undoable := m.Revision != "" && m.Phase != service.PhaseRolledBack && req.GetTo() == ""
 		switch expected := cmp.Or(req.GetExpectedRevision(), m.Baseline); {
@@ -241,7 +244,7 @@ func (d *deps) rollBackMove(ctx context.Context, req *pb.RollbackServiceRequest,
 			return false, nil
 		case !undoable || expected != m.Baseline:
 			return true, noMove(s.service, "roll back")
-		case !mayReturnTo(m.Baseline, d.settledSourceHealth(s.service)):
+		case !mayReturnTo(m.Baseline, l.settledSourceHealth(s.service)):
 			return true, errcode.New(errcode.Conflict, "to do it anyway, run: fairlead traffic "+s.service+" "+m.Baseline+"=100 --force",
 				"cannot return the traffic to source %s: it has no healthy instance", m.Baseline).WithReason("NoHealthyInstances")
 		}
@@ -258,13 +261,13 @@ func mayReturnTo(source string, health map[string]policy.SourceHealth) bool {
 	return health[source].Serves() || !anyServes && health[source].Instances > 0
 }
 
-// sourceTraffic describes the sources of a service. It returns nil unless the service names some.
-func (d *deps) sourceTraffic(ctx context.Context, name string) (*pb.SourceTraffic, error) {
-	s, err := d.readSources(ctx, name)
+// Status describes the sources of a service. It returns nil unless the service names some.
+func (l *Lists) Status(ctx context.Context, name string) (*pb.SourceTraffic, error) {
+	s, err := l.read(ctx, name)
 	if err != nil || !s.sources.Declared() || s.sources.OnlyEndpoints() {
 		return nil, err
 	}
-	out, health, desired := &pb.SourceTraffic{Weighted: s.sources.Weighted}, d.Discovery.SourceHealth(name), s.sources.DesiredPercents()
+	out, health, desired := &pb.SourceTraffic{Weighted: s.sources.Weighted}, l.Discovery.SourceHealth(name), s.sources.DesiredPercents()
 	for _, x := range s.sources.List {
 		out.Sources = append(out.Sources, &pb.SourceShare{
 			Name: x.Name, Type: string(x.Type), Tag: x.Tag, Percent: int32(x.Percent), DesiredPercent: int32(desired[x.Name]),
@@ -272,10 +275,15 @@ func (d *deps) sourceTraffic(ctx context.Context, name string) (*pb.SourceTraffi
 			Unknown: int32(health[x.Name].Unknown),
 		})
 	}
-	m, live := d.Leader.Move(name, s.moveVersion)
+	m, live := l.LiveMove(name, s.moveVersion)
 	if !live {
 		m = rollout.MoveDecision{Move: s.move}
 	}
-	out.Rollout = rolloutStatusProto(service.RolloutStatus{Rollout: m.Rollout, Serving: m.Percent, Waiting: m.Waiting, WatchLeft: m.WatchLeft})
+	out.Rollout = workloadpb.RolloutProto(service.RolloutStatus{Rollout: m.Rollout, Serving: m.Percent, Waiting: m.Waiting, WatchLeft: m.WatchLeft})
 	return out, nil
+}
+
+// targetsOf returns the names to which a request gives traffic or a tag.
+func targetsOf(req *pb.SetTrafficRequest) []string {
+	return slices.AppendSeq(wire.MapSlice(req.GetTraffic(), (*pb.TrafficTarget).GetRevision), maps.Values(req.GetTags()))
 }
