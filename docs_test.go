@@ -119,7 +119,7 @@ func TestDocAnchors(t *testing.T) {
 
 func TestDocIndexListsEveryPage(t *testing.T) {
 	index := readFile(t, "docs/README.md")
-	for _, dir := range []string{"guides", "reference"} {
+	for _, dir := range []string{"guides", "reference", "contributing"} {
 		pages, _ := filepath.Glob("docs/" + dir + "/*.md")
 		for _, page := range pages {
 			if !strings.Contains(index, "]("+strings.TrimPrefix(page, "docs/")+")") {
