@@ -172,7 +172,9 @@ func (a *attempt) roundTrip() error {
 	x.watchdog.set(instanceTimeout, x.deadline)
 	a.wait.Route = a.history()
 	b.waits.Begin(&a.wait, &a.call)
+	a.beginWait()
 	resp, err := a.call.Do(a.ctx, b.pool, &req)
+	a.endWait()
 	b.waits.End(&a.wait)
 	if a.hang != nil {
 		a.hang.Stop()
@@ -230,7 +232,8 @@ func (a *attempt) handleError(err error) (retry bool) {
 		a.recordHandshakeFailure(err)
 	}
 	clientLeft := x.ctx.Err() != nil && !errors.Is(context.Cause(x.ctx), instanceTimeout)
-	if a.call.Delivery() == upstream.Delivered && !a.responded && (!clientLeft || x.hasStalled()) {
+	unanswered := a.call.Delivery() == upstream.Delivered && !a.responded
+	if unanswered && (!clientLeft || x.rescue.HasStalled()) {
 		a.tellTrialOfDrop()
 	}
 	switch cause := context.Cause(a.ctx); {

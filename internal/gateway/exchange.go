@@ -36,7 +36,8 @@ type exchange struct {
 	interim     interimWriter
 	failures    failureCounts
 	rescue      rescueState
-	hedge       *hedge // nil unless one may answer the request, or this is its copy
+	stall       stallWatch
+	hedge       *hedge // nil unless one has answered the request, or this is its copy
 	spelling    http1.Spelling
 	result      result
 	crossing    *crossing     // nil unless the request may go to another region, or came from one

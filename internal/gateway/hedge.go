@@ -12,12 +12,8 @@ import (
 	"github.com/fairlead-platform/fairlead/view"
 )
 
-const (
-	// hedgeRetryInterval is how often a stalled request asks for a hedge while the budget has none.
-	hedgeRetryInterval = 250 * time.Millisecond
-	// An overtaken attempt has failed once it has taken hangFactor times its request's patience.
-	hangFactor = 5
-)
+// hedgeRetryInterval is how often a stalled request asks for a hedge while the budget has none.
+const hedgeRetryInterval = 250 * time.Millisecond
 
 // errOvertaken cancels a request whose hedge has a response.
 var errOvertaken = errors.New("the baseline has answered first")
@@ -56,11 +52,9 @@ const (
 func (x *exchange) armHedge() {
 	copyable := x.body.upload == nil && x.info.upgrade == "" && !x.info.grpc
 	revision := revisionOf(x.svc.splits[x.svc.trial.revision])
-	if x.hedge != nil || !copyable || !x.isSafe() || x.svc.attributes().ProtocolOf(revision) != view.HTTP {
-		return
+	if copyable && x.isSafe() && x.svc.attributes().ProtocolOf(revision) == view.HTTP {
+		x.allowHedge()
 	}
-	x.hedge = &hedge{request: x, svc: x.svc}
-	x.watchdog.startWhenStalled(x.hedge)
 }
 
 func (h *hedge) run() {
@@ -99,23 +93,27 @@ func (h *hedge) beginRace() bool {
 
 // overtaken reports whether a hedge has answered a client's request. If not, it never will.
 func (x *exchange) overtaken() bool {
-	h := x.hedge
-	if h == nil || x.purpose != forClient {
-		return false
+	if h := x.stall.endHedging(); h != nil && !h.withdraw() {
+		x.hedge = h
 	}
+	return x.purpose == forClient && x.hedge != nil
+}
+
+// withdraw ends the hedge, and returns false if that has already won.
+func (h *hedge) withdraw() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch h.stage {
 	case hedgeWon:
-		return true
+		return false
 	case hedgeRacing:
 		h.copy.watchdog.cancel(nil)
 	}
 	if h.timer != nil {
 		h.timer.Stop()
 	}
-	h.stage, x.hedge = hedgeWithdrawn, nil
-	return false
+	h.stage = hedgeWithdrawn
+	return true
 }
 
 // offerToClient gives a copy's response to the client, if it is the first success. Otherwise it stays discarded.
@@ -159,8 +157,8 @@ func (x *exchange) finishHedge() {
 
 // noteOvertaken tells the trial, once.
 func (x *exchange) noteOvertaken() {
-	if x.rescue.stall == nil {
-		x.rescue.stall = new(x.rescue.Overtaken(strconv.Itoa(x.hedge.status)))
+	if x.rescue.straggler == nil {
+		x.rescue.straggler = new(x.rescue.Overtaken(strconv.Itoa(x.hedge.status)))
 	}
 }
 
@@ -170,9 +168,9 @@ func (a *attempt) followStall(ctx context.Context) {
 	x := a.exchange
 	failUnanswered := func() {
 		a.countRouteFailure()
-		x.rescue.stall.Failed(rescue.NoResponse)
+		x.rescue.straggler.Failed(rescue.NoResponse)
 	}
-	hang := time.AfterFunc(hangFactor*x.hedge.patience-time.Since(a.start), failUnanswered)
+	hang := time.AfterFunc(rescue.HangFactor*x.hedge.patience-time.Since(a.start), failUnanswered)
 	resp, err := a.call.Resume(ctx, x.hedge.copy.r.Method)
 	switch {
 	case !hang.Stop(), errors.Is(ctx.Err(), context.Canceled): // it was counted, or the proxy gave up
@@ -188,6 +186,6 @@ func (a *attempt) recordLateResponse(resp *http.Response) {
 	r := result{status: resp.StatusCode}
 	a.recordResponse(&r)
 	if a.classify(r, resp.Header) == rescue.Failed {
-		a.exchange.rescue.stall.Failed(strconv.Itoa(r.status))
+		a.exchange.rescue.straggler.Failed(strconv.Itoa(r.status))
 	}
 }

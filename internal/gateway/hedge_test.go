@@ -190,7 +190,7 @@ func TestRescue_DividesAPathWhoseClientsGiveUp(t *testing.T) {
 		go post(impatient)
 	}
 	until(t, "the requests arrive", func() bool { return revisionSide.arrived.Load() == 3 })
-	time.Sleep(rescue.MinPatience)
+	time.Sleep(2 * rescue.MinPatience)
 	giveUp()
 	until(t, "an order reaches the baseline", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
@@ -198,4 +198,30 @@ func TestRescue_DividesAPathWhoseClientsGiveUp(t *testing.T) {
 		post(ctx)
 		return baselineSide.requests.Load() > 0
 	})
+}
+
+func TestRescue_ConvictsARevisionWhosePostsHangWhileTheirClientsWait(t *testing.T) {
+	t.Parallel()
+	r, revisionSide, baselineSide := startStalling(t, 1000, nil)
+	baselineSide.open()
+	var answers []<-chan string
+	for len(r.g.Convictions()) == 0 {
+		if len(answers) == 200 { // before any has timed out
+			t.Fatal("no conviction")
+		}
+		answers = append(answers, r.inBackground("POST", "/order", "plums"))
+		time.Sleep(200 * time.Millisecond)
+	}
+	if c := r.g.Convictions()["hello"]; c.Request != "POST /order" || c.Status != "no response" || c.BaselineStatus != "200" {
+		t.Errorf("convicted for %+v", c)
+	}
+	revisionSide.open()
+	for _, answer := range answers {
+		if got := <-answer; !strings.HasPrefix(got, "200") {
+			t.Errorf("got %q", got)
+		}
+	}
+	if arrived := revisionSide.arrived.Load() + baselineSide.arrived.Load(); arrived != int64(len(answers)) {
+		t.Errorf("%d requests were sent %d times", len(answers), arrived)
+	}
 }

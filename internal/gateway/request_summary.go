@@ -45,7 +45,7 @@ func (x *exchange) summarize(elapsed time.Duration) {
 
 // rescuedFrom returns the revision on trial that failed the request before another attempt answered it, or "".
 func (x *exchange) rescuedFrom() string {
-	if t := x.svc.trial; t != nil && x.rescue.stall != nil {
+	if t := x.svc.trial; t != nil && x.rescue.straggler != nil {
 		return revisionOf(x.svc.splits[t.revision])
 	}
 	failedOn := x.rescue.failedOn

@@ -100,7 +100,7 @@ type rescueState struct {
 	rescue.Course
 	failedOn  *dispatch.Instance // the revision's instance that last failed the request
 	discarded int                // responses that the client did not get
-	stall     *rescue.Stall      // nil unless a hedge has answered the request
+	straggler *rescue.Straggler  // nil unless a hedge has answered the request
 }
 
 // steer returns the index of the split for the next attempt, given the one that the traffic split has selected.
@@ -163,7 +163,7 @@ func (a *attempt) limitRescue() (release func()) {
 	}
 	ctx, cancel := context.WithCancelCause(a.ctx)
 	a.ctx = ctx
-	a.hang = time.AfterFunc(hangFactor*x.svc.memory.Patience(x.r.Method, x.r.URL.Path), func() { cancel(errBaselineHangs) })
+	a.hang = time.AfterFunc(rescue.HangFactor*x.svc.memory.Patience(x.r.Method, x.r.URL.Path), func() { cancel(errBaselineHangs) })
 	return func() {
 		a.hang.Stop()
 		cancel(nil)
@@ -242,17 +242,6 @@ func (x *exchange) isSafe() bool {
 func (x *triedRequest) Repeat() bool {
 	stillWanted := x.ctx.Err() == nil && !x.interim.hasForwarded() && time.Until(x.deadline) > 0
 	return (*exchange)(x).isSafe() && stillWanted && x.body.complete() && x.body.rewind()
-}
-
-func (x *triedRequest) Stalled() bool {
-	waited := time.Since(x.g.start) - x.entry.Arrived
-	return waited >= x.svc.memory.Patience(x.Target())
-}
-
-// hasStalled reports whether a request in a trial has waited unusually long, through no fault of its client. If that
-// then gives up, as most do long before the service's timeout, the instance has failed it.
-func (x *exchange) hasStalled() bool {
-	return x.rescue.Trial() != nil && x.purpose == forClient && x.body.complete() && (*triedRequest)(x).Stalled()
 }
 
 func (x *triedRequest) BaselineReady() bool { return x.svc.baselineReady() }

@@ -5,8 +5,6 @@ import (
 	"net/http"
 	"sync"
 	"time"
-
-	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
 )
 
 // A timeout is one of a request's time limits. As an error, it is why the request was canceled.
@@ -41,7 +39,9 @@ type watchdog struct {
 	disabled  [numTimeouts]bool
 	timer     *time.Timer // nil once stopped
 	nextCheck time.Time
-	hedge     *hedge // that has yet to be started; may be nil
+	// If stalling is not nil, its checkStall is due at stallCheck.
+	stalling   *exchange
+	stallCheck time.Time
 }
 
 // start returns the context that the watchdog cancels. Call stop before the handler returns.
@@ -72,28 +72,36 @@ func (d *watchdog) set(t timeout, deadline time.Time) {
 		return
 	}
 	d.deadlines[t] = deadline
-	if !deadline.IsZero() && deadline.Before(d.nextCheck) {
+	if !deadline.IsZero() {
+		d.checkByLocked(deadline)
+	}
+}
+
+func (d *watchdog) checkByLocked(deadline time.Time) {
+	if deadline.Before(d.nextCheck) {
 		d.nextCheck = deadline
 		d.timer.Reset(time.Until(deadline))
 	}
 }
 
-// startWhenStalled runs h once the request is old enough to have stalled. Few get that old, and a timer of h's own would
-// be most of what a trial costs the others.
-func (d *watchdog) startWhenStalled(h *hedge) {
+// checkStallAt has x.checkStall called at the given time, in place of an earlier request.
+func (d *watchdog) checkStallAt(x *exchange, due time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.hedge = h
+	d.stalling, d.stallCheck = x, due
+	if d.timer != nil {
+		d.checkByLocked(due)
+	}
 }
 
 func (d *watchdog) checkStallLocked(now time.Time) {
-	switch due := d.began.Add(rescue.MinPatience); {
-	case d.hedge == nil:
-	case !due.After(now):
-		go d.hedge.run()
-		d.hedge = nil
-	case due.Before(d.nextCheck):
-		d.nextCheck = due
+	switch {
+	case d.stalling == nil:
+	case !d.stallCheck.After(now):
+		go d.stalling.checkStall()
+		d.stalling = nil
+	case d.stallCheck.Before(d.nextCheck):
+		d.nextCheck = d.stallCheck
 	}
 }
 

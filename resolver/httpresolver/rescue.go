@@ -127,9 +127,6 @@ func (r *triedRequest) BaselineReady() bool {
 	return len(r.transport.router.Usable(r.service, r.baseline)) > 0
 }
 
-// Stalled is always false, because a Transport sends no hedges.
-func (r *triedRequest) Stalled() bool { return false }
-
 func (r *triedRequest) Domain() rescue.Domain {
 	usable, machine := r.transport.router.Usable(r.service, r.revision), rescue.MachineOf(r.latest.Address)
 	if slices.ContainsFunc(usable, func(e *view.Endpoint) bool { return rescue.MachineOf(e.Address) != machine }) {

@@ -42,8 +42,6 @@ type Request interface {
 	BaselineReady() bool
 	// Domain returns that of the latest attempt's instance, or zero if there was none.
 	Domain() Domain
-	// Stalled reports whether the request has waited long enough for a hedge.
-	Stalled() bool
 }
 
 // stage is what a request's next attempt is for.
@@ -69,6 +67,8 @@ type Course struct {
 	side    Side
 	// chance is the probability with which side was drawn for the first attempt, or zero if it was not.
 	chance float64
+	// wait is how long the first attempt has gone without a response.
+	wait wait
 	// deposit is what the rescue has taken from the budget in advance.
 	deposit float64
 	// rehearsed is set if the proxy has made the request, which always begins with the revision.
@@ -101,7 +101,7 @@ func (c *Course) Next(usual Side) Side {
 func (c *Course) SkipBaseline() { c.stage, c.side = last, Revision }
 
 func (c *Course) chooseFirst(usual Side) {
-	c.side, c.chance = usual, 0
+	c.side, c.chance, c.wait = usual, 0, prompt
 	t := c.trial
 	if usual != Revision || c.rehearsed || !t.alert.Load() || !c.request.BaselineReady() {
 		return
@@ -161,10 +161,8 @@ type attempt struct {
 func (c *Course) finishFirst(a attempt) (again bool) {
 	t := c.trial
 	divided := c.chance > 0
-	if divided {
-		t.observeDivided(c.judgeLateness(a), c.chance)
-		c.chance = 0
-	}
+	c.weighFirst(a)
+	c.chance = 0
 	switch {
 	case divided && a.side == Baseline && a.result != Succeeded && c.request.Repeat():
 		c.SkipBaseline() // the client would not have met the baseline without the trial
@@ -177,7 +175,7 @@ func (c *Course) finishFirst(a attempt) (again bool) {
 	case !c.request.BaselineReady():
 		return false
 	case !c.request.Repeat():
-		t.extendStreak(a)
+		c.failFirst(a)
 		return false
 	}
 	if again, c.deposit = t.mayRescue(a); !again {
@@ -195,13 +193,18 @@ func (c *Course) finishFirst(a attempt) (again bool) {
 	return true
 }
 
-// judgeLateness turns a success that took as long as a stall into a failure. A hedge would have overtaken it on the
-// revision, and the comparison is fair only if both sides meet the same standard.
-func (c *Course) judgeLateness(a attempt) attempt {
-	if a.result == Succeeded && c.request.Stalled() {
-		a.result, a.status = Dropped, NoResponse
+// weighFirst compares the first attempt of a divided path with the others, unless its stall has been.
+func (c *Course) weighFirst(a attempt) {
+	if c.chance > 0 && c.wait == prompt {
+		c.trial.observeDivided(a, c.chance)
 	}
-	return a
+}
+
+// failFirst counts a first attempt that nothing makes up for, unless its hang has been.
+func (c *Course) failFirst(a attempt) {
+	if c.wait != hung {
+		c.trial.extendStreak(a)
+	}
 }
 
 func (c *Course) finishRescue(a attempt) (again bool) {

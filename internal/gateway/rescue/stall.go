@@ -1,8 +1,47 @@
 package rescue
 
-// A request that stalls on the revision is sent to the baseline too, while the first attempt goes on. That this hedge
-// answers first says little, because the revision may only be warming up or pausing. So the proxy keeps waiting for the
-// first attempt without the client, and only its failure counts.
+// A request that stalls on the revision is sent to the baseline too if it is safe, while the first attempt goes on. A
+// stall says little, because the revision may only be warming up or pausing. So it counts only where both sides are
+// held to that standard, on a divided path. Any other attempt has failed once it hangs.
+
+// HangFactor is how many times its [Memory.Patience] an attempt waits before it hangs.
+const HangFactor = 5
+
+// wait is how long an attempt has gone without a response.
+type wait uint8
+
+const (
+	prompt wait = iota
+	stalled
+	hung
+)
+
+// AwaitsFirst reports whether the attempt is one whose wait the proxy must pass on, with [Course.Stall] and [Course.Hang].
+func (c *Course) AwaitsFirst() bool { return c.trial != nil && c.stage == first && c.side != Elsewhere }
+
+// Stall notes that the first attempt has outlasted the request's patience. Further calls do nothing.
+func (c *Course) Stall() {
+	if c.wait == prompt {
+		c.weighFirst(c.unanswered())
+		c.wait = stalled
+	}
+}
+
+// Hang notes that a stalled attempt has waited [HangFactor] times as long. The client may still get its response.
+func (c *Course) Hang() {
+	if c.side == Revision && c.request.BaselineReady() {
+		c.failFirst(c.unanswered())
+	}
+	c.wait = hung
+}
+
+// HasStalled reports whether [Course.Stall] was called for the attempt. If so, it has failed unless it gets a response.
+func (c *Course) HasStalled() bool { return c.stage == first && c.wait != prompt }
+
+// unanswered describes the current attempt as one without a response.
+func (c *Course) unanswered() attempt {
+	return attempt{side: c.side, result: Dropped, status: NoResponse, path: PathOf(c.request.Target()), domain: c.request.Domain()}
+}
 
 // MayHedge reports whether the budget allows a hedge now, and charges that. A request that was refused may ask again.
 func (t *Trial) MayHedge(p Path, askedBefore bool) bool {
@@ -19,25 +58,27 @@ func (t *Trial) MayHedge(p Path, askedBefore bool) bool {
 	return true
 }
 
-// Stall is an attempt on the revision whose client has been answered by a hedge.
-type Stall struct {
+// Straggler is an attempt on the revision whose client has been answered by a hedge. Its zero value ignores the result.
+type Straggler struct {
 	trial   *Trial
 	attempt attempt
 }
 
 // Overtaken ends the course of a request that its hedge has answered with the given status.
-func (c *Course) Overtaken(status string) Stall {
+func (c *Course) Overtaken(status string) Straggler {
 	t := c.trial
 	if t == nil {
-		return Stall{}
+		return Straggler{}
 	}
-	a := attempt{side: Revision, result: Dropped, status: NoResponse, path: PathOf(c.request.Target()), domain: c.request.Domain()}
+	a := c.unanswered()
+	a.side = Revision // the hedge was for that, even if the request has been queued again since
 	t.observeHedge(attempt{side: Baseline, result: Succeeded, status: status, path: a.path})
-	if c.chance > 0 { // a late success of the baseline counts against that likewise
-		t.observeDivided(a, c.chance)
-	}
+	c.weighFirst(a)
 	c.stage = over
-	return Stall{t, a}
+	if c.wait == hung {
+		return Straggler{}
+	}
+	return Straggler{t, a}
 }
 
 // observeHedge takes a hedge that has helped its client, and is therefore free.
@@ -51,7 +92,7 @@ func (t *Trial) observeHedge(a attempt) {
 }
 
 // Failed reports that the revision has failed the attempt in the end, or still has not answered.
-func (s Stall) Failed(status string) {
+func (s Straggler) Failed(status string) {
 	if s.trial != nil {
 		s.attempt.status = status
 		s.trial.extendStreak(s.attempt)

@@ -13,7 +13,9 @@
 package rescue
 
 import (
+	"maps"
 	"math"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -80,6 +82,9 @@ type pathRecord struct {
 	// The latest statuses of a failure of the revision, and of a success of the baseline.
 	status, baselineStatus string
 }
+
+// compared reports whether the revision has failed the path, and the baseline has served it.
+func (r *pathRecord) compared() bool { return r.status != "" && r.baselineStatus != "" }
 
 // earn adds to the path's budget.
 func (r *pathRecord) earn(rescues float64) { r.budget = min(r.budget+rescues, budgetBurst) }
@@ -176,15 +181,17 @@ func (t *Trial) weighLocked(r *pathRecord, o observation) {
 	t.updateAlertLocked()
 }
 
-// exampleLocked returns the path that a conviction names: the latest, unless only another has been compared.
+// exampleLocked returns the path that a conviction names: the latest, unless only others have been compared.
 func (t *Trial) exampleLocked(latest *pathRecord) *pathRecord {
-	example := latest
-	for _, r := range t.paths {
-		if latest.baselineStatus == "" && r.baselineStatus != "" && (example == latest || r.path < example.path) {
-			example = r
+	if latest.compared() {
+		return latest
+	}
+	for _, p := range slices.Sorted(maps.Keys(t.paths)) {
+		if r := t.paths[p]; r.compared() {
+			return r
 		}
 	}
-	return example
+	return latest
 }
 
 // Domain is what can fail apart from its revision: a host, or an instance if the revision is on one host.

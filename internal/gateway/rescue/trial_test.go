@@ -41,7 +41,6 @@ type simulatedRequest struct {
 func (r *simulatedRequest) Target() (string, string) { return r.method, r.path }
 func (r *simulatedRequest) Repeat() bool             { return r.method == "GET" && !r.stalled }
 func (r *simulatedRequest) BaselineReady() bool      { return !r.baselineDown }
-func (r *simulatedRequest) Stalled() bool            { return r.stalled }
 func (r *simulatedRequest) Domain() Domain {
 	return Domain{Name: fmt.Sprint(r.host), Only: r.hosts == 1}
 }
