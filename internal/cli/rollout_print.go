@@ -92,17 +92,6 @@ func comparisonText(r *fairleadv1.Rollout) string {
 	if a.GetRequests()+b.GetRequests() == 0 && !crashed {
 		return ""
 	}
-	errorRate := func(s *fairleadv1.RevisionSample) string {
-		ended := s.GetRequests() - s.GetUnfinished()
-		text := "-"
-		if ended > 0 {
-			text = formatPercent(float64(s.GetErrors()) / float64(ended))
-		}
-		if s.GetUnfinished() > 0 {
-			text += fmt.Sprintf(" (%d unanswered)", s.GetUnfinished())
-		}
-		return text
-	}
 	median := func(s *fairleadv1.RevisionSample) string {
 		if s.GetOverdue() > 0 {
 			return ">" + durationText(s.GetP50())
@@ -110,14 +99,26 @@ func comparisonText(r *fairleadv1.Rollout) string {
 		return durationText(s.GetP50())
 	}
 	if b.GetRequests() == 0 && b.GetCrashes() == 0 {
-		return fmt.Sprintf("new: requests %d, errors %s, p50 %s, exits %d", a.GetRequests(), errorRate(a), median(a), a.GetCrashes())
+		return fmt.Sprintf("new: requests %d, errors %s, p50 %s, exits %d", a.GetRequests(), errorRateText(a), median(a), a.GetCrashes())
 	}
-	text := fmt.Sprintf("new/old: requests %d/%d, errors %s/%s", a.GetRequests(), b.GetRequests(), errorRate(a), errorRate(b))
+	text := fmt.Sprintf("new/old: requests %d/%d, errors %s/%s", a.GetRequests(), b.GetRequests(), errorRateText(a), errorRateText(b))
 	if crashed {
 		return text + fmt.Sprintf(", exits %d/%d", a.GetCrashes(), b.GetCrashes())
 	}
 	if a.GetP50() != nil || b.GetP50() != nil {
 		text += fmt.Sprintf(", p50 %s/%s", median(a), median(b))
+	}
+	return text
+}
+
+// errorRateText counts the requests that are overdue, and still without a response, as errors.
+func errorRateText(s *fairleadv1.RevisionSample) string {
+	if s.GetRequests() == 0 {
+		return "-"
+	}
+	text := formatPercent(float64(s.GetErrors()+s.GetUnfinished()) / float64(s.GetRequests()))
+	if s.GetUnfinished() > 0 {
+		text += fmt.Sprintf(" (%d unanswered)", s.GetUnfinished())
 	}
 	return text
 }

@@ -3,7 +3,7 @@ import { Badge, Card, Prose, Table, html } from "../ui.js";
 import * as fmt from "../format.js";
 
 /**
- * @typedef {{requests?: string, errors?: string, clientErrors?: string, crashes?: number, p50?: string, p95?: string, route?: string}} Sample
+ * @typedef {{requests?: string, errors?: string, unfinished?: string, clientErrors?: string, crashes?: number, p50?: string, p95?: string, route?: string}} Sample
  * @typedef {Sample & {role: string, name: string}} Row
  * @typedef {object} RolloutMessage
  * @property {string} revision
@@ -40,7 +40,7 @@ function Comparison({ rollout }) {
   /** @type {[string, (row: Row) => unknown, string][]} */
   const columns = [
     ["Revision", (r) => html`${r.name} <span class="muted">${r.role}${r.route && `, route ${r.route}`}</span>`, "phrase"],
-    ["Errors", (r) => fmt.percent(Number(r.errors ?? 0) / Number(r.requests)), "number"],
+    ["Errors", (r) => fmt.percent((Number(r.errors ?? 0) + Number(r.unfinished ?? 0)) / Number(r.requests)), "number"],
     ["4xx", (r) => fmt.percent(Number(r.clientErrors ?? 0) / Number(r.requests)), numberIfAny("clientErrors")],
     ["p50", (r) => fmt.duration(r.p50), "number wide"],
     ["p95", (r) => fmt.duration(r.p95), "number"],
