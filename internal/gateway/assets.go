@@ -16,14 +16,15 @@ type assetSearch []*groupQueue
 // seeksAsset reports whether to ask another revision for a file that the attempt's does not have.
 func (a *attempt) seeksAsset(resp *http.Response) bool {
 	x := a.exchange
-	if resp.StatusCode != http.StatusNotFound || x.purpose != forClient || x.entry.Tag != "" || a.backend == nil {
-		return false
-	}
-	if len(x.svc.splits) < 2 || x.rescue.Repeating() || !rescue.IsHashedAsset(x.r.Method, x.r.URL.Path) {
+	lacks := resp.StatusCode == http.StatusNotFound && a.mayBeginSearch()
+	// A former revision may have lost its traffic because it is broken, and the client must not get its errors.
+	isAsked := len(x.assetSearch) > 0 && x.entry.Diverted && a.backend != nil
+	fails := isAsked && resp.StatusCode >= http.StatusInternalServerError
+	if !lacks && !fails {
 		return false
 	}
 	search := append(x.assetSearch, a.backend.queue)
-	if search.next(x.svc) < 0 || !(*triedRequest)(x).Repeat() {
+	if lacks && search.next(x.svc) < 0 || !(*triedRequest)(x).Repeat() {
 		return false
 	}
 	x.assetSearch = search
@@ -31,6 +32,15 @@ func (a *attempt) seeksAsset(resp *http.Response) bool {
 	x.rescue.discarded++
 	a.recordResponse(&result{status: resp.StatusCode})
 	return true
+}
+
+// mayBeginSearch reports whether the attempt is a client's, for a file that another revision may have.
+func (a *attempt) mayBeginSearch() bool {
+	x := a.exchange
+	if x.purpose != forClient || x.entry.Tag != "" || a.backend == nil {
+		return false
+	}
+	return len(x.svc.splits) > 1 && !x.rescue.Repeating() && rescue.IsHashedAsset(x.r.Method, x.r.URL.Path)
 }
 
 // skip gives up on a queue, if a search has begun.
@@ -43,8 +53,8 @@ func (lacking *assetSearch) skip(gq *groupQueue) {
 // next returns the index of a split whose revision may have the file, or -1.
 func (lacking assetSearch) next(s *service) int {
 	for i, split := range s.splits {
-		takesUntagged := split.Percent > 0 || split.SessionsOnly
-		if takesUntagged && revisionOf(split) != "" && !slices.Contains(lacking, s.queues[i]) && s.queues[i].hasRunningInstance() {
+		mayHaveIt := split.Role().SuppliesAssets() && revisionOf(split) != ""
+		if mayHaveIt && !slices.Contains(lacking, s.queues[i]) && s.queues[i].hasRunningInstance() {
 			return i
 		}
 	}

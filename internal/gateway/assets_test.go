@@ -7,12 +7,28 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
+// withdrawn leaves the old revision of a [trialRoute] only its assets.
+func withdrawn(r *routing.Route) {
+	r.Splits[0], r.Splits[1].Baseline = r.Splits[0].ReducedTo(routing.Assets), ""
+}
+
+func TestAssets_HideTheErrorsOfAFormerRevision(t *testing.T) {
+	t.Parallel()
+	r, _, _ := startTrial(t, withdrawn)
+	for path, want := range map[string]string{"/app.3f2a1b4c.js?new=404&old=500": "404 new rescue", "/?new=500": "500 new"} {
+		if got := <-r.inBackground("GET", path, ""); got != want {
+			t.Errorf("%s got %q, want %q", path, got, want)
+		}
+	}
+}
+
 func TestAssets_ComeFromAnyRunningRevision(t *testing.T) {
 	t.Parallel()
 	for name, edit := range map[string]func(*routing.Route){
-		"a trial":   nil,
-		"a standby": func(r *routing.Route) { r.Splits[1].Baseline = "" },
-		"a split":   func(r *routing.Route) { *r = canary("hello", 50) },
+		"a trial":           nil,
+		"a standby":         func(r *routing.Route) { r.Splits[1].Baseline = "" },
+		"a former revision": withdrawn,
+		"a split":           func(r *routing.Route) { *r = canary("hello", 50) },
 	} {
 		r, revisionSide, baselineSide := startTrial(t, edit)
 		answer := func(host, path string) string {

@@ -262,6 +262,7 @@ func (a *attempt) handleError(err error) (retry bool) {
 		x.fail(http.StatusBadGateway, "bad-response", a.describeTarget()+": "+err.Error())
 	case a.prepareRetry():
 		retry = true
+		x.assetSearch.skip(a.backend.queue)
 	default:
 		x.fail(http.StatusBadGateway, "instance-failed", a.describeTarget()+a.describeFailure(err))
 	}

@@ -198,9 +198,9 @@ func routeOf(v *view.Service) routing.Route {
 	}
 	for _, share := range v.Shares {
 		for _, revision := range share.Revisions {
-			if share.SessionsOnly && !inUse[revision] {
-				add(revision, "", 0)
-				r.Splits[len(r.Splits)-1].SessionsOnly = true
+			if share.Replaced() && !inUse[revision] {
+				split := viewSplit(revisionGroupPrefix+revision, 0)
+				r.Splits = append(r.Splits, split.ReducedTo(replacedRole(share)))
 			}
 			isOwn := func(s routing.Split) bool { return s.Tag == "" && revisionOf(s) == revision }
 			if i := slices.IndexFunc(r.Splits, isOwn); i >= 0 && share.Baseline != "" {
@@ -209,6 +209,13 @@ func routeOf(v *view.Service) routing.Route {
 		}
 	}
 	return r
+}
+
+func replacedRole(share view.Share) routing.Role {
+	if share.SessionsOnly {
+		return routing.Standby
+	}
+	return routing.Assets
 }
 
 // noRevision is a revision that no endpoint has.

@@ -38,7 +38,7 @@ func newTrial(s, previous *service) *trial {
 	}
 	split := s.splits[revision]
 	baseline := slices.IndexFunc(s.splits, func(p routing.Split) bool {
-		return revisionOf(p) == split.Baseline && (p.Percent != 0 || p.SessionsOnly)
+		return revisionOf(p) == split.Baseline && p.Role().TakesRescues()
 	})
 	if baseline < 0 {
 		return nil
@@ -56,22 +56,6 @@ func newTrial(s, previous *service) *trial {
 	}
 	t.Trial = rescue.NewTrial(cfg)
 	return t
-}
-
-// withBaselineOnStandby returns r with a standby split for a baseline that has no share, so that its trial continues.
-// A baseline is bypassed whenever a route that gives it a share arrives before the view does.
-func withBaselineOnStandby(r routing.Route) routing.Route {
-	for _, tried := range r.Splits {
-		if tried.Baseline == "" {
-			continue
-		}
-		isIdleBaseline := func(p routing.Split) bool { return p.Revision == tried.Baseline && p.Percent == 0 && p.Tag == "" }
-		if i := slices.IndexFunc(r.Splits, isIdleBaseline); i >= 0 {
-			r.Splits = slices.Clone(r.Splits)
-			r.Splits[i].SessionsOnly = true
-		}
-	}
-	return r
 }
 
 func revisionOf(s routing.Split) string {

@@ -104,7 +104,7 @@ func (x *exchange) awaitSpareInstance(dropped *attempt) bool {
 // otherInstances counts the service's usable instances that have not dropped the request.
 func (x *exchange) otherInstances() (n int) {
 	for i, gq := range x.svc.queues {
-		if slices.Index(x.svc.queues, gq) == i && !x.svc.splits[i].SessionsOnly { // splits can share a queue
+		if slices.Index(x.svc.queues, gq) == i && !x.svc.splits[i].Role().Replaced() { // splits can share a queue
 			gq.mu.Lock()
 			n += gq.q.SelectableExcept(x.failures.droppedBy)
 			gq.mu.Unlock()

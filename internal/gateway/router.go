@@ -224,7 +224,7 @@ func (rt *requestRouter) applyTableLocked(t *routing.Table) {
 func (rt *requestRouter) applyRouteLocked(t *appliedTable, r routing.Route) *service {
 	v := rt.views[r.Service]
 	bypassed := bypassedGroups(r, v)
-	effective := effectiveRoute(withBaselineOnStandby(r.WithoutShares(bypassed)), v)
+	effective := effectiveRoute(r.WithoutShares(bypassed), v)
 	s, rules := newService(r, effective.Splits, v), dispatch.RulesByGroup(t.Version, effective)
 	previous := rt.index.liveService(r.Service)
 	s.bypassed, s.trial = bypassed, newTrial(s, previous)

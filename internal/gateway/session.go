@@ -99,10 +99,18 @@ func (s *service) splitFails(i int, route string) bool {
 	return gq.q.FailsRoute(route)
 }
 
+// keepsSessions reports whether sessions whose requests have the tag, which may be empty, can stay on a split.
+func keepsSessions(split routing.Split, tag string) bool {
+	if tag != "" {
+		return split.Tag == tag
+	}
+	return split.Percent > 0 || split.Role() == routing.Standby
+}
+
 // splitHolding returns the index of a split that gets requests with the tag and has the instance with a token, or -1.
 func (s *service) splitHolding(token uint64, tag, route string) int {
 	for i := 0; i < len(s.splits) && token != 0; i++ {
-		if split := &s.splits[i]; tag == "" && split.Percent <= 0 && !split.SessionsOnly || tag != "" && split.Tag != tag {
+		if !keepsSessions(s.splits[i], tag) {
 			continue
 		}
 		gq := s.queues[i]

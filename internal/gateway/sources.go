@@ -31,7 +31,7 @@ func effectiveRoute(r routing.Route, v *view.Service) routing.Route {
 	default:
 		deployedPercent, sources = sourceSplits(v)
 	}
-	deployed = slices.DeleteFunc(deployed, func(s routing.Split) bool { return s.SessionsOnly && deployedPercent == 0 })
+	deployed = slices.DeleteFunc(deployed, func(s routing.Split) bool { return s.Role().Replaced() && deployedPercent == 0 })
 	for i := range deployed {
 		s := &deployed[i]
 		if s.Percent *= deployedPercent; slices.ContainsFunc(sources, func(x routing.Split) bool { return x.Tag == s.Tag }) {

@@ -53,7 +53,7 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work planne
 	case planner.WorkMarkApplied:
 		return chores.markGenerationApplied(ctx)
 	case planner.WorkExpireWarm:
-		return chores.endRollbackWindow(ctx)
+		return chores.endStandby(ctx, work.Revision)
 	case planner.WorkTrimHistory:
 		return chores.trimHistory(ctx)
 	case planner.WorkReleaseHostNames:

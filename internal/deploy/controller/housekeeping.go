@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
@@ -48,10 +47,10 @@ func (h *housekeeper) advanceSagaGeneration(ctx context.Context, work planner.Wo
 	return h.op.commit(ctx, put(service.KindSaga, r.ID, work.SagaVersion, r))
 }
 
-// endRollbackWindow ends the period in which the previous revision runs for a fast rollback.
-func (h *housekeeper) endRollbackWindow(ctx context.Context) error {
+// endStandby ends the period in which a revision runs for a fast rollback, or supplies its assets.
+func (h *housekeeper) endStandby(ctx context.Context, revision string) error {
 	c := h.op.snapshot().Catalog
-	c.Value.Warm, c.Value.WarmUntil = "", time.Time{}
+	c.Value = c.Value.EndStandby(revision)
 	return h.op.commit(ctx, putCatalog(c))
 }
 

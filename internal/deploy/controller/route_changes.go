@@ -98,33 +98,41 @@ func (sc *storeCache) routeLocked(name string) (routing.Route, bool) {
 	return r, ok && r.Service == name
 }
 
-// standby is what the cache adds to a stored route, so that requests can reach a revision that has lost its traffic.
+// standby is what the cache adds to a stored route, so that requests can reach the revisions that have lost their traffic.
 type standby struct {
-	split routing.Split // zero if there is none
-	trial service.Trial
+	splits []routing.Split
+	trial  service.Trial
+}
+
+func (x standby) equal(other standby) bool {
+	return x.trial == other.trial && routing.SameRouting(routing.Route{Splits: x.splits}, routing.Route{Splits: other.splits})
 }
 
 func (x standby) addTo(r routing.Route) routing.Route {
-	if x.split.Revision != "" {
-		r.Splits = append(slices.Clip(r.Splits), x.split)
-	}
+	r.Splits = append(slices.Clip(r.Splits), x.splits...)
 	return x.trial.Mark(r)
 }
 
 // standbyLocked returns the additions to a service's route.
-func (sc *storeCache) standbyLocked(s *service.Snapshot, route routing.Route) (x standby) {
+func (sc *storeCache) standbyLocked(s *service.Snapshot, stored routing.Route) standby {
 	if s.Stopped() {
-		return x
+		return standby{}
 	}
-	x.split, _ = s.Routing().StandbySplit(route)
-	x.trial = s.Routing().Trial(x.addTo(route))
+	route := stored
+	split, mayStandBy := s.Routing().StandbySplit(stored)
+	if mayStandBy {
+		route.Splits = append(slices.Clip(stored.Splits), split)
+	}
+	trial := s.Routing().Trial(route)
+	if split.Revision != trial.Baseline && !sc.keepsSessionsLocked(s, stored) {
+		route = stored
+	}
+	return standby{s.Routing().WithAssetSplits(route).Splits[len(stored.Splits):], trial}
+}
+
+func (sc *storeCache) keepsSessionsLocked(s *service.Snapshot, route routing.Route) bool {
 	hasAffinity := func(p routing.Split) bool { return s.Revision(p.Revision).Value.Template.SessionAffinity }
-	keepsSessions := slices.ContainsFunc(route.Splits, hasAffinity) || sc.access.SessionAffinity(s.Service) || sc.rules.hasAffinity(s.Service)
-	isBaseline := x.split.Revision != "" && x.split.Revision == x.trial.Baseline
-	if !keepsSessions && !isBaseline {
-		x.split = s.Routing().AssetSplit(route)
-	}
-	return x
+	return slices.ContainsFunc(route.Splits, hasAffinity) || sc.access.SessionAffinity(s.Service) || sc.rules.hasAffinity(s.Service)
 }
 
 // routesSequenceNumber returns the sequence number of the last commit that changed the route table.

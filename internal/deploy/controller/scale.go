@@ -137,7 +137,7 @@ func (sc *scaleSaga) recordCount(ctx context.Context, r *saga.Run) error {
 	c := s.Catalog
 	c.Value.Instances, c.Value.Autoscaling = s.EffectiveDesired().Instances, s.EffectiveDesired().Autoscaling
 	if s.Stopped() {
-		c.Value.Warm, c.Value.WarmUntil = "", time.Time{}
+		c.Value.Warm, c.Value.WarmUntil, c.Value.Former = "", time.Time{}, nil
 	}
 	r.SetText("saved the instance count")
 	r.Stage(putCatalog(c), requireUnchanged(service.KindDesired, sc.op.service, s.Desired))

@@ -1,7 +1,7 @@
 package controller_test
 
 import (
-	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,14 +13,20 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
-// sessionRevision returns the revision to which the gateway sends only existing sessions and requests for assets, or "".
-func (r *rolloutFixture) sessionRevision() string {
+// revisionsIn returns those whose splits at the gateway have the role, separated by spaces.
+func (r *rolloutFixture) revisionsIn(role routing.Role) string {
 	route, _ := r.gateways.Gateway("g1").Table().Route("hello")
-	if i := slices.IndexFunc(route.Splits, func(s routing.Split) bool { return s.SessionsOnly }); i >= 0 {
-		return route.Splits[i].Revision
+	var names []string
+	for _, s := range route.Splits {
+		if s.Role() == role {
+			names = append(names, s.Revision)
+		}
 	}
-	return ""
+	return strings.Join(names, " ")
 }
+
+// sessionRevision returns the revision to which the gateway sends only existing sessions and rescues, or "".
+func (r *rolloutFixture) sessionRevision() string { return r.revisionsIn(routing.Standby) }
 
 func withAffinity(d *service.Desired) { d.Template.SessionAffinity = true }
 
@@ -62,14 +68,12 @@ func TestSessions_StayOnlyOnASupersededRevision(t *testing.T) {
 				Matches: []rules.Match{{}}, Backends: []rules.Backend{{Service: "hello", Weight: 1}}, Affinity: &rules.Affinity{Cookie: "c"},
 			}}})
 		}, rev1},
-		"no affinity, for its assets":                 {nil, deployUnwatched, rev1},
-		"a rollback without affinity, for its assets": {nil, func(r *rolloutFixture) { deploy(r); rollBack(r, rev1) }, rev2},
-		"gRPC, which has no assets":                   {func(d *service.Desired) { d.Template.Protocol = "grpc" }, deployUnwatched, ""},
-		"no traffic":                                  {withAffinity, func(r *rolloutFixture) { r.releaseWithoutTraffic("two") }, ""},
-		"an exclusive handover":                       {func(d *service.Desired) { withAffinity(d); d.Template.Handover = workload.HandoverExclusive }, deploy, ""},
-		"a shared group":                              {func(d *service.Desired) { withAffinity(d); d.Template.Group = "g" }, deploy, ""},
-		"a rollback":                                  {withAffinity, func(r *rolloutFixture) { deploy(r); rollBack(r, rev1) }, ""},
-		"a rollback forward":                          {withAffinity, func(r *rolloutFixture) { deploy(r); rollBack(r, rev1); rollBack(r, rev2) }, ""},
+		"no affinity":           {nil, deployUnwatched, ""},
+		"no traffic":            {withAffinity, func(r *rolloutFixture) { r.releaseWithoutTraffic("two") }, ""},
+		"an exclusive handover": {func(d *service.Desired) { withAffinity(d); d.Template.Handover = workload.HandoverExclusive }, deploy, ""},
+		"a shared group":        {func(d *service.Desired) { withAffinity(d); d.Template.Group = "g" }, deploy, ""},
+		"a rollback":            {withAffinity, func(r *rolloutFixture) { deploy(r); rollBack(r, rev1) }, ""},
+		"a rollback forward":    {withAffinity, func(r *rolloutFixture) { deploy(r); rollBack(r, rev1); rollBack(r, rev2) }, ""},
 		"an automatic rollback": {withAffinity, func(r *rolloutFixture) {
 			deploy(r)
 			r.set(rolloutHealth{bad: rev2})

@@ -37,7 +37,7 @@ func (sl *sleeper) sleep(ctx context.Context) error {
 	if s := sl.op.snapshot(); !s.Catalog.Value.Sleep.Asleep() {
 		c := s.Catalog
 		c.Value.Sleep = s.Scaling().LatestSleepGeneration(sl.op.clusterState()).Sleep()
-		c.Value.Warm, c.Value.WarmUntil = "", time.Time{} // it would keep running
+		c.Value.Warm, c.Value.WarmUntil, c.Value.Former = "", time.Time{}, nil // it would keep running
 		idle := s.EffectiveDesired().Autoscaling.EffectiveIdleTimeout()
 		event := sl.op.serviceEventWrite("scale", alert.New(service.ReasonAsleep, "scaling to zero after {idle_timeout} without requests", idle))
 		if err := sl.op.commit(ctx, putCatalog(c), requireUnchanged(service.KindDesired, sl.op.service, s.Desired), event); err != nil {

@@ -360,12 +360,11 @@ func (sc *storeCache) deriveRoutesLocked(services map[string]*service.Snapshot) 
 		route, _ := publishedRoute(s)
 		before, after := sc.standbys[name], sc.standbyLocked(s, route)
 		delete(sc.standbys, name)
-		if after.split.Revision != "" || after.trial.Revision != "" {
+		if !after.equal(standby{}) {
 			sc.standbys[name] = after
 		}
 		revoked, evicted := s.Routing().RevokedSlots(after.addTo(route), sc.isHostExcludedLocked)
-		standbyChanged := before.split.Revision != after.split.Revision || before.trial != after.trial
-		if standbyChanged || !slices.Equal(revoked, sc.revokedSlots[name]) || evicted != sc.onExcludedHosts[name] {
+		if !before.equal(after) || !slices.Equal(revoked, sc.revokedSlots[name]) || evicted != sc.onExcludedHosts[name] {
 			changed = true
 			sc.staleRoutes.add(name)
 		}

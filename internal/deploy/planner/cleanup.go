@@ -67,6 +67,10 @@ func (p planner) pendingCleanups(limit int) (cleanups []Work) {
 		if done || p.snapshot.RetentionReason(r) != "" || p.cluster.UnusedDuration(r.Name) < p.snapshot.CollectDelay() {
 			continue
 		}
+		if slices.Contains(p.snapshot.Catalog.Value.Former, r.Name) { // it must leave the routes and views first
+			cleanups = append(cleanups, Work{Kind: WorkExpireWarm, Revision: r.Name, Reason: "the revision is about to be stopped"})
+			continue
+		}
 		if (r.State == service.RevisionRetired || p.snapshot.Operations().IsFailedRelease(r.Name)) && !r.HasStoppableSlots(p.cluster) && len(r.Slots) == 0 {
 			continue // its hosts are disconnected
 		}

@@ -21,7 +21,7 @@ const (
 	WorkRecordExits      = "record-exits"   // add events for unexpected exits
 	WorkStopStrays       = "stop-strays"    // stop processes that have no slot
 	WorkStopRelease      = "stop-release"   // end a release command that is cancelled or lost
-	WorkExpireWarm       = "expire-warm"    // stop keeping the previous revision for a rollback
+	WorkExpireWarm       = "expire-warm"    // stop keeping a former revision for a rollback, or for its assets
 	WorkNeedsOperator    = "needs-operator" // set or clear Catalog.NeedsOperator
 	WorkSleep            = "sleep"          // stop the last instances of an idle service
 	WorkWake             = "wake"           // start them again, or record that a request did

@@ -257,6 +257,9 @@ type Catalog struct {
 	WarmUntil time.Time `json:"warmUntil,omitzero"`
 	// WarmSuperseded is set if Warm lost its traffic to a new release, and not because it was rejected.
 	WarmSuperseded bool `json:"warmSuperseded,omitempty"`
+	// Former lists, newest first, the revisions that have lost their traffic and still supply their hashed assets. It
+	// keeps none of them running.
+	Former []string `json:"former,omitempty"`
 	// Verified is the last verified revision. It stays the fallback, whatever is deployed, until another is
 	// verified. It may be retired. See [Releases.Fallback].
 	Verified string `json:"verified,omitempty"`

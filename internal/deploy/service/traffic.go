@@ -64,11 +64,16 @@ func checkGroupConflicts(shares []TrafficShare) error {
 // that was deployed.
 func (s *Snapshot) EffectiveLatestRevision() string {
 	latest := s.Catalog.Value.Latest
-	if r := s.Revision(latest); r.Exists() && s.MatchesDesired(r.Value) {
+	isDesired := func(name string) bool {
+		r := s.Revision(name)
+		return r.Exists() && s.MatchesDesired(r.Value)
+	}
+	if isDesired(latest) {
 		return latest
 	}
 	for _, t := range s.Desired.Value.Traffic {
-		if r := s.Revision(t.Revision); t.Percent == 100 && r.Exists() && s.MatchesDesired(r.Value) && r.Value.State != RevisionPending {
+		isDeployed := s.Revision(t.Revision).Value.State != RevisionPending
+		if t.Percent == 100 && isDesired(t.Revision) && isDeployed {
 			return t.Revision
 		}
 	}
@@ -93,43 +98,55 @@ func (s Routing) DesiredTrafficKey() string {
 // published visibility. It also updates the rollback history. keepWarmFor is how long the previous
 // revision keeps running for a fast rollback once it has no traffic.
 func (s *Snapshot) UpdatedCatalog(shares []TrafficShare, latest string, now time.Time, keepWarmFor time.Duration) Catalog {
-	c := s.Catalog.Value
-	before, after := Primary(c.Traffic), Primary(shares)
-	served := c.Serves
+	old := s.Catalog.Value
+	c, primary := old, Primary(shares)
 	c.Traffic, c.Latest = shares, latest
 	c.ClusterLocal = !s.IsPool() && s.Routes.Value.Current.Visibility != routing.Public
-	if before != "" && before != after {
-		c.PastPrimaries = append([]PastPrimary{{Revision: before, Ended: now}}, c.PastPrimaries...)
-		c.PastPrimaries = c.PastPrimaries[:min(len(c.PastPrimaries), MaxRetiredRevisions)]
-		c.Warm, c.WarmUntil = "", time.Time{}
-		// A revision that was left for an older one has been rejected.
-		c.Working = filter(c.Working, func(name string) bool { return s.Revision(name).Value.Number <= s.Revision(after).Value.Number })
+	if former := Primary(old.Traffic); former != "" && former != primary {
+		s.replacePrimary(&c, PastPrimary{Revision: former, Ended: now})
 	}
 	if c.Serves(c.Warm) {
 		c.Warm, c.WarmUntil = "", time.Time{}
 	}
-	left := slices.IndexFunc(c.PastPrimaries, func(e PastPrimary) bool { return served(e.Revision) && !c.Serves(e.Revision) })
-	if keepWarmFor > 0 && left >= 0 && s.mayStandBy(c.PastPrimaries[left].Revision, after) {
-		c.Warm, c.WarmUntil = c.PastPrimaries[left].Revision, now.Add(keepWarmFor)
-		c.WarmSuperseded = s.supersedes(c, after)
+	lostTraffic := func(p PastPrimary) bool { return old.Serves(p.Revision) && !c.Serves(p.Revision) }
+	left, found := find(c.PastPrimaries, lostTraffic)
+	if keepWarmFor > 0 && found && s.mayStandBy(left.Revision, primary) {
+		c.Warm, c.WarmUntil = left.Revision, now.Add(keepWarmFor)
+		c.WarmSuperseded = s.supersedes(c, primary)
 	}
+	c.Former = s.formerRevisions(c)
 	return c
+}
+
+// replacePrimary updates the rollback history of c, whose traffic has a new primary revision.
+func (s *Snapshot) replacePrimary(c *Catalog, former PastPrimary) {
+	c.PastPrimaries = append([]PastPrimary{former}, c.PastPrimaries...)
+	c.PastPrimaries = c.PastPrimaries[:min(len(c.PastPrimaries), MaxRetiredRevisions)]
+	c.Warm, c.WarmUntil = "", time.Time{}
+	// A revision that was left for an older one has been rejected.
+	primary := s.Revision(Primary(c.Traffic)).Value
+	c.Working = filter(c.Working, func(name string) bool { return s.Revision(name).Value.Number <= primary.Number })
 }
 
 // GainsTraffic reports whether route sends the revision requests that it does not get now: a larger share, or
 // its first ones by a tag. An operation waits only for such revisions, since it makes the others no worse off.
 func (s Routing) GainsTraffic(route routing.Route, revision string) bool {
-	applied := s.AppliedRoute()
-	if RoutesTo(route, revision) && !RoutesTo(applied, revision) {
+	if RoutesTo(route, revision) && !RoutesTo(s.AppliedRoute(), revision) {
 		return true
 	}
-	now := forwardedPercent(applied, revision)
-	if s.Routes.Value.Withheld {
-		now = 0
-	} else if !s.IsPool() {
-		now = min(now, forwardedPercent(s.Routes.Value.Current, revision))
+	return forwardedPercent(route, revision) > s.currentPercent(revision)
+}
+
+// currentPercent returns the share that the revision has in both the catalog and the gateways' routes.
+func (s Routing) currentPercent(revision string) int {
+	applied := forwardedPercent(s.AppliedRoute(), revision)
+	switch {
+	case s.Routes.Value.Withheld:
+		return 0
+	case s.IsPool(): // it publishes no routes
+		return applied
 	}
-	return forwardedPercent(route, revision) > now
+	return min(applied, forwardedPercent(s.Routes.Value.Current, revision))
 }
 
 // forwardedPercent returns the share of requests that r sends to the revision without queueing them.
@@ -160,7 +177,8 @@ func (r Revision) Exclusive() bool { return r.Template.Exclusive() }
 // addShare appends p to shares, or merges it into the same revision's share unless tags conflict.
 func addShare(shares []TrafficShare, p TrafficShare) []TrafficShare {
 	for i, o := range shares {
-		if o.Revision == p.Revision && (o.Tag == p.Tag || o.Tag == "" || p.Tag == "") {
+		tagsConflict := o.Tag != "" && p.Tag != "" && o.Tag != p.Tag
+		if o.Revision == p.Revision && !tagsConflict {
 			shares[i].Percent += p.Percent
 			shares[i].Tag = cmp.Or(o.Tag, p.Tag)
 			return shares

@@ -23,7 +23,7 @@ func (s Routing) Trial(route routing.Route) Trial {
 			continue
 		}
 		baseline := s.rollbackTarget(split.Revision)
-		isRouted := func(p routing.Split) bool { return p.Revision == baseline && (p.Percent > 0 || p.SessionsOnly) }
+		isRouted := func(p routing.Split) bool { return p.Revision == baseline && p.Role().TakesRescues() }
 		if slices.ContainsFunc(route.Splits, isRouted) && s.Revision(baseline).Value.mayAnswerFor(s.Revision(split.Revision).Value) {
 			r := &s.Catalog.Value.Rollout
 			return Trial{split.Revision, baseline, r.Revision == split.Revision && r.Experiment().Withdraws()}
@@ -83,15 +83,21 @@ func (t Trial) Mark(route routing.Route) routing.Route {
 
 // withdraw gives the revision's share to the baseline. The revision keeps its tags and sessions.
 func (t Trial) withdraw(splits []routing.Split) {
-	to := slices.IndexFunc(splits, func(p routing.Split) bool { return p.Revision == t.Baseline && (p.Percent > 0 || p.SessionsOnly) })
+	to := slices.IndexFunc(splits, func(p routing.Split) bool { return p.Revision == t.Baseline && p.Role().TakesRescues() })
 	if to < 0 {
 		return
 	}
-	splits[to].SessionsOnly = false
-	for i := range splits {
-		if from := &splits[i]; from.Revision == t.Revision {
-			splits[to].Percent += from.Percent
-			from.Percent, from.SessionsOnly = 0, from.Tag == ""
+	percent := splits[to].Percent
+	for i, from := range splits {
+		if from.Revision != t.Revision {
+			continue
+		}
+		percent += from.Percent
+		if from.Tag == "" {
+			splits[i] = from.ReducedTo(routing.Standby)
+		} else {
+			splits[i].Percent = 0
 		}
 	}
+	splits[to].Percent, splits[to].SessionsOnly = percent, false
 }

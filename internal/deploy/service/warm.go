@@ -21,55 +21,58 @@ func (s *Snapshot) supersedes(c Catalog, primary string) bool {
 func (s *Snapshot) mayStandBy(revision, primary string) bool {
 	r, successor := s.Revision(revision).Value, s.Revision(primary).Value
 	mayWork := s.IsPool() || r.Template.OnlyTunnel()
-	return !mayWork && !r.Exclusive() && !successor.Exclusive() && !r.Template.LacksMTLSOf(successor.Template)
+	runTogether := primary != "" && !r.Exclusive() && !successor.Exclusive()
+	return !mayWork && runTogether && !r.Template.LacksMTLSOf(successor.Template)
+}
+
+// EndStandby returns c without a further use for a revision that has lost its traffic.
+func (c Catalog) EndStandby(revision string) Catalog {
+	if c.Warm == revision {
+		c.Warm, c.WarmUntil = "", time.Time{}
+	}
+	c.Former = filter(c.Former, func(name string) bool { return name != revision })
+	return c
 }
 
 // StandbySplit returns the split that lets sessions and rescued requests reach the warm revision while route is
 // published, if they may. It is not stored with the route, so it never delays the end of the standby.
 func (s Routing) StandbySplit(route routing.Route) (_ routing.Split, ok bool) {
-	split, superseded := s.warmSplit(route)
-	if !superseded {
+	stored, c := s.Catalog.Value, s.catalogWith(route)
+	warm := s.Revision(c.Warm).Value
+	keptByTag := stored.Warm == warm.Name && stored.Referenced(warm.Name)
+	switch {
+	case warm.Name == "", !c.WarmSuperseded, !s.mayJoin(warm, route):
+		return routing.Split{}, false
+	case keptByTag && s.Scaling().Autoscaled(): // it stays active, so its sessions would scale it up
 		return routing.Split{}, false
 	}
-	return split, true
+	return s.splitFor(warm, routing.Standby), true
 }
 
-// AssetSplit is like [Routing.StandbySplit] for a service without sessions, where it carries only the requests for
-// hashed assets. Clients may still have the pages of a revision that an operator has withdrawn, so that gets one too.
-func (s Routing) AssetSplit(route routing.Route) routing.Split {
-	split, _ := s.warmSplit(route)
-	warm, rollout := s.Revision(split.Revision).Value, s.Catalog.Value.Rollout
-	isRejected := rollout.Revision == warm.Name && rollout.SetsTraffic()
-	isStricter := func(p routing.Split) bool { return !warm.mayAnswerFor(s.Revision(p.Revision).Value) }
-	if isRejected || warm.Template.EffectiveProtocol() == view.GRPC || slices.ContainsFunc(route.Splits, isStricter) {
-		return routing.Split{}
-	}
-	return split
-}
-
-// warmSplit returns a split for the warm revision, or zero if that cannot get requests while route is published.
-func (s Routing) warmSplit(route routing.Route) (_ routing.Split, superseded bool) {
+// catalogWith returns the catalog as it is once it has recorded route. A route is published before that, and neither
+// sessions nor assets may be lost in between.
+func (s Routing) catalogWith(route routing.Route) Catalog {
 	var shares []TrafficShare
 	for _, p := range route.Splits {
 		shares = append(shares, TrafficShare{Revision: p.Revision, Percent: p.Percent})
 	}
-	// A route is published before the catalog records it, and sessions must not move in between.
-	stored, c := s.Catalog.Value, s.UpdatedCatalog(shares, "", time.Time{}, 1)
-	warm := s.Revision(c.Warm).Value
+	return s.UpdatedCatalog(shares, "", time.Time{}, 1)
+}
+
+// mayJoin reports whether proxies can send r requests that were meant for the revisions of route.
+func (s Routing) mayJoin(r Revision, route routing.Route) bool {
+	protocol := r.Template.EffectiveProtocol()
 	conflicts := func(p routing.Split) bool {
-		r := s.Revision(p.Revision).Value
-		return p.Hold || r.Name != warm.Name && (!r.CanShareTraffic(warm) || r.Template.MTLS != warm.Template.MTLS ||
-			r.Template.EffectiveProtocol() != warm.Template.EffectiveProtocol())
+		other := s.Revision(p.Revision).Value
+		alike := other.Template.MTLS == r.Template.MTLS && other.Template.EffectiveProtocol() == protocol
+		compatible := other.Name == r.Name || alike && other.CanShareTraffic(r)
+		return p.Hold || !compatible
 	}
-	switch {
-	case len(route.Splits) == 0: // the service is being deleted, or has no traffic
-		return routing.Split{}, false
-	case warm.Name == "", warm.Template.EffectiveProtocol() == view.TCP, slices.ContainsFunc(route.Splits, conflicts):
-		return routing.Split{}, false
-	case stored.Warm == warm.Name && stored.Referenced(warm.Name) && s.Scaling().Autoscaled():
-		return routing.Split{}, false // a tag keeps it active, so its sessions would scale it up
-	}
-	split := s.BuildRoute([]TrafficShare{{Revision: warm.Name, Percent: 100, Group: warm.RequestGroup()}}, nil).Splits[0]
-	split.Percent, split.SessionsOnly = 0, true
-	return split, c.WarmSuperseded
+	return protocol != view.TCP && !slices.ContainsFunc(route.Splits, conflicts)
+}
+
+// splitFor returns a split for a revision that has lost its traffic.
+func (s Routing) splitFor(r Revision, role routing.Role) routing.Split {
+	route := s.BuildRoute([]TrafficShare{{Revision: r.Name, Percent: 100, Group: r.RequestGroup()}}, nil)
+	return route.Splits[0].ReducedTo(role)
 }

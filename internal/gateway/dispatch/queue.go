@@ -117,7 +117,7 @@ func (q *Queue) SetRules(r *Rules) []Command {
 // accepts reports whether r belongs in the queue.
 func (q *Queue) accepts(r *Request) bool {
 	if q.rules != nil && r.Diverted {
-		return q.rules.Untagged || q.rules.SessionsOnly
+		return q.rules.Diverted
 	}
 	return q.rules != nil && (q.rules.AcceptsTag(r.Tag) || q.rules.SessionsOnly && r.Tag == "" && q.HoldsSession(r.Session.Token, r.Route))
 }

@@ -29,6 +29,8 @@ type Rules struct {
 	Untagged bool
 	// SessionsOnly is set if the queue receives the untagged requests of its instances' sessions, and no others.
 	SessionsOnly bool
+	// Diverted is set if the queue receives the untagged requests that were meant for another, as rescues or for assets.
+	Diverted bool
 	// Tags lists the host name prefixes (TAG---HOST) that route to the queue.
 	Tags []string
 	// Revoked lists the slots whose instances must receive no requests.
@@ -95,7 +97,8 @@ func RulesByGroup(tableVersion view.Version, route routing.Route) map[string]*Ru
 		r.FromView = route.FromView() && IsFromView(s)
 		r.Hold = r.Hold || s.Hold
 		r.Untagged = r.Untagged || s.Percent != 0
-		r.SessionsOnly = r.SessionsOnly || s.SessionsOnly
+		r.SessionsOnly = r.SessionsOnly || s.Role() == routing.Standby
+		r.Diverted = r.Diverted || s.Role() != routing.Tagged
 		if s.Tag != "" {
 			r.Tags = append(r.Tags, s.Tag)
 		}

@@ -80,7 +80,7 @@ func (w *cluster) checkStop(stop workload.Stop) string {
 // routesTo disregards a standby, whose sessions and rescues go elsewhere once its instances have stopped.
 func routesTo(r routing.Route, revision string) bool {
 	return !r.Deleted && slices.ContainsFunc(r.Splits, func(s routing.Split) bool {
-		return !s.Hold && !s.SessionsOnly && slices.Contains(s.Allowed, revision)
+		return !s.Hold && !s.Role().Replaced() && slices.Contains(s.Allowed, revision)
 	})
 }
 

@@ -363,7 +363,7 @@ func (r *recovery) checkRoutesOnlyTo(release string) string {
 		}
 		wrong := len(route.Splits) == 0 && release != "" || route.Held()
 		for _, s := range route.Splits {
-			if s.SessionsOnly { // it has no share, and gets rescued requests only while it is healthy
+			if s.Role().Replaced() { // it has no share, and gets rescued requests only while it is healthy
 				continue
 			}
 			serves := func(i fleet.Instance) bool { return i.Revision == s.Revision && i.State == fleet.InstanceLive }
