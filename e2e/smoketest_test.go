@@ -29,6 +29,19 @@ func TestSmokeTest_KeepsABadReleaseFromUsers(t *testing.T) {
 	w.checkHistory("web")
 }
 
+func TestSmokeTest_GatesTheNextDeployIfItsOwnFails(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	w.up("--min-ready", "200ms")
+	w.must("deploy", "web", "--", testapp)
+	for _, flags := range [][]string{{"--env", "LABEL=bad", "--smoke-test", `test "$LABEL" = good`}, {"--env", "LABEL=worse"}} {
+		if r := w.run(append([]string{"deploy", "web"}, flags...)...); r.code != 1 || !strings.Contains(r.all(), "exited with 1") {
+			t.Errorf("%v: exit %d, want 1 with the test's result:\n%s", flags, r.code, r.all())
+		}
+	}
+	w.must("deploy", "web", "--env", "LABEL=worse", "--smoke-test", "")
+}
+
 func TestSmokeTest_DecidesOnAPoolsRevision(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t)

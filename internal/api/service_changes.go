@@ -76,7 +76,7 @@ func deploymentFromProto(req *fairleadv1.DeployRequest) desired.Deployment {
 			Labels: req.GetLabels(), Annotations: req.GetAnnotations(), Visibility: service.StatedVisibility(req.GetClusterLocal(), req.GetPublic()),
 			Autoscaling: workloadpb.AutoscalingFromProto(req.GetAutoscaling()), ZeroInstances: req.GetZeroInstances(),
 			Strategy: workloadpb.StrategyFromProto(req.GetStrategy()), StrategyOverride: workloadpb.StrategyFromProto(req.GetStrategyOverride()),
-			RunRelease: req.GetRunRelease(),
+			RunRelease: req.GetRunRelease(), SetSmokeTest: req.GetSetSmokeTest(),
 		},
 		SetTraffic: req.GetSetTraffic(), Traffic: wire.MapSlice(req.GetTraffic(), targetFromProto),
 	}

@@ -298,7 +298,7 @@ func (cmd *deployCmd) buildRequest(base *fairleadv1.Service, source string) (*fa
 		Service: cmd.Name, ExpectedGeneration: generation, Template: templatepb.TemplateProto(t),
 		HostNames: base.GetHostNames(), ClusterLocal: base.GetClusterLocal(),
 		Labels: map[string]string{}, Annotations: base.GetAnnotations(),
-		NoTraffic: cmd.NoTraffic, RunRelease: cmd.RunRelease, Tag: cmd.Tag, Force: cmd.Force,
+		NoTraffic: cmd.NoTraffic, RunRelease: cmd.RunRelease, Tag: cmd.Tag, Force: cmd.Force, SetSmokeTest: cmd.Release.SmokeTest != nil,
 		Strategy: base.GetStrategy(), StrategyOverride: workloadpb.StrategyProto(override),
 	}
 	req.DependsOn = cmd.Application.dependencies(base.GetDependsOn())

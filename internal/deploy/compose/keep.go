@@ -42,7 +42,9 @@ func (a *Application) Keep(s *manifest.Service, deployed *pb.Service) error {
 		t.Kubernetes.Namespace = namespace
 		manifest.KeepOmitted(t, old, ext.Settings)
 		keep("release", func() { t.ReleaseCommand, t.ReleaseTimeout = old.ReleaseCommand, old.ReleaseTimeout })
-		keep("smokeTest", func() { t.SmokeTest, t.SmokeTestTimeout = old.SmokeTest, old.SmokeTestTimeout })
+		keep("smokeTest", func() {
+			t.SmokeTest, t.SmokeTestTimeout, s.InheritsSmokeTest = old.SmokeTest, old.SmokeTestTimeout, true
+		})
 		keep("mtls", func() { t.MTLS = t.MTLS || old.MTLS })
 		keep("drain", func() { t.Drain = old.Drain })
 		if t.Queue = old.Queue; t.EffectiveProtocol() != old.EffectiveProtocol() {

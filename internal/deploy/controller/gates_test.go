@@ -25,8 +25,8 @@ type teamChecks struct {
 var errUnavailable = errors.New("unavailable")
 
 func (r *rolloutFixture) runSmokeTest(ctx context.Context, i fleet.Instance, _ []string) (workload.SmokeTestResult, error) {
-	if i.Revision != rev2 || r.share(rev2) > 0 {
-		r.t.Errorf("the smoke test runs in %s, while the new revision has %d%%", i.Revision, r.share(rev2))
+	if i.Revision == rev1 || r.share(i.Revision) > 0 {
+		r.t.Errorf("the smoke test runs in %s, which has %d%%", i.Revision, r.share(i.Revision))
 	}
 	h, _ := r.observe()
 	return workload.SmokeTestResult{ExitCode: h.checks.exitCode, LastLines: []string{"output"}}, h.checks.obstacle(ctx)
@@ -91,6 +91,47 @@ func TestSmokeTest_DecidesBeforeAnyTraffic(t *testing.T) {
 					r.awaitShare(5*time.Minute, rev2, 100)
 				} else {
 					r.awaitNoTraffic(2 * time.Minute)
+				}
+			})
+		})
+	}
+}
+
+func TestSmokeTest_OutlastsTheDeployThatAddedIt(t *testing.T) {
+	deploy := func(r *rolloutFixture, release string, edit func(*service.DeployEdit)) {
+		if err := r.tryRelease(release, edit); err != nil {
+			r.t.Fatal(err)
+		}
+		time.Sleep(30 * time.Second)
+	}
+	abort := func(r *rolloutFixture) {
+		if err := r.abort("hello"); err != nil {
+			r.t.Fatal(err)
+		}
+	}
+	original := func(r *rolloutFixture, stated bool) {
+		deploy(r, "", func(e *service.DeployEdit) { e.Template, e.SetSmokeTest = r.revision(rev1).Template, stated })
+		if last := r.catalog("hello").LastRevision; last != 2 {
+			r.t.Errorf("a deploy without changes made revision %d", last)
+		}
+	}
+	for name, c := range map[string]struct {
+		then  func(*rolloutFixture)
+		gated bool
+	}{
+		"it has failed":                      {func(*rolloutFixture) {}, true},
+		"it was aborted":                     {abort, true},
+		"a deploy has changed only settings": {func(r *rolloutFixture) { original(r, false) }, true},
+		"the test was removed":               {func(r *rolloutFixture) { original(r, true) }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRollout(t, 1, nil, func(r *rolloutFixture) {
+				r.releaseWithSmokeTest(teamChecks{exitCode: 1})
+				r.awaitNoTraffic(30 * time.Second)
+				c.then(r)
+				deploy(r, "three", func(*service.DeployEdit) {})
+				if gated := r.revision(rev3).Code == string(service.FailureSmokeTest); gated != c.gated || gated == (r.share(rev3) > 0) {
+					t.Errorf("the next revision has %d%%, and the code %q", r.share(rev3), r.revision(rev3).Code)
 				}
 			})
 		})

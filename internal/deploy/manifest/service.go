@@ -27,6 +27,8 @@ type Service struct {
 	Visibility service.Visibility
 	Strategy   service.Strategy
 	DependsOn  []string
+	// InheritsSmokeTest is set if the template has the smoke test of the deployed service, because its file names none.
+	InheritsSmokeTest bool
 	// SourceDir or Executable is a local path to upload, as written in the manifest. At most one is set.
 	SourceDir, Executable string
 	// Build or ImageArchive is set instead if the image comes from this machine.
@@ -96,7 +98,7 @@ func (s Service) Request(deployed *fairleadv1.GetServiceResponse, digest string,
 		Autoscaling: workloadpb.AutoscalingProto(s.Autoscaling), Strategy: workloadpb.StrategyProto(s.Strategy),
 	}
 	req.ClusterLocal = s.Visibility.Hides(current != nil && cmp.Or(deployed.GetLastSuccessful(), current).GetClusterLocal())
-	req.Public = s.Visibility == service.Public
+	req.Public, req.SetSmokeTest = s.Visibility == service.Public, !s.InheritsSmokeTest
 	req.ZeroInstances, req.DependsOn = s.zeroInstances, s.DependsOn
 	if deployed.GetService().GetDeleted() {
 		req.ExpectedGeneration = 0 // the deletion may finish before the request arrives

@@ -53,7 +53,8 @@ func sameIntent(a, b Desired) bool {
 		a.RestartGeneration == b.RestartGeneration && a.Force == b.Force && a.RunRelease == b.RunRelease && a.Autoscaling == b.Autoscaling &&
 		slices.Equal(a.HostNames, b.HostNames) && slices.Equal(a.Traffic, b.Traffic) && slices.Equal(a.DependsOn, b.DependsOn) &&
 		maps.Equal(a.Labels, b.Labels) && maps.Equal(a.Annotations, b.Annotations) &&
-		a.ClusterLocal == b.ClusterLocal && a.Strategy.Equal(b.Strategy) && a.Template.Equal(b.Template)
+		a.ClusterLocal == b.ClusterLocal && a.Strategy.Equal(b.Strategy) && a.Template.Equal(b.Template) &&
+		a.LastSmokeTest.equal(b.LastSmokeTest)
 }
 
 // TrafficSummary describes which revisions receive traffic, as in "web-00002 serves all traffic".

@@ -35,6 +35,8 @@ type DeployEdit struct {
 	NoTraffic bool
 	// RunRelease runs the release command even if the new revision gets no traffic.
 	RunRelease bool
+	// SetSmokeTest says that the smoke test of Template, or its lack of one, is meant, and not merely inherited.
+	SetSmokeTest bool
 	// OwnSplit says that the caller then gives revisions their shares by name, with [Desired.WithTraffic].
 	OwnSplit bool
 	// Tag is an optional tag for the new revision.
@@ -72,6 +74,7 @@ func Deploy(current *Desired, name string, request DeployEdit, catalog Catalog, 
 		}
 		next.RestartGeneration = current.RestartGeneration
 	}
+	next.settleSmokeTest(&request)
 	if request.Template.Metadata.Name != next.Template.Metadata.Name {
 		next.Traffic = pinAliases(next.Traffic, revs)
 	}

@@ -89,6 +89,8 @@ type Desired struct {
 	RestartGeneration int32 `json:"restartGeneration,omitempty"`
 	// CopyOf is the number of the revision to which a rollback has returned, if Template is a copy with newer secrets.
 	CopyOf int32 `json:"copyOf,omitempty"`
+	// LastSmokeTest is the one that a deploy has last stated. Unlike Template, it outlasts a failure, abort or rollback.
+	LastSmokeTest SmokeTest `json:"lastSmokeTest,omitzero"`
 	// Force is changed to create a new revision from an unchanged template.
 	Force string `json:"force,omitempty"`
 	// Paused suspends the rollout before its next step.
