@@ -18,6 +18,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/gateway/dispatch"
+	"github.com/fairlead-platform/fairlead/internal/gateway/rescue"
 	"github.com/fairlead-platform/fairlead/internal/gateway/upstream"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -55,10 +56,11 @@ type Dispatcher struct {
 	isolated   bool          // as passed to the latest Tick
 
 	// Only Tick uses these.
-	flushed  time.Duration
-	busy     map[string]bool // the revisions that had requests at the previous tick
-	totals   [3]uint64
-	refusing map[string]time.Duration // when each instance was last reported to refuse every connection
+	flushed   time.Duration
+	busy      map[string]bool // the revisions that had requests at the previous tick
+	totals    [3]uint64
+	rehearsed *rescue.Trial            // the last one whose rehearsal was reported as finished
+	refusing  map[string]time.Duration // when each instance was last reported to refuse every connection
 }
 
 // unexportedMetrics stands in for the metrics that only a gateway has.
@@ -266,6 +268,7 @@ type Report struct {
 	Requests []*pb.RequestReport
 	// Convictions has the finding against an unverified revision, while the breaker is open.
 	Convictions []*pb.Conviction
+	Rehearsals  []*pb.Rehearsal
 	// Unroutable counts the Calls that found no instance, and Failed the other server errors.
 	Calls, Failed, Unroutable uint64
 	// Abandoned counts the calls whose client gave up after a long wait, and that are in no row.
@@ -301,6 +304,7 @@ func (d *Dispatcher) Tick(isolated bool) (r Report) {
 		r.Loads = append(r.Loads, &pb.RevisionLoad{Service: d.service.Load().name, Revision: revision, MilliConcurrency: uint32(math.Ceil(1000 * mean))})
 	}
 	r.Requests = d.g.flushRequests()
+	r.Rehearsals = d.rehearsals() // first, so that a finished one comes with its conviction
 	for service, c := range d.g.Convictions() {
 		r.Convictions = append(r.Convictions, wire.ConvictionProto(service, c))
 	}
@@ -312,6 +316,20 @@ func (d *Dispatcher) Tick(isolated bool) (r Report) {
 	r.Calls, r.Failed, r.Unroutable = calls-d.totals[0], failed-d.totals[1], unroutable-d.totals[2]
 	d.flushed, d.totals = now, [3]uint64{calls, failed, unroutable}
 	return r
+}
+
+// rehearsals returns the state of the current trial's rehearsal, until it has once returned that as finished.
+func (d *Dispatcher) rehearsals() []*pb.Rehearsal {
+	s := d.service.Load()
+	if s.trial == nil || s.trial.Trial == d.rehearsed {
+		return nil
+	}
+	revision, _ := s.trial.Sides()
+	finished := !s.trial.Rehearsing()
+	if finished {
+		d.rehearsed = s.trial.Trial
+	}
+	return []*pb.Rehearsal{{Service: s.name, Revision: revision, Finished: finished}}
 }
 
 // withAvoided returns the loads with one penalized instance of each revision named. The control plane ejects no instance on

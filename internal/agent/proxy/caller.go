@@ -123,7 +123,7 @@ func (c *Caller) Run(ctx context.Context) {
 		case <-tick:
 		case <-ctx.Done():
 		}
-		if m := c.tick(); len(m.GetRows())+len(m.GetLoads())+len(m.GetUnsent())+len(m.GetRequests())+len(m.GetConvictions()) > 0 {
+		if m := c.tick(); len(m.GetRows())+len(m.GetLoads())+len(m.GetUnsent())+len(m.GetRequests())+len(m.GetConvictions())+len(m.GetRehearsals()) > 0 {
 			m.Sequence, sequence = sequence, sequence+1
 			c.cfg.Report(m)
 		}
@@ -160,6 +160,7 @@ func (c *Caller) tick() *pb.ReportOutcomesRequest {
 			m.Rows, m.Loads = append(m.Rows, r.Rows...), append(m.Loads, r.Loads...)
 			m.Requests = append(m.Requests, r.Requests...)
 			m.Convictions = append(m.Convictions, r.Convictions...)
+			m.Rehearsals = append(m.Rehearsals, r.Rehearsals...)
 			ok, failed, unroutable = ok+r.Calls-min(r.Calls, r.Failed+r.Unroutable), failed+r.Failed, unroutable+r.Unroutable
 			abandoned += r.Abandoned
 		}

@@ -113,6 +113,25 @@ func (c *testCaller) awaitConviction() *pb.Conviction {
 	return c.conviction()
 }
 
+// awaitEndOfRehearsal returns the report which says that the rehearsal of v2 has finished.
+func (c *testCaller) awaitEndOfRehearsal() (report *pb.ReportOutcomesRequest) {
+	c.b.t.Helper()
+	isEnd := func(r *pb.Rehearsal) bool {
+		return r.GetService() == "api" && r.GetRevision() == "v2" && r.GetFinished()
+	}
+	c.b.await("the end of the rehearsal is reported", func() bool {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		for _, report = range c.reports {
+			if slices.ContainsFunc(report.GetRehearsals(), isEnd) {
+				return true
+			}
+		}
+		return false
+	})
+	return report
+}
+
 func failsCart(r *http.Request) int {
 	if strings.HasPrefix(r.URL.Path, "/cart") {
 		return http.StatusInternalServerError
@@ -158,6 +177,9 @@ func TestRescue_RehearsesWhatTheCallerOftenAsksFor(t *testing.T) {
 			if got := r.v2.requests(); !slices.Equal(got, []string{"GET /cart rehearsal", "POST /first"}) {
 				t.Errorf("%s: v2 got %q", name, got)
 			}
+			if report := r.awaitEndOfRehearsal(); len(report.GetConvictions()) > 0 {
+				t.Errorf("%s: the rehearsal ended with %v", name, report)
+			}
 			continue
 		}
 		r.begin()
@@ -167,6 +189,9 @@ func TestRescue_RehearsesWhatTheCallerOftenAsksFor(t *testing.T) {
 			}
 			return r.conviction().GetRehearsed()
 		})
+		if report := r.awaitEndOfRehearsal(); len(report.GetConvictions()) == 0 {
+			t.Errorf("%s: the rehearsal ended with %v", name, report)
+		}
 	}
 }
 

@@ -88,6 +88,8 @@ func (noAnalyzer) Suspect(_, _, _ string, _ canary.Options) canary.Suspicion {
 	return canary.Suspicion{}
 }
 
+func (noAnalyzer) Rehearsals(_, _ string) canary.RehearsalState { return canary.RehearsalsOver }
+
 func (noAnalyzer) Accusation(_, _, _ string) canary.Accusation { return canary.Accusation{} }
 
 func (noAnalyzer) CallersOf(string) []string               { return nil }

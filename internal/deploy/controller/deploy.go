@@ -13,13 +13,18 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/rollout"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // deploySaga creates a revision, starts its instances and routes traffic to it.
-type deploySaga struct{ *actions }
+type deploySaga struct {
+	*actions
+	// callersBefore has the requests of the service's callers from before the revision had traffic.
+	callersBefore map[string]canary.Summary
+}
 
 func (ds *deploySaga) definition() saga.Definition {
 	return saga.Definition{
@@ -240,15 +245,13 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 		}
 		return err
 	}
+	ds.callersBefore = ds.op.cluster.rollouts.callersBefore(s.Service)
 	acks, err := ds.publisher.publishAndWait(ctx, r, route)
 	if err != nil || s.IsPool() {
 		return err
 	}
-	if acks.Refusal.Revision == r.Record.Subject {
-		service.RecordRefusal(r, acks.Refusal)
-		f := newFailure(service.FailureRehearsal, "%s failed its rehearsal: %s", r.Record.Subject, acks.Refusal)
-		f.LastLines = ds.op.lastLines(ctx, ds.op.targetRevision(r).Value)
-		return f
+	if err := ds.awaitRehearsals(ctx, r, acks); err != nil {
+		return err
 	}
 	r.SetText("%s; %s", service.RouteText(route), acks.Text())
 	return nil
@@ -285,7 +288,10 @@ func (ds *deploySaga) finalize(ctx context.Context, r *saga.Run) error {
 	c.Value = rollout.Start(s, c.Value, rev.Value.Name, ds.op.clusterState(), ds.op.rollbackWindow, time.Now())
 	c.Value.Rollout.BaselineTasks = ds.op.pools.summary(s.Service, c.Value.Rollout.Baseline)
 	if c.Value.Rollout.Active() {
-		c.Value.Rollout.CallersBefore = ds.op.cluster.rollouts.callersBefore(s.Service)
+		if ds.callersBefore == nil { // the saga was resumed, or the service had no callers
+			ds.callersBefore = ds.op.cluster.rollouts.callersBefore(s.Service)
+		}
+		c.Value.Rollout.CallersBefore = ds.callersBefore
 	}
 	if c.Value.Autoscaling.Enabled() || c.Value.Rollout.Phase == service.PhaseProgressing {
 		c.Value.Instances = s.Desired.Value.Instances

@@ -88,7 +88,7 @@ func (e *executor) execute(ctx context.Context, s *service.Snapshot, work planne
 func (e *executor) definition(kind string) (saga.Definition, bool) {
 	switch kind {
 	case service.WorkDeploy:
-		return (&deploySaga{e.actions}).definition(), true
+		return (&deploySaga{actions: e.actions}).definition(), true
 	case service.WorkScale:
 		return (&scaleSaga{e.actions}).definition(), true
 	case service.WorkRestart:

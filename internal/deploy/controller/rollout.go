@@ -24,6 +24,8 @@ type Analyzer interface {
 	Compare(canary.Key, canary.Options) canary.Result
 	Suspect(service, revision, baseline string, o canary.Options) canary.Suspicion
 	Accusation(service, revision, baseline string) canary.Accusation
+	// Rehearsals says how far the proxies of a service's callers have got with trying a revision.
+	Rehearsals(service, revision string) canary.RehearsalState
 	// CallersOf returns the workloads that have called a service lately, and Recent the requests that it has served.
 	CallersOf(service string) []string
 	Recent(service string) canary.Seconds

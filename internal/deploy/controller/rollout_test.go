@@ -34,6 +34,7 @@ type rolloutFixture struct {
 	busy       time.Duration // with requests, until observed
 	health     rolloutHealth
 	accusation canary.Accusation
+	rehearsals canary.RehearsalState
 	compared   canary.Key     // the latest comparison
 	caller     canary.Seconds // the requests that the service "web" has served, if it calls this one
 }

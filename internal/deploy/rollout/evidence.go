@@ -31,7 +31,9 @@ func (r *release) evidence(stage judge.Stage) judge.Evidence {
 	}
 	e.Instances, e.Outage = r.instances(), r.outage.Outage
 	e.Conviction, e.AllGatewaysCounted = r.conviction()
-	r.addAccusation(&e)
+	if e.Conviction.Revision == "" {
+		e.Conviction, e.Accusation = CallersFinding(r.observer, r.service, r.Revision, r.Baseline)
+	}
 	return e
 }
 

@@ -58,11 +58,22 @@ func (e *Engine) Accusation(service, revision, baseline string) (a canary.Accusa
 	return a
 }
 
+// Rehearsals says how far the proxies of a service's callers have got with trying a revision.
+func (e *Engine) Rehearsals(service, revision string) (state canary.RehearsalState) {
+	e.query(service, func(sh *shard) { state = sh.services.get(service).monitor.Rehearsals(revision) })
+	return state
+}
+
 func (s *serviceState) addConvictions(r *outcome.ServiceReport) {
 	s.monitor.AddReports(int(r.Reports))
 	for _, c := range r.Convictions {
 		if c.Valid() && s.hasRevision(c.Revision) {
 			s.monitor.AddConviction(canary.Group(c.Group), c.Conviction)
+		}
+	}
+	for _, x := range r.Rehearsals {
+		if s.hasRevision(x.Revision) {
+			s.monitor.AddRehearsal(canary.Group(x.Group), x.Revision, x.Finished)
 		}
 	}
 }

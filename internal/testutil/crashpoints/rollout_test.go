@@ -46,6 +46,8 @@ func (a analyzer) Suspect(_, revision, _ string, _ canary.Options) canary.Suspic
 	return canary.Suspicion{}
 }
 
+func (analyzer) Rehearsals(_, _ string) canary.RehearsalState { return canary.RehearsalsOver }
+
 func (analyzer) Accusation(_, _, _ string) canary.Accusation { return canary.Accusation{} }
 
 func (analyzer) CallersOf(string) []string               { return nil }
