@@ -55,7 +55,9 @@ func (r router) Trial(service string, options []Option) (*rescue.Trial, *view.At
 		return nil, nil
 	}
 	v := table.view
-	if v.ScaledToZero || v.Standby != nil || slices.ContainsFunc(options, isTargeted) || sb.portBalancer(v, options) != sb {
+	viaGateways := v.ScaledToZero || v.Standby != nil
+	followsSplit := !slices.ContainsFunc(options, isTargeted) && sb.portBalancer(v, options) == sb
+	if viaGateways || !followsSplit {
 		return nil, nil
 	}
 	return sb.trial.Load(), &v.Attributes
@@ -68,7 +70,8 @@ func (r router) Usable(service, revision string) (usable []*view.Endpoint) {
 		return nil
 	}
 	for _, m := range table.endpoints {
-		if m.Revision == revision && m.Verdict.InRotation() && !m.ejected.Load() && !m.isActivator() {
+		healthy := m.Verdict.InRotation() && !m.ejected.Load()
+		if m.Revision == revision && healthy && !m.isActivator() {
 			usable = append(usable, m.Endpoint)
 		}
 	}

@@ -43,6 +43,9 @@ func (c *Caller) ServeLookups(ctx context.Context, conn net.PacketConn, user uin
 		user = 0
 	}
 	allowed := func(from net.Addr) bool {
+		if user == 0 {
+			return true
+		}
 		uid, _, err := socketOwner(syscall.IPPROTO_UDP, from.(*net.UDPAddr).AddrPort(), own)
 		return err == nil && uid == user
 	}
@@ -58,7 +61,10 @@ func (c *Caller) ServeLookups(ctx context.Context, conn net.PacketConn, user uin
 			if errors.Is(err, net.ErrClosed) {
 				break
 			}
-			if q := new(dns.Msg); err == nil && q.Unpack(slices.Clone(packet[:n])) == nil && !q.Response && (user == 0 || allowed(from)) {
+			if err != nil {
+				continue
+			}
+			if q, ok := parseQuery(packet[:n]); ok && allowed(from) {
 				queries.Go(func() error {
 					c.respondTo(conn, q, from)
 					return nil
@@ -67,6 +73,12 @@ func (c *Caller) ServeLookups(ctx context.Context, conn net.PacketConn, user uin
 		}
 		_ = queries.Wait()
 	}()
+}
+
+// parseQuery returns the query in a packet, whose memory it does not keep.
+func parseQuery(packet []byte) (q *dns.Msg, ok bool) {
+	q = new(dns.Msg)
+	return q, q.Unpack(slices.Clone(packet)) == nil && !q.Response
 }
 
 // respondTo answers a query that arrived in a datagram.
@@ -109,7 +121,8 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 	label, inZone := strings.CutSuffix(name, "."+zone)
 	short, searched := strings.CutSuffix(name, "."+shortZone)
 	aliased := c.cfg.Aliases[strings.TrimSuffix(short, ".")]
-	switch isAddress := question.Qtype == dns.TypeA || question.Qtype == dns.TypeAAAA; {
+	isAddress := question.Qtype == dns.TypeA || question.Qtype == dns.TypeAAAA
+	switch {
 	case aliased != "": // even if the service does not exist yet, or the resolver would search other domains
 		return c.answerAlias(q, aliased)
 	case name == zone:
@@ -124,16 +137,8 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 			c.countMissing(question, label)
 		}
 		return r
-	case dns.CountLabel(name) == 1 && isAddress && c.prefersKubernetes(c.qualify(strings.TrimSuffix(name, "."))):
-		return reply(q, dns.RcodeNameError) // the resolver has tried its search domains
 	case dns.CountLabel(name) == 1 && isAddress: // other types are for top-level domains
-		if r := c.answer(q, c.qualify(strings.TrimSuffix(name, "."))); r.Rcode == dns.RcodeSuccess {
-			return r
-		} else if outside := c.forward(q, transport, labelTimeout); outside.Rcode == dns.RcodeSuccess {
-			return outside
-		}
-		c.countMissing(question, c.qualify(strings.TrimSuffix(name, "."))) // the resolver has tried its search domains
-		return reply(q, dns.RcodeNameError)
+		return c.answerLabel(q, c.qualify(strings.TrimSuffix(name, ".")), transport)
 	}
 	r := c.forward(q, transport, forwardTimeout)
 	// An alias applies only where no outside name exists, so that a service cannot capture other traffic.
@@ -147,6 +152,21 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 	return r
 }
 
+// answerLabel responds to a query for a single label, which stands for name. The resolver has tried its search domains.
+func (c *Caller) answerLabel(q *dns.Msg, name, transport string) *dns.Msg {
+	if c.prefersKubernetes(name) {
+		return reply(q, dns.RcodeNameError)
+	}
+	if own := c.answer(q, name); own.Rcode == dns.RcodeSuccess {
+		return own
+	}
+	if outside := c.forward(q, transport, labelTimeout); outside.Rcode == dns.RcodeSuccess {
+		return outside
+	}
+	c.countMissing(q.Question[0], name)
+	return reply(q, dns.RcodeNameError)
+}
+
 // maxMissingNames limits the unknown names in one report.
 const maxMissingNames = 8
 
@@ -154,7 +174,9 @@ const maxMissingNames = 8
 // a callee that was deleted or is misspelled.
 func (c *Caller) countMissing(q dns.Question, name string) {
 	_, service, _ := naming.CutTag(name)
-	if _, exists := c.p.describe(service); exists || q.Qtype != dns.TypeA || naming.CheckServiceName(service) != nil || service == "localhost" {
+	_, exists := c.p.describe(service)
+	couldExist := naming.CheckServiceName(service) == nil && service != "localhost"
+	if exists || !couldExist || q.Qtype != dns.TypeA {
 		return
 	}
 	c.mu.Lock()
@@ -201,11 +223,12 @@ func (c *Caller) answer(q *dns.Msg, name string) *dns.Msg {
 	tag, service, tagged := naming.CutTag(name)
 	known := naming.CheckServiceName(service) != nil || c.p.awaitDirectory()
 	e, exists := c.p.describe(service)
+	lacksTag := tagged && !slices.Contains(e.Tags, tag)
 	switch question := q.Question[0]; {
 	case !exists && !known:
 		count("failed")
 		return reply(q, dns.RcodeServerFailure)
-	case !exists || name == "localhost" || tagged && !slices.Contains(e.Tags, tag):
+	case !exists, lacksTag, name == "localhost":
 	case c.conceals(e):
 		if entry, err := c.callee(service); err == nil && question.Qtype == dns.TypeA {
 			entry.denied.Add(1)
@@ -224,9 +247,12 @@ func (c *Caller) answer(q *dns.Msg, name string) *dns.Msg {
 func (c *Caller) answerAlias(q *dns.Msg, service string) *dns.Msg {
 	if c.cfg.Listen != nil {
 		// A pod without a certificate chooses its aliases itself, and must not use up the addresses.
-		if e, exists := c.p.describe(service); exists && !c.conceals(e) || c.cfg.Identity.Role != authz.RoleService {
+		choseAlias := c.cfg.Identity.Role != authz.RoleService
+		e, exists := c.p.describe(service)
+		if visible := exists && !c.conceals(e); visible || choseAlias {
 			return c.answer(q, service)
-		} else if _, err := c.callee(service); err != nil {
+		}
+		if _, err := c.callee(service); err != nil {
 			return reply(q, dns.RcodeServerFailure)
 		}
 		c.cfg.Listen(service) // its ports open once it has a view
