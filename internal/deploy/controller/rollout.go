@@ -157,8 +157,18 @@ type rolloutWriter struct {
 	due     sync.Map // has the services whose next check is scheduled
 }
 
-// experimentInterval is the time between checks during an experiment, whose periods last only seconds.
-const experimentInterval = 500 * time.Millisecond
+const (
+	// experimentInterval is the time between checks during an experiment, whose periods last only seconds.
+	experimentInterval = 250 * time.Millisecond
+	// firstErrorsWithin is how soon after a change of its share a release usually breaks its callers, if it does.
+	firstErrorsWithin = 15 * time.Second
+)
+
+// needsFrequentChecks reports whether an experiment is running, or may be about to begin.
+func needsFrequentChecks(r service.Rollout) bool {
+	mayBegin := len(r.CallersBefore) > 0 && time.Since(r.Since) < firstErrorsWithin
+	return r.Active() && (r.Experiment().Running() || mayBegin)
+}
 
 // checkSoon schedules the service's next check, unless that has been done.
 func (w *rolloutWriter) checkSoon(name string) {
@@ -184,7 +194,7 @@ func (w *rolloutWriter) checkConvicted() {
 
 // check evaluates the service's rollout, and stores a new decision in the background.
 func (w *rolloutWriter) check(ctx context.Context, s *service.Snapshot, cs *service.ClusterState) {
-	if r := s.Catalog.Value.Rollout; r.Active() && r.Experiment().Running() {
+	if needsFrequentChecks(s.Catalog.Value.Rollout) {
 		w.checkSoon(s.Service)
 	}
 	if !rollout.Unsettled(s) || !w.cluster.rollouts.evaluate(s, cs).Changed || s.Releases().RolloutFrozen() || ctx.Err() != nil {

@@ -23,28 +23,28 @@ func checkInterrupted(e Evidence) Verdict {
 	return unknown(NeedsOperator, service.ReasonDependencyUnavailable, "%s", outageText(e))
 }
 
-// predecessorFailsToo does not let two releases with the same fault vouch for each other.
-func predecessorFailsToo(e Evidence) Verdict {
-	fails := e.Baseline.State == Dead || e.Baseline.State == FailedToStart || e.Requests.BothFailing
-	if !e.Baseline.HasOlder || !fails {
-		return abstain
+func checkResult(e Evidence) Verdict {
+	b := e.Baseline
+	baselineFails := b.State == Dead || b.State == FailedToStart || e.Requests.BothFailing
+	switch {
+	case baselineFails && b.HasOlder: // two releases with the same fault must not vouch for each other
+		return noBetter(e)
+	case b.State == FailedToStart:
+		return unknown(NeedsOperator, service.ReasonBothFailing, "%s The attempt to start %s failed: %s.", bothFailingText(e), b.Name, b.Failure)
+	case e.Requests.BaselineUnfit: // no older one would have the endpoint either
+		return suspected(e, doubtText(e))
+	case b.HasNewer && e.errorsStopped(): // one that is several revisions back may lack what clients use
+		return checkPassed(e)
+	case e.Elapsed < e.checkLength():
+		return checkRunning(e)
+	case b.HasOlder && !e.errorsStopped():
+		return noBetter(e)
+	case e.Requests.BothFailing, e.Instances.State == BothBroken:
+		return bothFailing(e)
+	case e.Requests.Undecided:
+		return unknown(NeedsRequests, service.ReasonSuspected, "%s", suspicionText(e, doubtText(e)))
 	}
-	return noBetter(e)
-}
-
-func baselineDoesNotStart(e Evidence) Verdict {
-	if e.Baseline.State != FailedToStart {
-		return abstain
-	}
-	return unknown(NeedsOperator, service.ReasonBothFailing, "%s The attempt to start %s failed: %s.", bothFailingText(e), e.Baseline.Name, e.Baseline.Failure)
-}
-
-// baselineUnfit ends a check at once if the baseline lacks an endpoint that is in use. No older one would have it.
-func baselineUnfit(e Evidence) Verdict {
-	if !e.Requests.BaselineUnfit {
-		return abstain
-	}
-	return suspected(e, doubtText(e))
+	return checkPassed(e)
 }
 
 // errorsStopped reports whether the errors that caused the check have stopped on both sides.
@@ -53,18 +53,8 @@ func (e Evidence) errorsStopped() bool {
 	return quiet && e.Checks.Suspect == alert.Reason(canary.ErrorRate)
 }
 
-// errorsHavePassed cuts a check short once it has gone back several revisions, which may lack what clients use.
-func errorsHavePassed(e Evidence) Verdict {
-	if !e.Baseline.HasNewer || !e.errorsStopped() {
-		return abstain
-	}
-	return checkPassed(e)
-}
-
 func checkRunning(e Evidence) Verdict {
 	switch {
-	case e.Elapsed >= e.checkLength():
-		return abstain
 	case e.Requests.Dissenter != "":
 		return wait(e.Checks.Suspect, "%s may have regressed, and is still being compared with %s: %s. To undo it now, run `fairlead rollback %s`.",
 			e.Release, e.Baseline.Name, doubtText(e), e.Service)
@@ -82,29 +72,8 @@ func (e Evidence) checkLength() time.Duration {
 	return checkDuration
 }
 
-func predecessorNoBetter(e Evidence) Verdict {
-	if !e.Baseline.HasOlder || e.errorsStopped() {
-		return abstain
-	}
-	return noBetter(e)
-}
-
 func noBetter(e Evidence) Verdict {
 	return Verdict{Outcome: Unknown, Need: NeedsOlderBaseline, Reason: e.Checks.Suspect, Cause: e.Baseline.Name + " does no better than " + e.Release}
-}
-
-func checkBothFailing(e Evidence) Verdict {
-	if !e.Requests.BothFailing && e.Instances.State != BothBroken {
-		return abstain
-	}
-	return unknown(NeedsOperator, service.ReasonBothFailing, "%s", bothFailingText(e))
-}
-
-func checkUndecided(e Evidence) Verdict {
-	if !e.Requests.Undecided {
-		return abstain
-	}
-	return unknown(NeedsRequests, service.ReasonSuspected, "%s", suspicionText(e, doubtText(e)))
 }
 
 func checkPassed(e Evidence) Verdict {

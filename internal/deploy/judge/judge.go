@@ -40,51 +40,27 @@ var abstain Verdict
 // rules lists the rules of each stage in order of precedence. The last one never abstains.
 var rules = map[Stage][]rule{
 	Canary: {
-		convicted, crashing, regressed, gateViolated,
-		sharedCrashes, awaitingInstances, breaksOthersCaller, accused, callerFails, stepRunning, sharedErrors, stepNotReady,
-		untestableCaller, gateNotMet, stepInDoubt, stepLacksRequests, stepHadExit, stepPassed,
+		convicted, crashing, regressed, gateViolated, stepLacksInstances,
+		breaksOthersCaller, accused, callerFails, stepRunning, stepCannotPass, untestableCaller, gateNotMet, stepResult,
 	},
 	Ramp:          {convicted, crashing, regressed, breaksOthersCaller, accused, callerFails, stepRunning, stepPassed},
 	UnguardedRamp: {stepRunning, stepPassed},
 	Watching: {
 		dependencyDown, convicted, noTraffic, crashing, regressed, gateViolated, awaitingInstances,
-		checkDue, bothFailing, uncheckable, breaksOthersCaller, accused, callerFails, disputed,
-		untestableCaller, slower, windowOpen,
-	},
-	Checking: {
-		checkInterrupted, convicted, crashing, regressed,
-		predecessorFailsToo, baselineDoesNotStart, baselineUnfit, errorsHavePassed, checkRunning,
-		predecessorNoBetter, checkBothFailing, checkUndecided, checkPassed,
+		seemsWorse, breaksOthersCaller, accused, callerFails, disputed, untestableCaller, windowOpen,
 	},
 	Closing: {
 		dependencyDown, convicted, noTraffic, crashing, regressed, gateViolated, awaitingInstances,
-		checkDue, bothFailing, uncheckable, breaksOthersCaller, accused, disputed,
-		undecided, failingOften, unproven, verified,
+		seemsWorse, breaksOthersCaller, accused, disputed, windowResult,
 	},
-	Overtime: {
-		dependencyDown, noTraffic, crashingOnceAwake, gateViolated,
-		checkDue, bothFailing, uncheckable, breaksOthersCaller, accused, disputed,
-		failingOften, unproven, verified,
-	},
-	Expired: {
-		dependencyDown, noTraffic,
-		bothFailing, uncheckable, breaksOthersCaller, accused, disputed,
-		failingOften, neverProven, verified,
-	},
-	Withdrawn: {
-		convicted, crashing, experimentImpossible, periodStarting,
-		callerRecovers, tooEarlyToClear, callerFailsAnyway, periodRunning, callerCleared,
-	},
-	Returned: {
-		convicted, crashing, experimentImpossible, periodStarting,
-		callerFailsAgain, tooEarlyToClear, callerWorksAnyway, periodRunning, callerCleared,
-	},
-	WithdrawnAgain: {
-		convicted, crashing, experimentImpossible, tooEarlyToClear,
-		callerRelapses, lastPeriodRunning, callerRecoversAgain, callerFailsAnyway, periodRunning, callerCleared,
-	},
-	PoolWatching: {dependencyDown, crashing, failsMoreTasks, tasksSuspected, poolWindowOpen},
-	PoolClosing:  {dependencyDown, crashing, failsMoreTasks, tasksUnexplained, poolVerified},
+	Overtime:       {dependencyDown, noTraffic, crashingOnceAwake, gateViolated, seemsWorse, breaksOthersCaller, accused, disputed, windowResult},
+	Expired:        {dependencyDown, noTraffic, seemsWorse, breaksOthersCaller, accused, disputed, windowResult},
+	Checking:       {checkInterrupted, convicted, crashing, regressed, checkResult},
+	Withdrawn:      {convicted, crashing, periodResult},
+	Returned:       {convicted, crashing, periodResult},
+	WithdrawnAgain: {convicted, crashing, periodResult},
+	PoolWatching:   {dependencyDown, crashing, failsMoreTasks, poolWindowOpen},
+	PoolClosing:    {dependencyDown, crashing, failsMoreTasks, poolWindowResult},
 }
 
 // Judge returns the verdict of the first rule of the release's stage that has one.

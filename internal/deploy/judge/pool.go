@@ -43,25 +43,17 @@ func failsMoreTasks(e Evidence) Verdict {
 	return fail(service.FailureTasks, fmt.Sprintf("%s, against %s on %s", t.failuresText(), errorRateText(t.Baseline), e.Baseline.Name))
 }
 
-func tasksSuspected(e Evidence) Verdict {
-	if !e.Tasks.unexplained() {
-		return abstain
-	}
-	return unknown(NeedsOperator, service.ReasonSuspected, "%s may have regressed (%s), but is not rolled back: %s has too few results to compare. "+
-		"To undo it, run `fairlead rollback %s`.", e.Release, e.Tasks.failuresText(), e.Baseline.Name, e.Service)
-}
-
 func poolWindowOpen(e Evidence) Verdict {
+	if e.Tasks.unexplained() {
+		return unknown(NeedsOperator, service.ReasonSuspected, "%s may have regressed (%s), but is not rolled back: %s has too few results to compare. "+
+			"To undo it, run `fairlead rollback %s`.", e.Release, e.Tasks.failuresText(), e.Baseline.Name, e.Service)
+	}
 	return wait(service.ReasonWatching, "%s", WatchText(e.Release, e.Baseline.Name, "tasks", e.WindowLeft))
 }
 
-func tasksUnexplained(e Evidence) Verdict {
-	if !e.Tasks.unexplained() {
-		return abstain
+func poolWindowResult(e Evidence) Verdict {
+	if e.Tasks.unexplained() {
+		return unknown(NeedsOperator, service.ReasonNotVerified, "%s is no longer watched, although %s.", e.Release, e.Tasks.failuresText())
 	}
-	return unknown(NeedsOperator, service.ReasonNotVerified, "%s is no longer watched, although %s.", e.Release, e.Tasks.failuresText())
-}
-
-func poolVerified(e Evidence) Verdict {
 	return pass(service.ReasonVerified, "%s showed no regression against %s (%d task attempts).", e.Release, e.Baseline.Name, e.Tasks.Release.Requests)
 }

@@ -12,18 +12,22 @@ import (
 // afterWarmUp is the least time that a step in doubt gets to judge latency once the warm-up has ended.
 const afterWarmUp = 15 * time.Second
 
-func sharedCrashes(e Evidence) Verdict {
-	if !e.Instances.shareFailure() {
-		return abstain
+func stepLacksInstances(e Evidence) Verdict {
+	if e.Instances.shareFailure() {
+		return sharedFailure(e)
 	}
-	return sharedFailure(e)
+	return awaitingInstances(e)
 }
 
-func sharedErrors(e Evidence) Verdict {
-	if !e.Requests.BothFailing {
-		return abstain
+// stepCannotPass holds a step whose time is up, whatever its policy.
+func stepCannotPass(e Evidence) Verdict {
+	switch {
+	case e.Requests.BothFailing:
+		return sharedFailure(e)
+	case e.Instances.State == NoneReady:
+		return wait(service.ReasonAnalyzing, "%s has %d%% of the traffic, but none of its instances is ready.", e.Release, e.Share)
 	}
-	return sharedFailure(e)
+	return abstain
 }
 
 // sharedFailure gives an outage of both sides until the step's timeout to pass.
@@ -31,7 +35,7 @@ func sharedFailure(e Evidence) Verdict {
 	if e.Elapsed < e.Strategy.StepTimeout {
 		return wait(service.ReasonBothFailing, "%s", bothFailingText(e))
 	}
-	return unknown(NeedsOperator, service.ReasonBothFailing, "%s", bothFailingText(e))
+	return bothFailing(e)
 }
 
 func awaitingInstances(e Evidence) Verdict {
@@ -48,39 +52,20 @@ func stepRunning(e Evidence) Verdict {
 	return wait(service.ReasonAnalyzing, "%s has %d%% of the traffic, and is being compared with %s.", e.Release, e.Share, e.Baseline.Name)
 }
 
-func stepNotReady(e Evidence) Verdict {
-	if e.Instances.State != NoneReady {
-		return abstain
-	}
-	return wait(service.ReasonAnalyzing, "%s has %d%% of the traffic, but none of its instances is ready.", e.Release, e.Share)
-}
-
-// stepInDoubt holds a step that shows signs of a regression. No policy may settle it on the word of one caller, nor
-// tell whether different answers are intended.
-func stepInDoubt(e Evidence) Verdict {
-	timeout := max(e.Strategy.StepTimeout, e.Strategy.WarmUp+afterWarmUp)
+func stepResult(e Evidence) Verdict {
+	doubtTimeout := max(e.Strategy.StepTimeout, e.Strategy.WarmUp+afterWarmUp)
 	switch {
-	case !e.Requests.Undecided:
-		return abstain
-	case e.isDisputed():
-		return inconclusive(e, timeout, NeedsOperator, doubtText(e))
+	case e.Requests.Undecided && e.isDisputed(): // no policy may take one caller's word, or tell whether other answers are meant
+		return inconclusive(e, doubtTimeout, NeedsOperator, doubtText(e))
+	case e.Requests.Undecided:
+		return inconclusive(e, doubtTimeout, NeedsRequests, doubtText(e))
+	case e.StepRequests < uint64(e.Strategy.MinRequests):
+		cause := fmt.Sprintf("only %d of the %d requests that this step needs could be compared", e.StepRequests, e.Strategy.MinRequests)
+		return inconclusive(e, e.Strategy.StepTimeout, NeedsRequests, cause)
+	case e.Instances.State == Restarted:
+		return inconclusive(e, e.Strategy.StepTimeout, NeedsRequests, "one of its instances exited during this step")
 	}
-	return inconclusive(e, timeout, NeedsRequests, doubtText(e))
-}
-
-func stepLacksRequests(e Evidence) Verdict {
-	if e.StepRequests >= uint64(e.Strategy.MinRequests) {
-		return abstain
-	}
-	cause := fmt.Sprintf("only %d of the %d requests that this step needs could be compared", e.StepRequests, e.Strategy.MinRequests)
-	return inconclusive(e, e.Strategy.StepTimeout, NeedsRequests, cause)
-}
-
-func stepHadExit(e Evidence) Verdict {
-	if e.Instances.State != Restarted {
-		return abstain
-	}
-	return inconclusive(e, e.Strategy.StepTimeout, NeedsRequests, "one of its instances exited during this step")
+	return stepPassed(e)
 }
 
 // inconclusive extends a step without a result until the timeout.

@@ -40,9 +40,20 @@ func noTraffic(e Evidence) Verdict {
 	return wait(service.ReasonNoTraffic, "%s is watched once it receives traffic.", e.Release)
 }
 
-// warrantsCheck reports whether the release is suspected of something that would roll it back.
-func (e Evidence) warrantsCheck() bool {
-	return e.Suspicion().Justifies(e.Strategy.RollsBackOnLatency())
+// seemsWorse has a suspicion checked if it would roll the release back, or says why a check would not help.
+func seemsWorse(e Evidence) Verdict {
+	warrantsCheck, obstacle := e.Suspicion().Justifies(e.Strategy.RollsBackOnLatency()), obstacleToCheck(e)
+	switch {
+	case warrantsCheck && obstacle == "":
+		return unknown(NeedsCheck, alert.Reason(e.Suspicion()), "%s may have regressed.", e.Release)
+	case e.Instances.shareFailure(), e.Requests.BothFailing:
+		return bothFailing(e)
+	case warrantsCheck && e.Checks.Last == FoundBothFailing:
+		return bothFailing(e)
+	case warrantsCheck:
+		return suspected(e, obstacle)
+	}
+	return abstain
 }
 
 // obstacleToCheck says why the baseline should not get traffic now, or returns "".
@@ -65,28 +76,6 @@ func obstacleToCheck(e Evidence) string {
 	return ""
 }
 
-func checkDue(e Evidence) Verdict {
-	if !e.warrantsCheck() || obstacleToCheck(e) != "" {
-		return abstain
-	}
-	return unknown(NeedsCheck, alert.Reason(e.Suspicion()), "%s may have regressed.", e.Release)
-}
-
-func bothFailing(e Evidence) Verdict {
-	shownByCheck := e.Checks.Last == FoundBothFailing && e.warrantsCheck()
-	if !e.Instances.shareFailure() && !e.Requests.BothFailing && !shownByCheck {
-		return abstain
-	}
-	return unknown(NeedsOperator, service.ReasonBothFailing, "%s", bothFailingText(e))
-}
-
-func uncheckable(e Evidence) Verdict {
-	if !e.warrantsCheck() {
-		return abstain
-	}
-	return suspected(e, obstacleToCheck(e))
-}
-
 func disputed(e Evidence) Verdict {
 	if !e.isDisputed() {
 		return abstain
@@ -94,59 +83,48 @@ func disputed(e Evidence) Verdict {
 	return suspected(e, doubtText(e))
 }
 
-func slower(e Evidence) Verdict {
-	if !e.Requests.Slower {
-		return abstain
-	}
-	own := e.Requests.Revision
-	return wait(service.ReasonSlower, "%s is slower than %s (%s), which does not roll it back. To undo it, run `fairlead rollback %s`.",
-		e.Release, e.Baseline.Name, onRoute(own.Route, latencyText(own)), e.Service)
-}
-
 func windowOpen(e Evidence) Verdict {
+	if own := e.Requests.Revision; e.Requests.Slower {
+		return wait(service.ReasonSlower, "%s is slower than %s (%s), which does not roll it back. To undo it, run `fairlead rollback %s`.",
+			e.Release, e.Baseline.Name, onRoute(own.Route, latencyText(own)), e.Service)
+	}
 	return wait(service.ReasonWatching, "%s", WatchText(e.Release, e.Baseline.Name, "requests", e.WindowLeft))
 }
 
-func undecided(e Evidence) Verdict {
-	if !e.Requests.Undecided {
-		return abstain
+// windowResult never calls a release verified only because it is no worse than its baseline.
+func windowResult(e Evidence) Verdict {
+	baselineWasSeen := e.Checks.Count > 0 || e.Requests.Baseline.Requests > 0 || failsOften(e.History.Requests)
+	switch lack := lackOfProof(e); {
+	case e.Requests.Undecided:
+		return suspected(e, doubtText(e))
+	case failsOften(e.Requests.Revision) && baselineWasSeen:
+		return bothFailing(e)
+	case failsOften(e.Requests.Revision):
+		return suspected(e, doubtText(e))
+	case lack == "":
+		return verified(e)
+	case e.Stage == Expired:
+		return NotVerified(e.Release)
+	default:
+		return unknown(NeedsRequests, service.ReasonInconclusive, "%s %s.", e.Release, lack)
 	}
-	return suspected(e, doubtText(e))
 }
 
-// failingOften keeps a release from being called verified only because it is no worse than its baseline.
-func failingOften(e Evidence) Verdict {
-	switch {
-	case !failsOften(e.Requests.Revision):
-		return abstain
-	case e.Checks.Count > 0, e.Requests.Baseline.Requests > 0, failsOften(e.History.Requests):
-		return unknown(NeedsOperator, service.ReasonBothFailing, "%s", bothFailingText(e))
-	}
-	return suspected(e, doubtText(e)) // nothing shows that the baseline fails too
-}
-
-func unproven(e Evidence) Verdict {
+// lackOfProof says why the release cannot be verified, or returns "".
+func lackOfProof(e Evidence) string {
 	gate, _ := unmetGate(e)
 	switch {
 	case gate != "":
-		return unknown(NeedsRequests, service.ReasonInconclusive, "%s is not verified, because %s.", e.Release, gate)
+		return "is not verified, because " + gate
 	case !e.Instances.serving():
-		return unknown(NeedsRequests, service.ReasonInconclusive, "%s cannot be verified while its instances do not work.", e.Release)
+		return "cannot be verified while its instances do not work"
 	case e.Requests.Compared >= service.DefaultMinRequests:
-		return abstain
+		return ""
 	}
 	// This is not all that the release has served: it omits canary steps, and what an earlier leader counted.
 	lack := fmt.Sprintf("only %d of the %d requests needed to rule out a regression could be compared with %s",
 		e.Requests.Compared, service.DefaultMinRequests, e.comparedWith())
-	return unknown(NeedsRequests, service.ReasonInconclusive, "%s did not crash repeatedly, but %s. It is still rolled back if its next requests fail.",
-		e.Release, onRoute(e.Requests.Revision.Route, lack))
-}
-
-func neverProven(e Evidence) Verdict {
-	if unproven(e) == abstain {
-		return abstain
-	}
-	return NotVerified(e.Release)
+	return "did not crash repeatedly, but " + onRoute(e.Requests.Revision.Route, lack) + ". It is still rolled back if its next requests fail"
 }
 
 // NotVerified is the last verdict on a release that has had too few requests, or has not met a gate.
@@ -167,4 +145,8 @@ func verified(e Evidence) Verdict {
 // suspected is the verdict on a regression that cannot be confirmed.
 func suspected(e Evidence, obstacle string) Verdict {
 	return unknown(NeedsOperator, service.ReasonSuspected, "%s", suspicionText(e, obstacle))
+}
+
+func bothFailing(e Evidence) Verdict {
+	return unknown(NeedsOperator, service.ReasonBothFailing, "%s", bothFailingText(e))
 }

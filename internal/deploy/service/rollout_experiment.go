@@ -29,7 +29,7 @@ type Experiment struct {
 	// With and Without are the caller's requests in the latest period in which the revision had traffic, and had none.
 	With    canary.Summary `json:"with,omitzero"`
 	Without canary.Summary `json:"without,omitzero"`
-	// Spent is the length of its periods before the current one.
+	// Spent is the time from its start until the current period, or until the caller's errors returned.
 	Spent time.Duration `json:"spent,omitempty"`
 }
 
