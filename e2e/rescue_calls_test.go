@@ -13,10 +13,10 @@ func TestRescue_ProtectsAServiceThatIsOnlyCalledByName(t *testing.T) {
 	w := newFixture(t)
 	w.up("--min-ready", "100ms")
 	for name, c := range map[string]struct {
-		url, want string
+		url, flag, want string
 	}{
-		"rescued":   {"/label?user=1", "answered"},
-		"rehearsed": {"/label", "comparisons)"},
+		"rescued":   {"/label?user=1", "--verify", "answered"},
+		"rehearsed": {"/label", "--wait=2m", "failed its rehearsal"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -31,7 +31,7 @@ func TestRescue_ProtectsAServiceThatIsOnlyCalledByName(t *testing.T) {
 			})
 			users := w.startClients("GET", web, "/needs")
 			eventually(t, "the call is familiar", func() bool { return users.sent.Load() > 100 })
-			r := w.run("deploy", api, "--env", "FAIL_EVERY=1", "--verify")
+			r := w.run("deploy", api, "--env", "FAIL_EVERY=1", c.flag)
 			t.Logf("%d of %d requests failed\n%s", users.failed.Load(), users.sent.Load(), r.all())
 			if r.code != 1 || w.status(api).serving() != api+"-00001" || users.failed.Load() > 0 {
 				t.Errorf("exit %d, and %s serves", r.code, w.status(api).serving())

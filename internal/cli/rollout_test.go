@@ -184,3 +184,11 @@ func TestPause_SaysThatAConfirmationContinues(t *testing.T) {
 		t.Errorf("error %v, output %q", err, &stdout)
 	}
 }
+
+func TestComparisonText_CountsUnansweredRequestsAsErrors(t *testing.T) {
+	hanging := &fairleadv1.RevisionSample{Requests: 300, Errors: 3, Unfinished: 291}
+	got := comparisonText(&fairleadv1.Rollout{RevisionSample: hanging, BaselineSample: &fairleadv1.RevisionSample{Requests: 100}})
+	if want := "new/old: requests 300/100, errors 98% (291 unanswered)/0%"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
