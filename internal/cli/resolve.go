@@ -68,9 +68,12 @@ func printView(p *printer, m *fairleadv1.ResolveResponse) {
 		p.line("zones     clients have no zone preference")
 	}
 	for _, s := range m.GetShares() {
-		if s.GetSessionsOnly() {
+		switch {
+		case s.GetSessionsOnly():
 			p.line("share     only existing sessions and rescued requests to %s", strings.Join(s.GetRevisions(), ", "))
-		} else if len(m.GetShares()) > 1 && !slices.Contains(m.GetShares()[0].GetRevisions(), view.FailoverRevision) {
+		case s.GetAssetsOnly():
+			p.line("share     only requests for hashed assets to %s", strings.Join(s.GetRevisions(), ", "))
+		case len(m.GetShares()) > 1 && !slices.Contains(m.GetShares()[0].GetRevisions(), view.FailoverRevision):
 			p.line("share     %d%% to %s", s.GetPercent(), cmp.Or(s.GetSource(), strings.Join(s.GetRevisions(), ", ")))
 		}
 	}

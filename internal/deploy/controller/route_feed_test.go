@@ -66,7 +66,7 @@ type offerRecorder struct {
 func (o *offerRecorder) Offer(t *routing.Table) {
 	to := "nowhere"
 	r, _ := t.Route("hello")
-	if splits := slices.DeleteFunc(slices.Clone(r.Splits), func(s routing.Split) bool { return s.SessionsOnly }); len(splits) == 1 {
+	if splits := slices.DeleteFunc(slices.Clone(r.Splits), func(s routing.Split) bool { return s.Role().Replaced() }); len(splits) == 1 {
 		to = splits[0].Revision
 	}
 	o.mu.Lock()
