@@ -71,7 +71,7 @@ func TestXDS_SplitAndSlowStart(t *testing.T) {
 				resolved := query[pb.ResolveResponse](c.fixture, "resolve", service)
 				for _, e := range resolved.GetEndpoints() {
 					isStandby := func(s *pb.RouteShare) bool {
-						return s.GetSessionsOnly() && slices.Contains(s.GetRevisions(), e.GetRevision())
+						return (s.GetSessionsOnly() || s.GetAssetsOnly()) && slices.Contains(s.GetRevisions(), e.GetRevision())
 					}
 					if !slices.ContainsFunc(resolved.GetShares(), isStandby) {
 						got = append(got, e.GetWeight())

@@ -84,7 +84,7 @@ func TestDeploy_WaitsForTheRehearsalsOfCallers(t *testing.T) {
 			withRollout(t, 1, nil, func(r *rolloutFixture) {
 				r.reportRehearsals(c.first, canary.Accusation{})
 				r.release("two", service.Strategy{})
-				r.awaitShare(time.Minute, rev2, 100)
+				r.within(time.Minute, "the route is published", func() bool { return r.share(rev2) == 100 })
 				if time.Sleep(2 * time.Second); r.catalog("hello").Latest != rev1 {
 					t.Fatal("the deploy has not waited")
 				}

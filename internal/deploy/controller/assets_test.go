@@ -72,6 +72,7 @@ func TestAssets_ComeFromAFormerRevisionWhileItRuns(t *testing.T) {
 func TestAssets_NeverComeFromARevisionThatHadNoTraffic(t *testing.T) {
 	withRollout(t, 1, nil, func(r *rolloutFixture) {
 		r.releaseWithoutTraffic("two")
+		r.within(time.Minute, "it is deployed", func() bool { return r.catalog("hello").Latest == rev2 })
 		r.release("three", service.Strategy{AutoRollback: new(false)})
 		r.awaitShare(time.Minute, rev3, 100)
 		if got := r.revisionsIn(routing.Assets); got != rev1 {

@@ -90,11 +90,11 @@ func TestCallers_ReleaseThatBreaksOneIsUndoneAndNamed(t *testing.T) {
 		strategy service.Strategy
 		rate     int
 		model    callerModel
-		named    time.Duration // longer where fewer requests fail, and so give less evidence
+		named    time.Duration // longer where there are few requests, and so little evidence
 	}{
 		"a deploy":                 {service.Strategy{}, 100, brokenByRelease, 30 * time.Second},
-		"a canary":                 {service.Strategy{Canary: []int{10}}, 100, brokenByRelease, 45 * time.Second},
-		"a slow start":             {service.Strategy{SlowStart: true}, 100, brokenByRelease, 45 * time.Second},
+		"a canary":                 {service.Strategy{Canary: []int{10}}, 100, brokenByRelease, 30 * time.Second},
+		"a slow start":             {service.Strategy{SlowStart: true}, 100, brokenByRelease, 30 * time.Second},
 		"a caller that was flaky":  {service.Strategy{}, 100, flaky, 30 * time.Second},
 		"two requests in a second": {service.Strategy{}, 2, brokenByRelease, time.Minute},
 	} {
