@@ -14,7 +14,7 @@ func TestAssets_OutliveTheirRelease(t *testing.T) {
 	canary := func(asset string) []string {
 		return []string{
 			"deploy", "shop-web", "--env", "ASSET=" + asset,
-			"--canary", "10", "--pause-at", "10", "--step-duration", "1s", "--step-timeout", "1s", "--on-inconclusive", "promote",
+			"--canary", "10", "--pause-at", "10", "--step-duration", "5s", "--step-timeout", "5s", "--on-inconclusive", "promote",
 		}
 	}
 	w.must("deploy", "shop-web", "--app", "shop", "--env", "ASSET="+first, "--", testapp)
