@@ -1,7 +1,6 @@
 package compose
 
 import (
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,14 +12,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
-// This file refuses what compose-go would drop or change without a word. It reads the files as they are written.
+// This file refuses what compose-go would drop without a word. It reads the files as they are written.
 
 const (
 	extensionKey = "x-fairlead"
 
-	// These list patterns for [fieldPath.matches].
+	// extensionHomes lists patterns for [fieldPath.matches].
 	extensionHomes = "services.* services.*.volumes.* networks.*"
-	textValues     = "services.*.environment.* services.*.build.args.* services.*.x-fairlead.nodeSelector.*"
 
 	// freeMappings are the fields whose keys are not Compose's.
 	freeMappings = "annotations args driver_opts environment labels options " + extensionKey
@@ -49,10 +47,6 @@ func (p fieldPath) isFree() bool {
 
 // checkWritten checks n, which is at path in file, and all below it.
 func (t *translator) checkWritten(file string, path fieldPath, n *yaml.Node) {
-	if changesAsText(n) && path.matches(textValues) { // the message does not quote the value, which may be a password
-		t.addAt(place{file, n.Line}, manifest.Invalid, path.String(),
-			"YAML takes the value for a number, date or boolean, which would change its text; quote it")
-	}
 	switch n.Kind {
 	case yaml.SequenceNode:
 		for i, item := range n.Content {
@@ -84,12 +78,3 @@ func (t *translator) checkExtensionKey(file string, parent fieldPath, key, value
 }
 
 func hasAnchor(n *yaml.Node) bool { return n.Anchor != "" || slices.ContainsFunc(n.Content, hasAnchor) }
-
-// changesAsText reports whether compose-go would turn n into other text than is written, as it does 1.10 into 1.1.
-func changesAsText(n *yaml.Node) bool {
-	if !hasWord("!!int !!float !!bool !!timestamp", n.ShortTag()) || n.Kind != yaml.ScalarNode {
-		return false
-	}
-	var value any
-	return n.Decode(&value) == nil && fmt.Sprint(value) != n.Value
-}

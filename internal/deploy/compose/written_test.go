@@ -10,10 +10,7 @@ import (
 const webService = "services:\n  web:\n    image: app\n"
 
 func TestTranslate_NamesTheLineAndTheFix(t *testing.T) {
-	const (
-		meant   = ": unknown field; did you mean x-fairlead?"
-		changed = ": YAML takes the value for a number, date or boolean, which would change its text; quote it"
-	)
+	const meant = ": unknown field; did you mean x-fairlead?"
 	for _, c := range []struct{ rest, want string }{
 		{"    x-fairlaed: {public: false}", ":4: error: services.web.x-fairlaed" + meant},
 		{"    x-Fairlead: {public: false}", ":4: error: services.web.x-Fairlead" + meant},
@@ -21,12 +18,6 @@ func TestTranslate_NamesTheLineAndTheFix(t *testing.T) {
 		{"x-failread: {}", ":4: error: x-failread" + meant},
 		{"    deploy: {x-fairlead: {public: false}}", ":4: error: services.web.deploy.x-fairlead: would have no effect here"},
 		{"include: [b.yaml]\n-- b.yaml --\nservices:\n  b: {image: b, x-fairled: {}}", "services.b.x-fairled: b.yaml:2" + meant},
-
-		{"    environment: {A: 1.10}", ":4: error: services.web.environment.A" + changed},
-		{"    environment: {A: 01234}", ":4: error: services.web.environment.A" + changed},
-		{"    environment: {A: 2024-06-20}", ":4: error: services.web.environment.A" + changed},
-		{"    build: {args: {A: 3.10}}", ":4: error: services.web.build.args.A" + changed},
-		{"    labels: &l {A: True}\n    environment: {<<: *l}", ":4: error: services.web.environment.A" + changed},
 
 		{"    restart: allways", `:4: error: services.web.restart: unknown policy "allways"; use`},
 		{"    restart: on-failure:x", ":4: error: services.web.restart: unknown policy"},
@@ -65,14 +56,17 @@ func TestTranslate_AcceptsWhatKeepsItsMeaning(t *testing.T) {
     restart: unless-stopped
     command: !reset null
     labels: {x-fairled: a}
-    environment: !override {A: "1.10", B: 1.5, C: true, D: !!str 01234, E: "!a", F: 8080, G: null, H: yes}
+    environment: !override {A: "1.10", B: 1.5, C: true, D: !!str 01234, E: "!a", F: 8080, G: null, H: yes, I: True, J: 1.10}
 `)
 	app, problems := Translate(t.Context(), []File{file}, Options{})
 	if app == nil {
 		t.Fatal(problems)
 	}
 	facts := describe(t, parse(t, app.Manifests))
-	for name, want := range map[string]string{"A": "1.10", "B": "1.5", "C": "true", "D": "01234", "E": "!a", "F": "8080", "H": "yes"} {
+	for name, want := range map[string]string{
+		"A": "1.10", "B": "1.5", "C": "true", "D": "01234", "E": "!a", "F": "8080", "H": "yes",
+		"I": "true", "J": "1.1", // as in Compose, which prints the value that YAML has parsed
+	} {
 		if got := facts["shop-web env "+name]; got != want {
 			t.Errorf("%s = %q, want %q", name, got, want)
 		}
