@@ -31,7 +31,7 @@ type call struct {
 	to           *draft
 	host, scheme string
 	port         int  // zero if not given
-	certain      bool // the text can hardly be anything but an address
+	certain      bool // see [call.isCertainIn]
 }
 
 // addressesIn returns the addresses in text, as calls that lead nowhere yet.
@@ -41,11 +41,47 @@ func addressesIn(text string) (found []call) {
 		before, after := text[max(m[0]-1, 0):m[0]], text[m[1]:min(m[1]+1, len(text))]
 		c := call{scheme: group(1), host: group(2) + group(4)}
 		c.port, _ = strconv.Atoi(group(3) + group(5))
-		if isPart := wordAfter().MatchString(after) || c.scheme == "" && wordBefore().MatchString(before); !isPart {
+		if c.standsAlone(before, after) {
 			found = append(found, c)
 		}
 	}
 	return found
+}
+
+func (c call) isURL() bool { return c.scheme != "" }
+
+// standsAlone reports whether c is more than a part of a longer word, given the characters around it.
+func (c call) standsAlone(before, after string) bool {
+	if wordAfter().MatchString(after) {
+		return false
+	}
+	return c.isURL() || !wordBefore().MatchString(before)
+}
+
+// origin is the kind of text in which an address was found.
+type origin int
+
+const (
+	inCommandOrFile origin = iota
+	inVariable
+	inAddressVariable // one whose name says that it holds an address
+)
+
+// isPlausibleIn reports whether c is likely to be an address at all.
+func (c call) isPlausibleIn(o origin) bool {
+	const lowestUsualPort = 80 // a smaller number is more likely an image's tag
+	switch {
+	case c.isURL():
+		return true
+	case o == inAddressVariable:
+		return c.port > 0
+	}
+	return c.port >= lowestUsualPort
+}
+
+// isCertainIn reports whether c can hardly be anything but an address.
+func (c call) isCertainIn(o origin) bool {
+	return o == inAddressVariable || o == inVariable && c.isURL()
 }
 
 // hostNames returns the names under which all services reach w in Compose, beginning with its own.
@@ -101,11 +137,10 @@ func (t *translator) findCalls(w *draft) {
 			c.to.incoming = append(c.to.incoming, c)
 		}
 	}
-	search := func(text string, inVariable, isAddress bool) {
+	search := func(text string, o origin) {
 		for _, c := range addressesIn(text) {
-			isURL := c.scheme != ""
-			c.certain = isAddress || inVariable && isURL
-			if isURL || c.port >= 80 || isAddress && c.port > 0 { // a small number is more likely an image's tag
+			if c.isPlausibleIn(o) {
+				c.certain = c.isCertainIn(o)
 				add(c)
 			}
 		}
@@ -116,16 +151,17 @@ func (t *translator) findCalls(w *draft) {
 	}
 	delete(byUpperName, "PORT") // it is the service's own
 	for _, name := range slices.Sorted(maps.Keys(env)) {
-		isAddress := addressVariable().MatchString(name)
-		search(env[name], true, isAddress)
-		if isAddress {
-			port, _ := strconv.Atoi(byUpperName[strings.ToUpper(hostVariable().ReplaceAllString(name, "PORT"))])
-			add(call{host: strings.ToLower(env[name]), port: port, certain: true})
+		if !addressVariable().MatchString(name) {
+			search(env[name], inVariable)
+			continue
 		}
+		search(env[name], inAddressVariable)
+		port, _ := strconv.Atoi(byUpperName[strings.ToUpper(hostVariable().ReplaceAllString(name, "PORT"))])
+		add(call{host: strings.ToLower(env[name]), port: port, certain: true})
 	}
-	search(strings.Join(w.commandLine(), " "), false, false)
+	search(strings.Join(w.commandLine(), " "), inCommandOrFile)
 	for _, text := range w.mountedTexts() {
-		search(text, false, false)
+		search(text, inCommandOrFile)
 	}
 }
 
@@ -160,13 +196,26 @@ func (t *translator) aliases(w *draft) object {
 		called[c.host] = true
 	}
 	for host, to := range t.hostsOf(w) {
-		_, depends := w.DependsOn[to.Name]
-		implied := strings.TrimPrefix(to.name, t.application+"-") == strings.ReplaceAll(host, "_", "-") || host == to.name
-		needed := to == w || depends || called[host]
-		mayBeNeeded := !implied && w.server.port == 0
-		if to.kind == workload.ServiceWorkload && (needed || mayBeNeeded) {
+		if to.kind != workload.ServiceWorkload {
+			continue
+		}
+		mayBeNeeded := w.mayCallAnything() && !t.impliesName(host, to)
+		if mayBeNeeded || called[host] || w.isOrDependsOn(to) {
 			aliases[host] = to.name
 		}
 	}
 	return aliases
+}
+
+// mayCallAnything reports whether w may call services that its settings do not name. A well-known server does not.
+func (w *draft) mayCallAnything() bool { return w.server.port == 0 }
+
+func (w *draft) isOrDependsOn(other *draft) bool {
+	_, depends := w.DependsOn[other.Name]
+	return depends || w == other
+}
+
+// impliesName reports whether a host name leads to a service of the application without an alias.
+func (t *translator) impliesName(host string, to *draft) bool {
+	return host == to.name || t.application+"-"+strings.ReplaceAll(host, "_", "-") == to.name
 }
