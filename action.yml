@@ -1,5 +1,5 @@
 name: Deploy with Fairlead
-description: Installs the Fairlead client, applies a manifest or a Compose file, and waits for the release.
+description: Installs the Fairlead client, applies a manifest or a Compose file, and waits for the release. It can preview a pull request instead.
 branding: {icon: anchor, color: blue}
 
 inputs:
@@ -12,6 +12,12 @@ inputs:
   file:
     description: Manifest, directory of manifests or Compose file to apply.
     default: compose.yaml
+  app:
+    description: Name of a Compose file's application. A preview needs it.
+    default: ""
+  preview:
+    description: With `true`, applies the file as a preview of the pull request, or deletes that preview if the pull request is closed.
+    default: "false"
   args:
     description: Further flags for `fairlead apply`, separated by white space, such as `--verify` or `--dry-run`.
     default: ""
@@ -21,6 +27,11 @@ inputs:
   releases:
     description: URL under which the releases' files are, for a mirror.
     default: https://github.com/fairlead-platform/fairlead/releases/download
+
+outputs:
+  url:
+    description: URL of the first public service of a Compose file, preferring one with a host name.
+    value: ${{ steps.apply.outputs.url }}
 
 runs:
   using: composite
@@ -56,16 +67,49 @@ runs:
         tar -xzf "$archive" fairlead
         echo "$PWD" >>"$GITHUB_PATH"
     - name: Apply
+      id: apply
       shell: bash
       env:
         FAIRLEAD_API: ${{ inputs.api }}
         FAIRLEAD_TOKEN: ${{ inputs.token }}
         MANIFEST: ${{ inputs.file }}
         APPLY_ARGS: ${{ inputs.args }}
+        APPLY_APP: ${{ inputs.app }}
+        APPLY_PREVIEW: ${{ inputs.preview }}
+        PULL_NUMBER: ${{ github.event.pull_request.number }}
+        PULL_STATE: ${{ github.event.pull_request.state }}
       run: |
         if [[ -z $FAIRLEAD_API || -z $FAIRLEAD_TOKEN ]]; then
           echo "::error::Set the inputs 'api' and 'token'. Secrets are empty in pull requests from forks."
           exit 2
         fi
+        target=()
+        if [[ -n $APPLY_APP ]]; then
+          target+=("--app=$APPLY_APP")
+        fi
+        case $APPLY_PREVIEW in
+          false) ;;
+          true)
+            if [[ -z $APPLY_APP || -z $PULL_NUMBER ]]; then
+              echo "::error::A preview needs the input 'app', and a pull_request event."
+              exit 2
+            fi
+            target+=("--preview=pr-$PULL_NUMBER")
+            if [[ $PULL_STATE == closed ]]; then
+              exec fairlead delete "${target[@]}"
+            fi
+            ;;
+          *) echo "::error::The input 'preview' must be true or false." && exit 2 ;;
+        esac
         set -f
-        fairlead apply -f "$MANIFEST" $APPLY_ARGS
+        output=$(mktemp "$RUNNER_TEMP/fairlead.XXXXXX")
+        fairlead apply -f "$MANIFEST" "${target[@]}" $APPLY_ARGS | tee "$output"
+        # A Compose file's release ends with a line for each public service. Only local clients can use a .localhost name.
+        url=$(awk '$1 ~ /^[a-z0-9-]+:$/ && $2 ~ /^https?:\/\// {
+          if ($2 !~ /\.localhost[:\/]/) { best = $2; exit }
+          if (best == "") best = $2
+        } END { print best }' "$output")
+        if [[ -n $url ]]; then
+          echo "url=$url" >>"$GITHUB_OUTPUT"
+          echo "Deployed at <$url>" >>"$GITHUB_STEP_SUMMARY"
+        fi

@@ -26,7 +26,8 @@ func runTool(t *testing.T, dir, program string, args ...string) {
 	}
 }
 
-// runAction runs the steps of action.yml as a GitHub runner would, and returns their output.
+// runAction runs the steps of action.yml as a GitHub runner would, and returns what they print, followed by their outputs.
+// with has the inputs, and any expressions that begin with "github.".
 func runAction(t *testing.T, with map[string]string) (string, error) {
 	t.Helper()
 	var action struct {
@@ -50,7 +51,10 @@ func runAction(t *testing.T, with map[string]string) (string, error) {
 		expressions["inputs."+name] = input.Default
 	}
 	for name, value := range with {
-		expressions["inputs."+name] = value
+		if !strings.HasPrefix(name, "github.") {
+			name = "inputs." + name
+		}
+		expressions[name] = value
 	}
 	home, output := t.TempDir(), ""
 	for _, step := range action.Runs.Steps {
@@ -59,6 +63,7 @@ func runAction(t *testing.T, with map[string]string) (string, error) {
 		cmd.Env = []string{
 			"PATH=" + strings.ReplaceAll(string(added), "\n", ":") + "/usr/bin:/bin", "HOME=" + home,
 			"RUNNER_OS=Linux", "RUNNER_ARCH=X64", "RUNNER_TEMP=" + home, "GITHUB_PATH=" + filepath.Join(home, "path"),
+			"GITHUB_OUTPUT=" + filepath.Join(home, "outputs"), "GITHUB_STEP_SUMMARY=" + filepath.Join(home, "summary"),
 		}
 		for name, value := range step.Env {
 			cmd.Env = append(cmd.Env, name+"="+expressions[regexp.MustCompile(`[\w.]+`).FindString(value)])
@@ -68,11 +73,12 @@ func runAction(t *testing.T, with map[string]string) (string, error) {
 			return output, err
 		}
 	}
-	return output, nil
+	outputs, _ := os.ReadFile(filepath.Join(home, "outputs")) // absent if there are none
+	return output + string(outputs), nil
 }
 
-func TestAction_DeploysWithTheClient(t *testing.T) {
-	t.Parallel()
+// serveReleases builds the client, and serves it as a release. Below /damaged, its archive is not the one in the checksums.
+func serveReleases(t *testing.T) *httptest.Server {
 	const archive = "fairlead-client_0.1.0_linux_amd64.tar.gz"
 	dir := t.TempDir()
 	runTool(t, ".", "go", "build", "-tags", "client", "-o", dir, "../cmd/fairlead")
@@ -91,9 +97,13 @@ func TestAction_DeploysWithTheClient(t *testing.T) {
 			w.Write(append(content, 0))
 		}
 	}))
-	defer releases.Close()
+	t.Cleanup(releases.Close)
+	return releases
+}
 
-	w := newFixture(t)
+func TestAction_DeploysWithTheClient(t *testing.T) {
+	t.Parallel()
+	releases, w := serveReleases(t), newFixture(t)
 	w.up()
 	token := strings.TrimSpace(w.must("auth", "add-user", "ci", "--role", "deployer", "--service", "web", "--quiet").stdout)
 	manifest := func(command string) string {
@@ -114,6 +124,8 @@ func TestAction_DeploysWithTheClient(t *testing.T) {
 		{"damaged download", "releases", releases.URL + "/damaged", true},
 		{"branch instead of a release", "version", "main", true},
 		{"no token", "token", "", true},
+		{"preview without a pull request", "preview", "true", true},
+		{"preview that is not a switch", "preview", "pr-12", true},
 	} {
 		with := map[string]string{"api": "https://" + w.api, "token": token, "file": good, "releases": releases.URL}
 		with[tc.input] = tc.value

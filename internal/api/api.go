@@ -281,6 +281,8 @@ type API struct {
 	Overrides     *overrides.Manager
 	// ReleaseUploads is for the collector of Artifacts.
 	ReleaseUploads artifact.DeleteRevision
+	// Previews must be run on the leader, once its functions are set.
+	Previews *Previews
 	// Timeline records history on the leader.
 	Timeline leader.Component
 	// Kinds has the kinds that this package assembles. Register the others before serving.
@@ -309,6 +311,7 @@ type deps struct {
 	transport  *transport.Checker
 	failover   failoverPolicies
 	timeline   *timeline.Recorder
+	previews   *Previews
 	forwards   callCounts
 	execs      callCounts
 	// hostNameCommit is held during a commit that changes host names, so that only other replicas can conflict with it.
@@ -327,6 +330,7 @@ func newDeps(c Config) *deps {
 	}
 	d := &deps{Config: c, authorizer: authorizer{store: c.Store, registry: c.ImageRegistry}, auditor: Auditor{c.Audit, c.Store}}
 	d.timeline = &timeline.Recorder{Bucket: c.Bucket, Log: c.Log}
+	d.previews = &Previews{api: d}
 	d.hostNameCommit = make(chan struct{}, 1)
 	d.state = &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations, Leader: c.Leader,
@@ -389,6 +393,7 @@ func New(c Config) *API {
 		DefaultAccess:  d.defaults,
 		Overrides:      overrides.New(c.Store, d.state, c.Discovery),
 		Kinds:          &resource.Registry{DB: c.Store, Keyring: c.Keyring},
+		Previews:       d.previews,
 		deps:           d,
 	}
 	d.writer.EnsureQueue, d.writer.IsShared = a.Queues.Ensure, d.isShared
@@ -420,6 +425,7 @@ func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(&jobAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewExecAPIServiceHandler(&execAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewApplicationAPIServiceHandler(&applicationAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewPreviewAPIServiceHandler(previewAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(&secretAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewVolumeAPIServiceHandler(volumeAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(&queueAPI{d}, opts...))

@@ -150,6 +150,12 @@ func (a *resourceAPI) ApplyResources(ctx context.Context, req *pb.ApplyResources
 			return nil, err
 		}
 	}
+	var seeded []*pb.ResourceResult
+	if req.GetPreview().GetFromBackup() {
+		if seeded, err = a.seedPreview(ctx, req); err != nil {
+			return nil, err
+		}
+	}
 	err = a.transact(ctx, req.GetDryRun(), func(b *batch) (err error) {
 		out, err = b.apply(req)
 		return err
@@ -157,6 +163,7 @@ func (a *resourceAPI) ApplyResources(ctx context.Context, req *pb.ApplyResources
 	if err != nil || req.GetDryRun() {
 		return out, err
 	}
+	out.Results = append(out.Results, seeded...)
 	for i, j := range out.GetJobs() {
 		if j.Job, err = (&jobAPI{a.deps}).describe(ctx, req.GetJobs()[i].GetJob()); err != nil {
 			return nil, errcode.Wrap(errcode.Unknown, "everything was stored; check `fairlead status "+req.GetJobs()[i].GetJob()+"`", err)

@@ -230,6 +230,13 @@ func (b *batch) apply(req *pb.ApplyResourcesRequest) (*pb.ApplyResourcesResponse
 		return nil, err
 	}
 	out := &pb.ApplyResourcesResponse{}
+	if req.GetPreview() != nil {
+		record, err := b.claimPreview(req)
+		if err != nil {
+			return nil, err
+		}
+		out.Preview = previewProto(record)
+	}
 	if out.Results, err = b.applySecrets(req); err != nil {
 		return nil, err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
+	"github.com/fairlead-platform/fairlead/internal/schema/preview"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -54,6 +55,13 @@ func (v Volumes) plan(ctx context.Context, include func(name string) bool) (back
 	catalogs, err := records.ListStrict(ctx, v.api.Store, service.KindCatalog)
 	if err != nil {
 		return backupPlan{}, err
+	}
+	previews, err := records.List(ctx, v.api.Store, preview.Kind, "")
+	if err != nil {
+		return backupPlan{}, err
+	}
+	for _, r := range previews { // a restore deletes them
+		names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(r.Volumes, name) })
 	}
 	p := backupPlan{byHost: map[string][]string{}, main: volume.MainRevisions(catalogs, s.revisions)}
 	omit := func(name string, reason pb.OmittedVolume_Reason) {

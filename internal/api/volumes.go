@@ -32,6 +32,8 @@ const (
 	measureTimeout = 2 * time.Second
 	// volumeReportDelay is how long the leader may take to learn that a host has created or deleted a volume.
 	volumeReportDelay = 2 * time.Second
+
+	reasonVolumeNotManaged = "VolumeNotManaged"
 )
 
 // volumeAPI implements VolumeAPIService.
@@ -92,7 +94,7 @@ func (s *volumeState) checkManaged(name string) error {
 	}
 	if !workload.CanManageVolume(name) || s.declared[name] && !s.Volume(name).Managed {
 		return errcode.New(errcode.Invalid, "use the tools of its storage, on a host that declares it",
-			"volume %s is not managed: hosts declare it with --volume", name).WithReason("VolumeNotManaged")
+			"volume %s is not managed: hosts declare it with --volume", name).WithReason(reasonVolumeNotManaged)
 	}
 	return nil
 }
@@ -309,11 +311,16 @@ func (a volumeAPI) DeleteVolume(ctx context.Context, req *pb.DeleteVolumeRequest
 			return nil, err
 		}
 	}
+	return &pb.DeleteVolumeResponse{}, a.forget(context.WithoutCancel(ctx), name)
+}
+
+// forget deletes the records of a volume.
+func (a volumeAPI) forget(ctx context.Context, name string) error {
 	var tx records.Tx
 	tx.Add(records.Removal(service.KindVolume, name))
 	tx.Add(records.Removal(desired.KindVolumeOwner, name))
 	tx.Add(records.Removal(service.KindVolumeLimit, name))
-	return &pb.DeleteVolumeResponse{}, tx.Commit(context.WithoutCancel(ctx), a.Store)
+	return tx.Commit(ctx, a.Store)
 }
 
 // deleteData deletes a host's copy of a volume. It then waits until the host's reports no longer list it, since

@@ -127,10 +127,19 @@ type applyCmd struct {
 
 	NoTraffic  bool `help:"Deploy the services without sending traffic to their new revisions. The files must have no pools or jobs."`
 	RunRelease bool `help:"Run the release commands of revisions that get no traffic now, instead of before they first get any."`
+	FromBackup bool `help:"With --preview, fill its empty volumes from the latest scheduled backup of the live ones."`
 
 	// watching is set for each apply of --watch. That does not follow rollouts, because it would miss
 	// changes to the file meanwhile, and would deploy a rolled-back release again and again.
 	watching bool
+}
+
+// Validate refuses --from-backup for the live application.
+func (cmd *applyCmd) Validate() error {
+	if cmd.FromBackup && cmd.Preview == nil {
+		return errcode.New(errcode.Invalid, "to restore a live volume, run `fairlead volume restore`", "--from-backup needs --preview")
+	}
+	return nil
 }
 
 // Run applies all manifests in one transaction, which fails if someone else changes one of their
@@ -144,6 +153,9 @@ func (cmd *applyCmd) Run(c *invocation) error {
 		return err
 	}
 	defer set.close()
+	if p := set.asPreview(); p != nil {
+		p.Spec.FromBackup = cmd.FromBackup
+	}
 	if err := cmd.checkNoTraffic(set); err != nil {
 		return err
 	}
@@ -241,6 +253,9 @@ func (cmd *applyCmd) guardsCompose(set manifestSet) bool { return set.compose !=
 func (cmd *applyCmd) preview(c *invocation, cl *client, set manifestSet, req *fairleadv1.ApplyResourcesRequest) (*fairleadv1.ApplyResourcesResponse, error) {
 	req.DryRun = true
 	preview, err := cl.ApplyResources(c.ctx, req)
+	if err == nil && req.GetPreview() != nil && preview.GetPreview() == nil { // it would deploy an application that never expires
+		return nil, errNoPreviews
+	}
 	if err != nil || !cmd.guardsCompose(set) {
 		return preview, applyError(err)
 	}
@@ -258,7 +273,8 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	// What is pruned may be serving in place of a new service, so it stays until the rollouts have succeeded.
 	pruneLater := req.Prune && len(set.services) > 0
 	uploadsAny := slices.ContainsFunc(set.programs(), func(s *manifestService) bool { return s.digest != "" || s.image != nil })
-	if pruneLater || uploadsAny || cmd.guardsCompose(set) {
+	needsCheck := cmd.guardsCompose(set) || set.asPreview() != nil
+	if pruneLater || uploadsAny || needsCheck {
 		if _, err := cmd.preview(c, cl, set, req); err != nil { // an invalid set must not even upload
 			return err
 		}
@@ -276,6 +292,9 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	}
 	req = set.request(req.GetForce())
 	req.DryRun, req.DeferPrune = false, pruneLater
+	if cmd.FromBackup {
+		fmt.Fprintln(c.env.Stderr, "Filling any empty volumes from the latest backup, which can take a while.")
+	}
 	resp, err := cl.ApplyResources(c.ctx, req)
 	if err != nil {
 		return applyError(err)

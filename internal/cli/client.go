@@ -48,6 +48,7 @@ type client struct {
 	fairleadv1connect.PeerDiffAPIServiceClient
 	fairleadv1connect.FailoverAPIServiceClient
 	fairleadv1connect.ApplicationAPIServiceClient
+	fairleadv1connect.PreviewAPIServiceClient
 	audit     fairleadv1connect.AuditAPIServiceClient
 	backups   fairleadv1connect.BackupAPIServiceClient
 	schedules fairleadv1connect.BackupScheduleAPIServiceClient
@@ -201,6 +202,7 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 	hc.CheckRedirect = refuseRedirect
 	return &client{
 		ApplicationAPIServiceClient: fairleadv1connect.NewApplicationAPIServiceClient(hc, baseURL),
+		PreviewAPIServiceClient:     fairleadv1connect.NewPreviewAPIServiceClient(hc, baseURL),
 
 		ResourceServiceClient:     fairleadv1connect.NewResourceServiceClient(hc, baseURL),
 		ServiceAPIServiceClient:   fairleadv1connect.NewServiceAPIServiceClient(hc, baseURL, connect.WithInterceptors(connect.UnaryInterceptorFunc(askLeader))),

@@ -26,6 +26,7 @@ type composeFlags struct {
 	App     string   `placeholder:"NAME" help:"Name of a Compose file's application. Default: $$FAIRLEAD_APP, then Compose's project name."`
 	Profile []string `placeholder:"NAME" help:"Also deploy the Compose services that have this profile. May be repeated."`
 	EnvFile []string `sep:"none" placeholder:"FILE" help:"Read a Compose file's variables from this file instead of .env. May be repeated."`
+	Preview *string  `placeholder:"NAME" help:"Select a temporary copy of a Compose file's application, with its own data and host names. NAME can be any branch's."`
 }
 
 // translateCompose translates the files that f has read and prints their problems. It returns nil if they are
@@ -35,8 +36,14 @@ func (f fileFlags) translateCompose(c *invocation, names []string, texts [][]byt
 		_, err := userfile.YAML("", text)
 		return err != nil
 	}
+	if err := checkPreviewFlag(f.Preview); err != nil {
+		return nil, err
+	}
 	needsCompose := len(f.Files) > 1 || f.App != "" || len(f.Profile)+len(f.EnvFile) > 0
 	switch i := slices.IndexFunc(texts, compose.IsCompose); {
+	case i < 0 && f.Preview != nil:
+		return nil, errcode.New(errcode.Invalid, "to try a revision of one service, use `fairlead deploy --no-traffic --tag`",
+			"--preview needs a valid Compose file, which %s is not", fileLabel(f.Files[0]))
 	case i < 0 && needsCompose && !slices.ContainsFunc(texts, isUnreadable): // the parser of manifests reports those
 		return nil, errcode.New(errcode.Invalid, "to apply several manifests, put them in a directory",
 			"--app, --profile, --env-file and a second --file need a Compose file")
@@ -51,6 +58,7 @@ func (f fileFlags) translateCompose(c *invocation, names []string, texts [][]byt
 	}
 	app, problems := compose.Translate(c.ctx, files, compose.Options{
 		Application: cmp.Or(f.App, c.env.Getenv("FAIRLEAD_APP")), Profiles: f.Profile, EnvFiles: f.EnvFile, Environ: os.Environ(),
+		Preview: *cmp.Or(f.Preview, new("")),
 	})
 	for _, p := range problems {
 		fmt.Fprintln(c.env.Stderr, sanitize(p.Describe(fileLabel(names[0]))))
@@ -140,7 +148,7 @@ func expandShortName(inv *invocation, command *kong.Node) error {
 		arg.SetString(rest)
 		return nil
 	}
-	if short == "" || qualified && (apikind.Lookup(short) != nil || slices.Contains([]string{"pool", "job", "run", "secret", "volume"}, short)) ||
+	if short == "" || qualified && (apikind.Lookup(short) != nil || slices.Contains([]string{"pool", "job", "run", "secret", "volume", "preview"}, short)) ||
 		command.Name == "get" && inv.opts.Get.Of != "" {
 		return nil
 	}

@@ -140,6 +140,7 @@ func (cmd *applyCmd) printOutcome(c *invocation, cl *client, set manifestSet, re
 		status, _ := cl.GetStatus(c.ctx, &pb.GetStatusRequest{Service: s.Name, OmitInstances: true})
 		printIfSet(c.out, s.Name+": %s", sanitize(publicURL(status)))
 	}
+	printExpiry(c.out, resp.GetPreview())
 }
 
 // outcomeText says how far a release has come that has not failed.

@@ -1,33 +1,51 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/schema/preview"
 )
 
 type deleteCmd struct {
-	Name     string `arg:"" optional:"" name:"name|kind/name" noun:"service" help:"A service, pool or job, or KIND/NAME. Volumes and a pool's queue are kept."`
-	App      string `placeholder:"APP" help:"Delete all services, pools and jobs of this application instead. Its volumes, secrets and queues are kept."`
-	Revision string `placeholder:"REV" help:"Delete only this revision. Fails if it is still in use."`
-	DryRun   bool   `help:"For a resource other than a workload or secret, show the effect but change nothing."`
-	Force    bool   `help:"Allow a deletion that loses instances, entries or tasks, or that of a service that a route names."`
-	Orphan   bool   `help:"Leave a sink's entries in its destination."`
+	Name     string  `arg:"" optional:"" name:"name|kind/name" noun:"service" help:"A service, pool or job, or KIND/NAME. Volumes and a pool's queue are kept."`
+	App      string  `placeholder:"APP" help:"Delete all services, pools and jobs of this application instead. Its volumes, secrets and queues are kept."`
+	Preview  *string `placeholder:"NAME" help:"With --app, delete only this preview of it, with its volumes, secrets and logs."`
+	Revision string  `placeholder:"REV" help:"Delete only this revision. Fails if it is still in use."`
+	DryRun   bool    `help:"For a resource other than a workload or secret, show the effect but change nothing."`
+	Force    bool    `help:"Allow a deletion that loses instances, entries or tasks, or that of a service that a route names."`
+	Orphan   bool    `help:"Leave a sink's entries in its destination."`
 	waitFlags
 }
 
 // Validate requires a name or --app.
 func (cmd *deleteCmd) Validate() error {
-	return checkNameOrApp(cmd.Name, cmd.App, "--revision, --dry-run or --orphan", cmd.Revision != "" || cmd.DryRun || cmd.Orphan)
+	if cmd.Preview != nil && cmd.App == "" {
+		return errcode.New(errcode.Invalid, "", "--preview needs --app")
+	}
+	return cmp.Or(checkPreviewFlag(cmd.Preview), checkNameOrApp(cmd.Name, cmd.App, "--revision, --dry-run or --orphan", cmd.hasObjectFlags()))
 }
+
+// hasObjectFlags reports whether cmd has a flag that applies only to some workloads or resources.
+func (cmd *deleteCmd) hasObjectFlags() bool { return cmd.Revision != "" || cmd.DryRun || cmd.Orphan }
 
 func (cmd *deleteCmd) Run(c *invocation, cl *client) error {
 	if volume, ok := cutKind(cmd.Name, "volume"); ok {
-		if cmd.DryRun || cmd.Orphan || cmd.Revision != "" {
+		if cmd.hasObjectFlags() {
 			return errcode.New(errcode.Invalid, "", "--dry-run, --orphan and --revision do not apply to volumes")
 		}
 		return (&volumeDeleteCmd{volumeArg{volume}, cmd.Force}).Run(c, cl)
+	}
+	if name, ok := cutKind(cmd.Name, "preview"); ok {
+		if cmd.hasObjectFlags() {
+			return errcode.New(errcode.Invalid, "", "--dry-run, --orphan and --revision do not apply to previews")
+		}
+		return cmd.deletePreview(c, cl, name, "")
+	}
+	if cmd.Preview != nil {
+		return cmd.deletePreview(c, cl, preview.Name(cmd.App, preview.Label(cmd.App, *cmd.Preview)), cmd.App)
 	}
 	if cmd.App != "" {
 		return cmd.deleteApplication(c, cl)

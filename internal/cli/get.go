@@ -25,7 +25,7 @@ import (
 type getCmd struct {
 	Name     string   `arg:"" optional:"" name:"name|kind" noun:"service" help:"A workload, a kind (see 'kinds') or KIND/NAME. Default: services and pools."`
 	Of       string   `arg:"" optional:"" name:"name" help:"After a kind, the name of one resource."`
-	All      bool     `help:"Print manifests for everything that is declared. Secrets and credentials appear only by name."`
+	All      bool     `help:"Print manifests for everything that is declared, except previews. Secrets and credentials appear only by name."`
 	Settings bool     `help:"Show only a service's health contract, policy and other settings, with their defaults."`
 	ShowEnv  bool     `help:"Show the values of environment variables."`
 	Selector []string `short:"l" placeholder:"KEY=VALUE" help:"List only services with these labels. Also accepts KEY!=VALUE, KEY and !KEY."`
@@ -44,6 +44,7 @@ var listers = map[string]func(c *invocation, cl *client, name string) error{
 	"alerts":     func(c *invocation, cl *client, name string) error { return (&alertsListCmd{Service: name}).Run(c, cl) },
 	"jobs":       listOnly(listJobs),
 	"volumes":    listOnly(listVolumes),
+	"previews":   listOnly(listPreviews),
 	"backups":    listBackups,
 	"hosts":      listOnly(listHosts),
 	"gateways":   listOnly(listGateways),
@@ -189,9 +190,15 @@ func exportAll(c *invocation, cl *client) error {
 	}
 	var text bytes.Buffer
 	w := &documentWriter{Writer: &text}
+	temporary, err := readPreviewObjects(c, cl) // applied elsewhere, they would never expire
+	if err != nil {
+		return err
+	}
 	secrets, err := cl.secrets.ListSecrets(c.ctx, &fairleadv1.ListSecretsRequest{})
 	for _, s := range secrets.GetSecrets() {
-		err = cmp.Or(err, manifest.ExportSecret(w.next(), s))
+		if !slices.Contains(temporary.secrets, s.GetName()) {
+			err = cmp.Or(err, manifest.ExportSecret(w.next(), s))
+		}
 	}
 	for _, k := range apikind.All() {
 		if err != nil {
@@ -201,7 +208,8 @@ func exportAll(c *invocation, cl *client) error {
 		if errcode.HasReason(listErr, errcode.ReasonPermissionDenied) {
 			fmt.Fprintf(c.env.Stderr, "warning: the kind %s is omitted, because you may not read it\n", k.GetName())
 		} else if err = listErr; err == nil && k == serviceKind {
-			all, err = exportWorkloads(c, cl, w, all)
+			all = slices.DeleteFunc(all, func(r *fairleadv1.Resource) bool { return slices.Contains(temporary.workloads, r.GetName()) })
+			all, err = exportWorkloads(c, cl, w, all, temporary.workloads)
 		}
 		for _, r := range all {
 			if len(r.GetProblems()) > 0 && r.GetProblems()[0].GetReason() == "UnreadableRecord" {
@@ -219,12 +227,12 @@ func exportAll(c *invocation, cl *client) error {
 	return err
 }
 
-// exportWorkloads prints the deployed workloads with their settings, and returns the settings that remain.
-func exportWorkloads(c *invocation, cl *client, w *documentWriter, settings []*fairleadv1.Resource) ([]*fairleadv1.Resource, error) {
+// exportWorkloads prints the deployed workloads with their settings, except the omitted ones, and returns the settings that remain.
+func exportWorkloads(c *invocation, cl *client, w *documentWriter, settings []*fairleadv1.Resource, omitted []string) ([]*fairleadv1.Resource, error) {
 	services, err := cl.ListServices(c.ctx, &fairleadv1.ListServicesRequest{})
 	jobs, jobsErr := cl.jobs.ListJobs(c.ctx, &fairleadv1.ListJobsRequest{})
 	for _, summary := range services.GetServices() {
-		if summary.GetGeneration() == 0 {
+		if summary.GetGeneration() == 0 || slices.Contains(omitted, summary.GetService()) {
 			continue
 		}
 		s, _, loadErr := loadService(c, cl, summary.GetService())
@@ -242,7 +250,7 @@ func exportWorkloads(c *invocation, cl *client, w *documentWriter, settings []*f
 		err = cmp.Or(err, manifest.Export(w.next(), s, own))
 	}
 	for _, j := range jobs.GetJobs() {
-		if !j.GetDeleting() {
+		if !j.GetDeleting() && !slices.Contains(omitted, j.GetName()) {
 			err = cmp.Or(err, manifest.ExportJob(w.next(), j))
 		}
 	}

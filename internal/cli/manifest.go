@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/image"
 	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
 	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
+	"github.com/fairlead-platform/fairlead/internal/schema/preview"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
@@ -77,6 +78,9 @@ func (set manifestSet) request(force bool) *fairleadv1.ApplyResourcesRequest {
 	for _, s := range set.services {
 		req.Deploys = append(req.Deploys, s.request)
 	}
+	if p := set.asPreview(); p != nil {
+		fitPreview(req, p)
+	}
 	return req
 }
 
@@ -110,6 +114,9 @@ func (f fileFlags) loadManifests(c *invocation) (set manifestSet, err error) {
 		// One file can be applied as several applications, which must not prune each other.
 		set.name = cmp.Or(f.Set, "application/"+set.compose.Name)
 		names, texts = names[:1], [][]byte{set.compose.Manifests}
+	}
+	if set.asPreview() != nil {
+		set.name = cmp.Or(f.Set, preview.Set(set.compose.Name))
 	}
 	dirs := map[any]string{}   // the directory of the file that declares each workload, secret and resource
 	resources, secrets := 0, 0 // in the earlier files

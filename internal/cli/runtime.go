@@ -52,7 +52,11 @@ func (set *manifestSet) complete(c *invocation, cl *client, s *manifest.Service,
 			t.Runtime = c.inheritedRuntime(cl, liveTemplate(deployed))
 		}
 	})
-	if err := set.keepSettings(c, cl, s, deployed); err != nil {
+	keepSettings := set.keepSettings
+	if set.asPreview() != nil {
+		keepSettings = set.completePreview
+	}
+	if err := keepSettings(c, cl, s, deployed); err != nil {
 		return err
 	}
 	c.warnOfRuntime(s.Name, templatepb.TemplateProto(s.Template("")), nil)

@@ -49,7 +49,7 @@ var rpcAccess = []struct {
 	{methods: "GetRequestSummary TapRequests GetServiceTimeline GetHostTimeline GetVolumeTimeline", control: "operator"},
 	{methods: "Join", control: "anonymous", request: `{"token": "$TOKEN"}`},
 	{methods: "CopyVolumes ListBackups RunBackup RestoreVolume", control: "operator"},
-	{methods: "Exec ListVolumes SetVolumeLimit DeleteVolume ExportVolume ImportVolume RollbackApplication", control: "operator"},
+	{methods: "Exec ListVolumes SetVolumeLimit DeleteVolume ExportVolume ImportVolume RollbackApplication ListPreviews DeletePreview", control: "operator"},
 	{methods: "ListAuditRecords VerifyAuditLog", control: "operator"},
 	{methods: "CreateBackup ConfirmBackup ConfirmRestore", control: "operator"},
 	{methods: "ListChanges ListCalls ListCertificates ListHostInstances ListPermissions", control: "operator"},

@@ -26,7 +26,7 @@ var userAccess = []struct {
 		ListInstances ExplainInstance ListTransitions ListFlaps TestContract GetEvidenceHistory GetTrafficHistory
 		ListSubscribers ListRouters GetPropagation ListOverrides ListAlerts ResolvePeerService`},
 	{"viewer", "any", `
-		ListServices ListJobs ListSecrets ListVolumes GetInfo
+		ListServices ListJobs ListSecrets ListVolumes ListPreviews GetInfo
 		WhoAmI Logout GetTrustBundle CreateConsoleLink`},
 	{"viewer", "cluster", `
 		ListProbers DiffRuntime GetDrill ListPeers DiffPeer ListGateways ListHosts ListIdentities`},
@@ -43,6 +43,7 @@ var userAccess = []struct {
 	{"operator", "cluster", `RunRebuildDrill`},
 	{"viewer", "any", `GetResource ListResources WatchResources CompareWorkloads`}, // see also kindAccess
 	{"deployer", "any", `ApplyResources DeleteResource RollbackApplication`},
+	{"deployer", "cluster", `DeletePreview`}, // a grant for NAME-* would do too
 	{"deployer", "any", `UploadArtifact HasArtifact RenewLease Deregister`},
 	{"viewer", "object", `GetRequestSummary TapRequests GetServiceTimeline GetVolumeTimeline`},
 	{"viewer", "cluster", `GetHostTimeline`},

@@ -84,7 +84,7 @@ func (c *controlRole) serve(ctx context.Context, apiAddr string) error {
 	fairleadv1.RegisterACMEStorageServiceServer(c.grpc, enrollment.NewACMEStore(c.store, c.keyring))
 	fairleadv1.RegisterQueueWorkerServiceServer(c.grpc, &taskqueue.WorkerServer{
 		Queues: c.queues, PeerName: peerName, Verify: c.ca.VerifyAssignment, PoolWorker: c.deploy.PoolWorker,
-		SpansHosts: c.deploy.PoolSpansHosts, RecordTask: c.deploy.RecordPoolTask,
+		SpansHosts: c.deploy.PoolSpansHosts, RecordTask: c.deploy.RecordPoolTask, InPreview: c.api.Previews.HasWorkload,
 		CheckAssigned: func(ctx context.Context, p fleet.Placement) error {
 			if ok, err := c.deploy.MayStillRun(p); ok || err != nil {
 				return err

@@ -236,6 +236,7 @@ func (c *controlRole) wireComponents() {
 	leaderStatus := statusReader{
 		Elector: c.elector, Controller: c.deploy, Moves: moves, Store: c.rawStore, Discovery: c.discovery, Sources: sources, Sinks: sinkManager,
 		Components: &c.components, ClockRefusals: &c.clockRefusals, GatewayStates: c.gateways.States,
+		InPreview: func(workload string) bool { return c.api.Previews.HasWorkload(workload) },
 	}
 	alerts := alerting.New(alerting.Config{
 		Store: c.store, Keyring: c.keyring, Region: c.region, Log: c.p.log.With("component", "alerts"),
@@ -278,6 +279,8 @@ func (c *controlRole) wireComponents() {
 	resource.Register(c.api.Kinds, evacuation.KindSignal, regionSignal)
 	resource.Register(c.api.Kinds, drill.KindSchedule, drill.Schedule{})
 	backupSchedules, restoredVolumes := c.wireBackups(backups)
+	certificates := enrollment.NewACMEStore(c.store, c.keyring)
+	c.api.Previews.LatestBackup, c.api.Previews.DeleteCertificate = backupSchedules.LatestBackup, certificates.DeleteCertificate
 
 	// The leader starts these in order. Evacuations, peers and sinks must precede discovery's first views.
 	c.components = leader.Components{Metrics: c.p.ops.Registry(), Log: c.p.log}
@@ -285,8 +288,8 @@ func (c *controlRole) wireComponents() {
 		restoring, c.deploy, c.queues, c.api.Queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
 		c.discovery, leader.Func(c.runDiscovery), moves, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.DefaultAccess.MTLS, c.api.Overrides,
-		artifact.NewGarbageCollector(c.api.Artifacts, c.api.ReleaseUploads, c.p.ops.Registry(), c.p.log), enrollment.NewACMEStore(c.store, c.keyring),
-		restoredVolumes, backupSchedules, c.requests, c.api.Timeline,
+		artifact.NewGarbageCollector(c.api.Artifacts, c.api.ReleaseUploads, c.p.ops.Registry(), c.p.log), certificates,
+		restoredVolumes, backupSchedules, c.requests, c.api.Timeline, c.api.Previews,
 		standby.ClaimServer{Elector: c.elector}, c.elector,
 	)
 	c.leaderProxy = standby.NewProxy(standby.Config{

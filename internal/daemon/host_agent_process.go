@@ -235,7 +235,7 @@ func (a *hostAgent) runCaller(ctx context.Context, at fleet.Attachment, own cred
 	batches := make(chan *pb.ReportOutcomesRequest, 3)
 	c := a.host.Proxy.NewCaller(proxy.CallerConfig{
 		Identity: downstream.Identity{Caller: authz.Caller{Role: authz.RoleService, Name: at.Workload}}, Revision: at.Revision,
-		Application: at.Application, Aliases: at.Aliases, BlockOutbound: at.BlockOutbound,
+		Application: at.Application, Aliases: at.Aliases, BlockOutbound: at.BlockOutbound, Preview: at.Preview,
 		MTLS:    identity.ServiceClient{Credential: own, Revoked: a.host.Revoked},
 		Revoked: func() bool { return a.host.Revoked.Contains(identity.ID{Role: identity.Service, Name: at.Workload}) },
 		Report: func(m *pb.ReportOutcomesRequest) {

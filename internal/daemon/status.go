@@ -34,6 +34,7 @@ type statusReader struct {
 	Components    leader.Alerter
 	ClockRefusals *clockRefusals
 	GatewayStates func() []routing.GatewayState
+	InPreview     func(workload string) bool
 }
 
 // Alerts returns the alerts that concern the whole cluster or this replica.

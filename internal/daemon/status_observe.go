@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -78,6 +79,13 @@ func (r statusReader) Observe(only string) (out []alerting.Alert, ok bool) {
 			out = append(out, alerting.Alert{Alert: a, Service: name, Owner: policy.Owner})
 		}
 	}
+	if only == "" { // a branch that fails is no reason to call anyone
+		out = slices.DeleteFunc(out, r.concernsPreview)
+	}
 	r.addOrigins(out)
 	return out, ok
+}
+
+func (r statusReader) concernsPreview(a alerting.Alert) bool {
+	return r.InPreview(cmp.Or(a.Service, a.Details["job"]))
 }

@@ -110,7 +110,7 @@ func (r statusReader) Releases() (out []alerting.Alert) {
 			out = append(out, alerting.Alert{Alert: a, Service: name})
 		}
 	}
-	return out
+	return slices.DeleteFunc(out, r.concernsPreview)
 }
 
 // Watched implements [alerting.Config.Watched].

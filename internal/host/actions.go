@@ -31,6 +31,8 @@ func (c *controlClient) perform(ctx context.Context, start *pb.SessionStart, str
 		return 0, volumeBackup{c.launcher.volumes, stream, map[string]string{}}.run(ctx, start.GetVolume())
 	case start.GetVolume() != nil:
 		return 0, c.launcher.volumes.perform(ctx, start.GetVolume(), stream, stream.notify)
+	case start.GetDeleteLogs() != nil:
+		return 0, c.launcher.logs.Erase(start.GetDeleteLogs().GetWorkloads())
 	default:
 		return 0, errcode.New(errcode.Invalid, "upgrade the host", "host %s does not support this action", c.cfg.Name)
 	}

@@ -24,7 +24,7 @@ func (l *launcher) network(r instanceRecord) (n instancenet.Config, err error) {
 	t := r.Assignment.Template
 	a := fleet.Attachment{
 		Instance: r.ID, Workload: r.Assignment.Service, Revision: r.Assignment.Revision, Identity: l.certs.CacheDir(certHolder(r.Assignment)),
-		Application: t.Application, Aliases: t.ServiceAliases, BlockOutbound: t.BlockOutbound, Container: t.IsContainer(),
+		Application: t.Application, Aliases: t.ServiceAliases, BlockOutbound: t.BlockOutbound, Preview: t.Preview, Container: t.IsContainer(),
 		NetworkSocket: process.NetworkSocket(l.ref(r).StateDir),
 	}
 	n = instancenet.Config{

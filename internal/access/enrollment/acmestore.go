@@ -86,6 +86,16 @@ func (s *ACMEStore) DeleteItem(ctx context.Context, req *pb.DeleteItemRequest) (
 	return &pb.DeleteItemResponse{}, errcode.ToGRPC(err)
 }
 
+// DeleteCertificate deletes the certificates of a host name, whichever authorities have issued them.
+func (s *ACMEStore) DeleteCertificate(ctx context.Context, host string) error {
+	return s.table.scan(ctx, kindItem, "certificates/", func(d store.Document) (err error) {
+		if strings.HasSuffix(d.Name, "/"+host) {
+			_, err = s.table.replaceIf(ctx, kindItem, d.Name, always, nil)
+		}
+		return err
+	})
+}
+
 // ListItems returns the keys that have a prefix.
 func (s *ACMEStore) ListItems(ctx context.Context, req *pb.ListItemsRequest) (*pb.ListItemsResponse, error) {
 	resp := &pb.ListItemsResponse{}

@@ -87,6 +87,23 @@ func TestShortNames_NeedNoView(t *testing.T) {
 	}
 }
 
+func TestPreview_ReachesOnlyItsOwnServices(t *testing.T) {
+	tcp := func(name, application string) view.Service {
+		return service(name, view.Attributes{Protocol: view.TCP, Application: application}, tcpInstance(t, name+".1"))
+	}
+	b := newTestbed(t, tcp("shop-a-db", "shop-a"), tcp("shop-db", "shop"), tcp("mail", ""))
+	c := b.caller("shop-a-web")
+	c.cfg.Application, c.cfg.Preview = "shop-a", true
+	if got, _ := c.greeting("db:5432"); got != "shop-a-db.1" {
+		t.Errorf("db reaches %s", got)
+	}
+	for _, name := range []string{"shop-db", "shop-db.fairlead.internal", "mail"} {
+		if got := c.lookUp(name, dns.TypeA); got != "NXDOMAIN" {
+			t.Errorf("%s = %s, want NXDOMAIN", name, got)
+		}
+	}
+}
+
 func TestBlockOutbound_LeavesOnlyTheApplication(t *testing.T) {
 	tcp := func(name, application string) view.Service {
 		return service(name, view.Attributes{Protocol: view.TCP, Application: application}, tcpInstance(t, name+".1"))

@@ -39,6 +39,8 @@ type CallerConfig struct {
 	Aliases map[string]string
 	// BlockOutbound conceals the services outside Application, and forwards no lookups.
 	BlockOutbound bool
+	// Preview conceals them too, since they have the live data. It leaves other lookups alone.
+	Preview bool
 	// KubernetesDomain is NAMESPACE.svc.DOMAIN for a pod that searches that domain, and otherwise empty.
 	KubernetesDomain string
 	// MTLS presents the workload's certificate. If it is nil, calls to instances with mutual TLS fail.
@@ -186,7 +188,7 @@ func (c *Caller) revoked() bool { return c.cfg.Revoked != nil && c.cfg.Revoked()
 
 // conceals reports whether the workload must not learn that a service exists.
 func (c *Caller) conceals(e view.DirectoryEntry) bool {
-	blocked := c.cfg.BlockOutbound && e.Application != c.cfg.Application
+	blocked := (c.cfg.BlockOutbound || c.cfg.Preview) && e.Application != c.cfg.Application
 	return blocked || authz.IsConcealed(e.Callers) && !c.cfg.Identity.MayCall(e) || c.revoked()
 }
 

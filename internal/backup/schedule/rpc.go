@@ -144,6 +144,27 @@ func (m *Manager) RestoreVolume(ctx context.Context, req *pb.RestoreVolumeReques
 	return stream.Send(result)
 }
 
+// LatestBackup returns the latest backup of any schedule that has a volume, or an [errcode.NotFound] error.
+func (m *Manager) LatestBackup(ctx context.Context, volume string) (*backupset.StoredBackup, error) {
+	history, err := m.Source.History(ctx)
+	if err != nil {
+		return nil, err
+	}
+	schedules := schedulesIn(m.Store.Snapshot())
+	for _, r := range history {
+		i := slices.IndexFunc(schedules, func(s schedule) bool { return s.name == r.GetSchedule() })
+		if i < 0 || r.GetUndo() || backupset.Volume(r, volume) == nil {
+			continue
+		}
+		repository, err := m.open(ctx, schedules[i], false)
+		if err != nil {
+			return nil, err
+		}
+		return repository.Find(ctx, backupset.Selection{Volume: volume})
+	}
+	return nil, errcode.New(errcode.NotFound, "", "no scheduled backup has volume %s", volume)
+}
+
 // restoreWithUndo replaces a volume's data. Its writers have run on since the backup that result.UndoId names, so that
 // gives way to one of the data that they leave behind.
 func (m *Manager) restoreWithUndo(ctx context.Context, repository *backupset.Repository, name string, archive io.Reader, result *pb.RestoreVolumeResponse) error {

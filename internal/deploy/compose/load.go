@@ -34,6 +34,7 @@ type Options struct {
 	Profiles    []string
 	EnvFiles    []string // for interpolation, in place of .env
 	Environ     []string // as from os.Environ
+	Preview     string   // the name of a branch or pull request, of which to make a preview
 }
 
 // defaultNames lists the names of a project's main file, in Compose's order of preference.
@@ -150,7 +151,7 @@ func (t *translator) load(ctx context.Context, files []File, o Options) error {
 	if err != nil {
 		return err
 	}
-	t.credentials = credentialsAmong(interpolated)
+	t.interpolated, t.credentials = interpolated, credentialsAmong(interpolated)
 	dependencies, err := detachDependencies(model)
 	if err != nil {
 		return err

@@ -162,10 +162,14 @@ func (t *translator) namedVolume(key string) string {
 	if t.check(at, v, volumeFields); v.Driver != "" && v.Driver != "local" {
 		t.refuse(at+".driver", v.Driver, externalVolumeAdvice)
 	}
-	if v.External {
+	if bool(v.External) && t.preview == nil {
 		return cmp.Or(v.Name, key)
 	}
 	name := t.claim("volume", key, at, at)
+	if v.External {
+		t.add(manifest.Differs, at+".external", "the preview has its own volume instead, %s", name)
+		return name
+	}
 	if v.Name != "" && v.Name != name && v.Name != t.project.Name+"_"+key {
 		t.add(manifest.Differs, at+".name", "the volume is named %s; to use the volume %s, add external: true", name, v.Name)
 		t.claim("named volume", v.Name, at, at) // in Compose, two with one name would share their files
@@ -200,6 +204,9 @@ func (t *translator) mountObject(w *draft, section string, ref types.FileReferen
 		if t.secrets[m.secret] = (workload.SecretValues{"value": value}); section == "configs" {
 			m.files = map[string][]byte{".": value} // for findCalls
 		}
+	}
+	if t.preview != nil {
+		t.shareObject(at, ref.Source, m.secret, bool(o.External))
 	}
 	w.mounts = append(w.mounts, m)
 }

@@ -126,6 +126,9 @@ func (t *translator) addCommandAndVariables(w *draft, container object) {
 		t.secrets[w.name+".env"] = secret
 		container["envFrom"] = []object{{"secretRef": object{"name": w.name + ".env"}}}
 	}
+	if t.preview != nil {
+		t.shareVariables(w.name+".env", secret)
+	}
 }
 
 // minReadyTimeout is generous, because Compose sets no limit, and many images migrate their data when they start.

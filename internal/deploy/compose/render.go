@@ -82,7 +82,7 @@ func (t *translator) encode(documents ...document) []byte {
 
 func (t *translator) render() *Application {
 	app := &Application{Name: t.application, UnsetVariables: t.unset, extensions: map[string]extension{}, imageUses: map[string]imageUse{}}
-	app.workers, app.RestartsWith = map[string]bool{}, map[string][]string{}
+	app.workers, app.RestartsWith, app.Preview = map[string]bool{}, map[string][]string{}, t.preview
 	var workloads, secrets, hidden []document
 	for _, w := range t.workloads {
 		if w.mayBeWorker {
@@ -194,7 +194,9 @@ const jobTimeout = 24 * time.Hour
 
 func (t *translator) completeJob(w *draft, d *document, pod object) {
 	d.Kind, d.Spec = "Job", object{"template": object{"spec": object{"taskCount": w.GetScale(), "template": object{"spec": pod}}}}
-	d.Metadata.set("annotations", object{}.set("fairlead.dev/schedule", w.ext.Schedule).set("fairlead.dev/time-zone", w.ext.TimeZone))
+	if t.preview == nil {
+		d.Metadata.set("annotations", object{}.set("fairlead.dev/schedule", w.ext.Schedule).set("fairlead.dev/time-zone", w.ext.TimeZone))
+	}
 	d.Fairlead.set("runOnDeploy", w.ext.Schedule == "" || t.hasDependent(w, types.ServiceConditionCompletedSuccessfully))
 	pod["timeoutSeconds"] = *cmp.Or(w.ext.Timeout, new(int(jobTimeout.Seconds())))
 	w.addRetries(pod)

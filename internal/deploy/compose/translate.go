@@ -28,6 +28,8 @@ type Application struct {
 	UnsetVariables []string
 	// RestartsWith lists, by workload, the dependencies whose change must restart it.
 	RestartsWith map[string][]string
+	// Preview is nil for the live application.
+	Preview *Preview
 
 	extensions map[string]extension // by workload
 	imageUses  map[string]imageUse  // by workload
@@ -102,6 +104,11 @@ type translator struct {
 	hasErrors   bool
 	unset       []string // see [Application.UnsetVariables]
 	hiding      bool     // makes each sensitive text print as hidden
+
+	files           []File
+	interpolated    types.Mapping // the variables that the files use
+	previewSettings previewSettings
+	preview         *Preview // nil for the live application
 }
 
 // Translate loads a project from files, of which later ones override earlier ones. It returns all
@@ -109,11 +116,16 @@ type translator struct {
 func Translate(ctx context.Context, files []File, o Options) (*Application, []manifest.Problem) {
 	t := &translator{
 		size: projectSize{services: map[string]bool{}}, byName: map[string]*draft{}, reported: map[manifest.Problem]bool{},
-		secrets: map[string]workload.SecretValues{}, owners: map[[2]string]string{}, mainFile: files[0].Name,
+		secrets: map[string]workload.SecretValues{}, owners: map[[2]string]string{}, mainFile: files[0].Name, files: files,
 	}
 	if o.Application != "" && naming.CheckServiceName(o.Application) != nil {
 		t.add(manifest.Invalid, "", "invalid application name %q; use lower-case letters, digits and hyphens", o.Application)
 		return nil, t.problems
+	}
+	var label string
+	if o.Preview != "" {
+		label = previewLabel(files, o)
+		o.Environ = append(slices.Clip(o.Environ), previewVariable+"="+label)
 	}
 	var err error
 	for _, message := range collectWarnings(func() {
@@ -137,9 +149,15 @@ func Translate(ctx context.Context, files []File, o Options) (*Application, []ma
 		return nil, t.problems
 	}
 	t.application = cmp.Or(o.Application, dnsLabel(t.project.Name))
+	if p := t.readPreviewSettings(); label != "" {
+		t.becomePreview(p, label)
+	}
 	t.awaited, t.builds = conditionsByDependency(t.project.Services), buildsByImage(t.project)
 	t.addWorkloads()
 	t.hosts = sharedHosts(t.workloads)
+	if t.preview != nil {
+		t.adaptToPreview()
+	}
 	for _, w := range t.workloads {
 		t.checkFields(w)
 		t.findMounts(w)

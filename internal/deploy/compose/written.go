@@ -72,9 +72,15 @@ func (t *translator) checkExtensionKey(file string, parent fieldPath, key, value
 	case naming.Closest(key.Value, []string{extensionKey}) == "":
 	case key.Value != extensionKey:
 		t.addAt(at, manifest.UnknownField, path, "unknown field; did you mean %s?", extensionKey)
+	case len(parent) == 0 && hasOnlyKey(value, previewsKey):
 	case !parent.matches(extensionHomes) && !hasAnchor(value):
-		t.addAt(at, manifest.UnknownField, path, "would have no effect here; put it directly under a service, a network or a service's volume")
+		t.addAt(at, manifest.UnknownField, path, "would have no effect here; put it directly under a service, a network or a service's volume; "+
+			"at the top level, it takes only %s", previewsKey)
 	}
+}
+
+func hasOnlyKey(n *yaml.Node, key string) bool {
+	return n.Kind == yaml.MappingNode && len(n.Content) == 2 && n.Content[0].Value == key
 }
 
 func hasAnchor(n *yaml.Node) bool { return n.Anchor != "" || slices.ContainsFunc(n.Content, hasAnchor) }

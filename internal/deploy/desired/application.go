@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/preview"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -119,6 +120,9 @@ func (w *Writer) updateJob(ctx context.Context, name string, modify func(job.Job
 	}
 	var tx records.Tx
 	if t := next.Spec.Template; !t.Equal(old.Spec.Template) {
+		if err := w.checkPreviews(ctx, preview.Workload{Name: name, Template: t}); err != nil {
+			return err
+		}
 		if err := cmp.Or(next.Spec.Validate(), w.Secrets.Claim(ctx, &tx, t), w.claimVolumes(ctx, &tx, name, old.Spec.Template, t)); err != nil {
 			return err
 		}

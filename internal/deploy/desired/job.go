@@ -10,6 +10,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/preview"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -53,6 +54,9 @@ func (w *Writer) tryDeployJob(ctx context.Context, r Request, spec job.Spec) (ve
 	if old.Generation != r.ExpectedGeneration {
 		return 0, false, errcode.New(errcode.Conflict, "check `fairlead status "+r.Service+"`, then retry",
 			"job %s was changed by another request; this change was not applied", r.Service)
+	}
+	if err := w.checkPreviews(ctx, preview.Workload{Name: r.Service, Template: spec.Template, Scheduled: spec.Schedule.Cron != ""}); err != nil {
+		return 0, false, err
 	}
 	if spec.Template, err = w.Secrets.Resolve(ctx, spec.Template); err != nil {
 		return 0, false, err

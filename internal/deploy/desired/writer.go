@@ -103,7 +103,7 @@ func (w *Writer) checkVolumeMove(ctx context.Context, c *change) error {
 // host names so that no other service can take them.
 func (w *Writer) commit(ctx context.Context, c *change) error {
 	name := c.newState.Service
-	if err := w.checkVolumeMove(ctx, c); err != nil {
+	if err := cmp.Or(w.checkPreviewsOf(ctx, c), w.checkVolumeMove(ctx, c)); err != nil {
 		return err
 	}
 	c.Essential = c.newState.Deleted || c.oldState != nil && !c.oldState.Deleted // any change may be a recovery

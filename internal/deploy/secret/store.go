@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -262,6 +263,25 @@ func (s *Store) Delete(ctx context.Context, name string) (stopped []User, err er
 		return nil
 	})
 	return stopped, err
+}
+
+// Erase deletes a secret, if it exists, and also its last version number. No revision may refer to it any longer.
+func (s *Store) Erase(ctx context.Context, name string) error {
+	if _, err := s.Delete(ctx, name); err != nil && !errors.Is(err, errcode.NotFound) {
+		return err
+	}
+	secret, version, err := s.load(ctx, name)
+	if err != nil || version == 0 {
+		return err
+	}
+	if len(secret.Versions) > 0 {
+		return errcode.New(errcode.Conflict, "try again", "secret %s was set while it was being deleted", name)
+	}
+	var tx records.Tx
+	tx.Essential = true
+	tx.Delete(kindSecret, name, version)
+	tx.Add(records.Removal(kindUse, name))
+	return tx.Commit(ctx, s.Records)
 }
 
 func (s *Secret) deleteVersions(tx *records.Tx, match func(number int) bool) {

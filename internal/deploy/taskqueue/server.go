@@ -33,6 +33,8 @@ type WorkerServer struct {
 	SpansHosts func(fleet.Placement) bool
 	// RecordTask receives the result of each attempt.
 	RecordTask func(p fleet.Placement, failed bool)
+	// InPreview reports whether a workload belongs to a preview.
+	InPreview func(workload string) bool
 }
 
 // authorize checks that the calling host runs the instance, and that the queue is not a job's.
@@ -112,6 +114,9 @@ func (s *WorkerServer) Enqueue(ctx context.Context, r *pb.EnqueueRequest) (*pb.E
 	p, err := s.authorize(ctx, r.GetCaller())
 	if err == nil {
 		err = s.CheckAssigned(ctx, p)
+	}
+	if err == nil && s.InPreview(p.Service) {
+		err = errcode.New(errcode.Forbidden, "", "%s belongs to a preview, so it cannot publish tasks for the live workers", p.Service)
 	}
 	if err != nil {
 		return nil, errcode.ToGRPC(err)

@@ -45,6 +45,7 @@ func runServerFixture(t *testing.T, test func(*serverFixture)) {
 			Queues:     New(elector, Config{Store: st}),
 			SpansHosts: func(fleet.Placement) bool { return false },
 			RecordTask: func(fleet.Placement, bool) {},
+			InPreview:  func(workload string) bool { return workload == "branch" },
 			PeerName:   func(context.Context) (string, error) { return "h1", nil },
 			Verify: func(token string) ([]byte, error) {
 				if payload, ok := strings.CutPrefix(token, signature); ok {
@@ -118,6 +119,15 @@ func (f *serverFixture) lease(c *pb.QueueCaller, wait time.Duration) ([]*pb.Leas
 func (f *serverFixture) enqueue(c *pb.QueueCaller) error {
 	_, err := f.Enqueue(f.t.Context(), &pb.EnqueueRequest{Caller: c, Payloads: [][]byte{[]byte("2")}})
 	return err
+}
+
+func TestServer_PreviewCannotPublish(t *testing.T) {
+	runServerFixture(t, func(f *serverFixture) {
+		if err := f.enqueue(f.caller("h1", "branch-00001", "mail")); errcode.CodeOf(errcode.FromGRPC(err)) != errcode.Forbidden {
+			t.Errorf("publishing returns %v", err)
+		}
+		f.expect("mail", Counts{Ready: 1})
+	})
 }
 
 func TestServer_DeniesUnauthorizedCallers(t *testing.T) {

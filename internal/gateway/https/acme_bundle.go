@@ -80,6 +80,10 @@ func (d diskCache) save(host string, b *bundle) error {
 	return fsutil.WriteFile(filepath.Join(string(d), host), b.pem)
 }
 
+func (d diskCache) delete(host string) error {
+	return fsutil.IgnoreNotExist(os.Remove(filepath.Join(string(d), host)))
+}
+
 func (d diskCache) deleteExpired() error {
 	files, err := os.ReadDir(string(d))
 	errs := []error{fsutil.IgnoreNotExist(err)}

@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"net"
@@ -17,6 +19,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/caddyserver/certmagic"
 	"github.com/mholt/acmez/v3"
@@ -52,6 +55,8 @@ type ACMEClient struct {
 	wildcardIssuer *certmagic.ACMEIssuer // nil without DNS; it uses the same account
 	sites          *siteEnv
 	running        sync.WaitGroup
+	lifetime       context.Context // ends with Stop
+	stop           context.CancelFunc
 
 	mu    sync.Mutex                       // serializes SetNames
 	names atomic.Pointer[map[string]*site] // copied on write
@@ -86,6 +91,7 @@ func NewACMEClient(cfg ACMEConfig) (*ACMEClient, error) {
 
 // Start must be called first, with the address of the gateway's open HTTPS listener.
 func (c *ACMEClient) Start(addr *net.TCPAddr) {
+	c.lifetime, c.stop = context.WithCancel(context.Background())
 	log := zap.New(slogCore{c.cfg.Log})
 	c.cache = certmagic.NewCache(certmagic.CacheOptions{
 		GetConfigForCert: func(certmagic.Certificate) (*certmagic.Config, error) { return c.magic, nil },
@@ -120,9 +126,7 @@ func (c *ACMEClient) Start(addr *net.TCPAddr) {
 
 // Stop cancels orders and renewals, and waits for them. SetNames must not be called afterwards.
 func (c *ACMEClient) Stop() {
-	for _, s := range *c.names.Load() {
-		s.cancel()
-	}
+	c.stop()
 	c.running.Wait()
 	c.cache.Stop()
 }
@@ -145,14 +149,41 @@ func (c *ACMEClient) SetNames(hosts []string) {
 	for host, s := range next {
 		if old[host] == nil {
 			var ctx context.Context
-			ctx, s.cancel = context.WithCancel(context.Background())
+			ctx, s.cancel = context.WithCancel(c.lifetime)
 			c.running.Go(func() { s.run(ctx) })
 		}
 	}
 	for host, s := range old {
 		if next[host] == nil {
 			s.cancel()
+			c.running.Go(func() { c.followDeletion(host) })
 		}
+	}
+}
+
+// deletionPatience is for how long after a name has gone the control plane may delete its certificate, as it does a preview's.
+const deletionPatience = 10 * time.Minute
+
+// followDeletion deletes the copy on disk of a name that is no longer served, if the shared certificate is deleted.
+func (c *ACMEClient) followDeletion(host string) {
+	ctx, cancel := context.WithTimeout(c.lifetime, deletionPatience)
+	defer cancel()
+	for poll := newPoll(); poll.Sleep(ctx); {
+		if _, err := c.sites.storage.Load(ctx, c.sites.keyPrefix+host); errors.Is(err, fs.ErrNotExist) {
+			c.deleteUnserved(host)
+			return
+		}
+	}
+}
+
+func (c *ACMEClient) deleteUnserved(host string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, served := c.State(host); served {
+		return
+	}
+	if err := c.sites.disk.delete(host); err != nil {
+		c.cfg.Log.Warn("cannot delete a certificate", "host", host, "error", err)
 	}
 }
 

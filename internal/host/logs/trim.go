@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
 // deletionsKeptFor is how long after its retention the deletion of a log is still reported.
@@ -181,6 +183,28 @@ func (s *Store) forgetDeletions(gone []part, now time.Time) (failure error) {
 		}
 	}
 	return failure
+}
+
+// Erase deletes the logs of the named workloads, and leaves no mark. It fails if one of them still has an instance.
+func (s *Store) Erase(workloads []string) error {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	for _, name := range workloads {
+		logs, _ := s.addedAfter(name, 0)
+		for _, l := range logs {
+			state, source := l.status()
+			if source != nil {
+				return errcode.New(errcode.Conflict, "", "instance %s has not been removed yet", l.ID)
+			}
+			if err := l.delete(deletion{Through: state.Newest, Until: time.Now(), Reason: "its workload was deleted"}); err != nil {
+				return err
+			}
+			if err := s.forget(l); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 func formatPeriod(d time.Duration) string {

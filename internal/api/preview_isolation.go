@@ -1,0 +1,120 @@
+package api
+
+import (
+	"errors"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/preview"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
+)
+
+// This file compares the request for a preview with the live application.
+
+func errNotIsolated(hint, format string, args ...any) error {
+	return errcode.New(errcode.Invalid, hint, format, args...).WithReason(preview.ReasonNotIsolated)
+}
+
+// checkResources allows only the settings of the preview's own services.
+func (c *previewClaim) checkResources() error {
+	for _, r := range c.req.GetResources() {
+		settings := r.GetService()
+		if settings == nil || !slices.Contains(c.record.Workloads, r.GetName()) {
+			return errNotIsolated("apply it without --preview", "it cannot have the resource %.80q", r.GetName())
+		}
+		if !proto.Equal(settings, preview.Settings(settings)) {
+			return errNotIsolated("a preview has no exposure, aliases, sources or failover", "it cannot have these settings for %s", r.GetName())
+		}
+	}
+	return nil
+}
+
+// checkSecretValues refuses a copy of a live secret that the request does not list. A pipeline usually has the live
+// credentials in its environment, from which the same file would take them again.
+func (c *previewClaim) checkSecretValues() error {
+	live, err := c.liveSecretValues()
+	if err != nil {
+		return err
+	}
+	own := workload.Template{Application: c.record.Name()}
+	for _, s := range c.req.GetSecrets() {
+		if own.HoldsMountedFiles(s.GetName()) {
+			continue
+		}
+		for _, key := range slices.Sorted(maps.Keys(s.GetValues())) {
+			source, isLive := live[string(s.GetValues()[key])]
+			if isLive && !slices.Contains(c.req.GetPreview().GetSharedValues(), s.GetName()+"/"+key) {
+				return errNotIsolated("give the preview another value, or list the variable or secret in x-fairlead.previews.secrets",
+					"%s in secret %s has the same value as the live secret %s", key, s.GetName(), source)
+			}
+		}
+	}
+	return nil
+}
+
+// liveSecretValues maps each value that the live application uses to its secret. It omits the secrets that the caller
+// may not read, because a refusal would confirm a guess.
+func (c *previewClaim) liveSecretValues() (map[string]string, error) {
+	members, err := c.state.Application(c.ctx, c.record.Application)
+	if err != nil {
+		return nil, err
+	}
+	live, read := map[string]string{}, map[workload.SecretSelector]bool{}
+	for _, m := range members {
+		for _, selector := range m.Template.SecretSelectors() {
+			if read[selector] || c.user.check(c.ctx, rbac.ReadSecrets, selector.Name) != nil {
+				continue
+			}
+			read[selector] = true
+			values, err := c.Secrets.Read(c.ctx, selector)
+			if err != nil && !errors.Is(err, errcode.NotFound) {
+				return nil, err
+			}
+			for _, value := range values {
+				live[string(value)] = selector.Name
+			}
+		}
+	}
+	delete(live, "")
+	return live, nil
+}
+
+// checkReach refuses to publish a copy of a service that is private or behind a route's protection, since the file
+// shows neither.
+func (c *previewClaim) checkReach() error {
+	for _, d := range c.req.GetDeploys() {
+		isPublished := len(d.GetHostNames()) > 0 && !d.GetClusterLocal()
+		if !isPublished || c.req.GetForce() {
+			continue
+		}
+		live := c.record.LiveName(d.GetService())
+		if restricted, err := c.isRestricted(live); err != nil {
+			return err
+		} else if restricted {
+			return errNotIsolated("protect the previews' domain with a route, or accept that, and add --yes",
+				"%s would be open to everyone, although %s is not", d.GetService(), live)
+		}
+	}
+	return nil
+}
+
+// isRestricted reports whether a service is deployed, and gateways hide or protect it.
+func (c *previewClaim) isRestricted(name string) (bool, error) {
+	d, _, found, err := records.Get(c.ctx, c.Store, service.KindDesired, name)
+	if err != nil || !found || d.Deleted {
+		return false, err
+	}
+	routes, err := c.routesProtecting(c.ctx, name)
+	if err != nil || len(routes) > 0 {
+		return true, err
+	}
+	access, err := c.state.Access(c.ctx, name)
+	return d.ClusterLocal || access.Visibility != routing.Public, err
+}

@@ -1,0 +1,133 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/compose"
+	"github.com/fairlead-platform/fairlead/internal/deploy/manifest"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/preview"
+	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
+	"github.com/fairlead-platform/fairlead/internal/schema/wire"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+)
+
+// checkPreviewFlag refuses an empty name. An unset variable would otherwise select the live application.
+func checkPreviewFlag(name *string) error {
+	if name != nil && *name == "" {
+		return naming.Invalidf("name it after its branch or pull request, such as pr-12", "the name of the preview is empty")
+	}
+	return nil
+}
+
+// asPreview returns nil unless the set is a preview.
+func (set manifestSet) asPreview() *compose.Preview {
+	if set.compose == nil {
+		return nil
+	}
+	return set.compose.Preview
+}
+
+// completePreview is [manifestSet.keepSettings] for a workload of a preview. It derives its host names from those in the
+// file, or else from the live service's.
+func (set *manifestSet) completePreview(c *invocation, cl *client, s *manifest.Service, deployed *pb.Service) error {
+	spec, hostNames := set.asPreview().Spec, s.HostNames
+	if len(hostNames) == 0 && s.Visibility != service.ClusterLocal && s.Template("").HasPort() {
+		live, err := c.findService(cl, spec.GetApplication()+strings.TrimPrefix(s.Name, set.compose.Name))
+		if err != nil && !errors.Is(err, errcode.Forbidden) {
+			return err
+		}
+		hostNames = live.GetService().GetHostNames()
+	}
+	s.EditTemplate(func(t *workload.Template) { t.Preview = true })
+	err := set.keepSettings(c, cl, s, deployed)
+	s.HostNames = preview.HostNames(hostNames, spec.GetLabel(), spec.GetDomain())
+	s.Strategy = service.Strategy{} // a canary would wait for requests that do not come
+	return err
+}
+
+// fitPreview makes req the request for a preview, whose workloads have one instance, and sleep if they can.
+func fitPreview(req *pb.ApplyResourcesRequest, p *compose.Preview) {
+	req.Preview = p.Spec
+	for _, r := range req.GetResources() {
+		r.Spec = &pb.Resource_Service{Service: preview.Settings(r.GetService())}
+	}
+	for _, d := range req.GetDeploys() {
+		t := templatepb.TemplateFromProto(d.GetTemplate())
+		switch canWake := t.HasMainPort() && len(t.FurtherPorts) == 0; {
+		case d.GetZeroInstances():
+		case canWake:
+			d.Instances, d.Autoscaling = 0, &pb.Autoscaling{MaxInstances: 1, IdleTimeout: wire.DurationProto(p.IdleTimeout)}
+		default:
+			d.Instances, d.Autoscaling = 1, nil
+		}
+	}
+}
+
+var errNoPreviews = errcode.New(errcode.Invalid, "upgrade it", "the control plane does not support previews; nothing was changed")
+
+func printExpiry(p *printer, applied *pb.Preview) {
+	if applied != nil {
+		p.line("The preview and its data are deleted at %s, unless you apply it again.", formatTime(applied.GetExpiresAt()))
+	}
+}
+
+func listPreviews(c *invocation, cl *client) error {
+	return callAndPrint(c, cl.ListPreviews, &pb.ListPreviewsRequest{}, func(m *pb.ListPreviewsResponse) {
+		ifEmpty := "No previews found. To create one, run: fairlead apply -f compose.yaml --preview NAME"
+		printList(c.out, "PREVIEW APPLICATION HOST-NAMES BY EXPIRES", ifEmpty, m.GetPreviews(), func(p *pb.Preview) []string {
+			expires := formatTime(p.GetExpiresAt())
+			if p.GetDeleting() {
+				expires = strings.Join(nonEmpty([]string{"being deleted", p.GetObstacle()}), ": ")
+			}
+			return []string{p.GetName(), p.GetApplication(), orDash(strings.Join(p.GetHostNames(), ",")), orDash(p.GetUpdatedBy()), expires}
+		})
+	})
+}
+
+// deletePreview succeeds if there is no such preview, because it may have expired. application may be empty.
+func (cmd *deleteCmd) deletePreview(c *invocation, cl *client, name, application string) error {
+	resp, err := cl.DeletePreview(c.ctx, &pb.DeletePreviewRequest{Name: name, Application: application})
+	if err = apiError(err); errcode.HasReason(err, preview.ReasonNotFound) {
+		fmt.Fprintf(c.env.Stderr, "There is no preview %s; nothing was changed.\n", name)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if cmd.NoWait {
+		return printMessage(c.out, resp, func(*pb.DeletePreviewResponse) { c.out.line("preview %s is being deleted", name) })
+	}
+	gone := func() (bool, error) {
+		list, err := cl.ListPreviews(c.ctx, &pb.ListPreviewsRequest{})
+		remains := slices.ContainsFunc(list.GetPreviews(), func(p *pb.Preview) bool { return p.GetName() == name && p.GetDeleting() })
+		return err == nil && !remains, apiError(err)
+	}
+	if err := c.settle(cmd.Wait, pendingChange{"the deletion of preview " + name, "fairlead get previews", defaultDeletionWait, gone}); err != nil {
+		return err
+	}
+	return printMessage(c.out, resp, func(*pb.DeletePreviewResponse) { c.out.line("preview %s deleted, with its volumes and secrets", name) })
+}
+
+// previewObjects holds the names of what belongs to previews.
+type previewObjects struct{ workloads, secrets []string }
+
+func readPreviewObjects(c *invocation, cl *client) (objects previewObjects, _ error) {
+	resp, err := cl.ListPreviews(c.ctx, &pb.ListPreviewsRequest{})
+	if connect.CodeOf(err) == connect.CodeUnimplemented { // an earlier release has none
+		return objects, nil
+	}
+	for _, p := range resp.GetPreviews() {
+		objects.workloads = append(objects.workloads, p.GetWorkloads()...)
+		objects.secrets = append(objects.secrets, p.GetSecrets()...)
+	}
+	return objects, apiError(err)
+}
