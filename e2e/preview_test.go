@@ -284,11 +284,15 @@ func (s *shop) leftInStore() (left []string) {
 	return strings.Fields(string(out))
 }
 
-// leftOnDisk returns the files whose names or contents mention a preview, except the store and the history in the bucket.
+// keptFiles matches the store, and the files that keep a deleted name safe: its revoked certificates, its address, and
+// its last view, which has no instances.
+var keptFiles = regexp.MustCompile(`^control/store\.db|revoked\.json$|/agent/addresses\.json$|/agent/views/`)
+
+// leftOnDisk returns the files whose names or contents mention a preview, except keptFiles and the history in the bucket.
 func (s *shop) leftOnDisk() (left []string) {
 	err := filepath.WalkDir(s.data, func(path string, d fs.DirEntry, err error) error {
 		name, _ := filepath.Rel(s.data, path)
-		if err != nil || strings.Contains(name, ".db") {
+		if err != nil || keptFiles.MatchString(name) {
 			return fsutil.IgnoreNotExist(err)
 		}
 		if name == "bucket" {

@@ -44,7 +44,7 @@ func (v *writtenVolumes) add(dir *statedir.Dir, t workload.Template) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	added := slices.DeleteFunc(t.LocalVolumes(), func(name string) bool { return slices.Contains(v.names, name) })
-	if len(added) == 0 {
+	if len(added) == 0 || t.Preview { // no restore needs a preview's
 		return nil
 	}
 	names := slices.Concat(v.names, added)
