@@ -60,7 +60,7 @@ func (s *Sealer) Lead(t *leader.Term) { leader.Func(s.run).Lead(t) }
 func (s *Sealer) run(ctx context.Context, term *leader.Term) {
 	s.setStatus(true, time.Time{}, nil)
 	defer s.setStatus(false, time.Time{}, nil)
-	defer s.backlog.Load(nil, 0)
+	defer s.backlog.Load(table.Empty())
 	s.persevere(ctx, func() error { return s.resume(ctx, term) })
 	var due <-chan time.Time
 	for ctx.Err() == nil {
@@ -281,11 +281,11 @@ type backlog struct {
 	names map[string]struct{}
 }
 
-func (b *backlog) Load(docs []store.Document, _ uint64) {
+func (b *backlog) Load(tables *table.Snapshot) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.names = map[string]struct{}{}
-	for _, d := range docs {
+	for _, d := range tables.Documents() {
 		if d.Kind == audit.Kind.Name {
 			b.names[d.Name] = struct{}{}
 		}
@@ -293,7 +293,7 @@ func (b *backlog) Load(docs []store.Document, _ uint64) {
 	notify.Signal(b.changed)
 }
 
-func (b *backlog) Apply(c store.Commit) {
+func (b *backlog) Apply(_ *table.Snapshot, c store.Commit) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, change := range c.Changes {

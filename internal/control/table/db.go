@@ -46,10 +46,10 @@ type DB struct {
 // Index is state that is derived from the tables, and changes together with them. Its methods are never
 // called concurrently, and must not wait for the DB.
 type Index interface {
-	// Load replaces the index's contents with the records of all cached kinds as of one commit.
-	Load(documents []store.Document, sequence uint64)
-	// Apply adds the next commit.
-	Apply(store.Commit)
+	// Load replaces the index's contents with what follows from the tables.
+	Load(*Snapshot)
+	// Apply adds the next commit. The tables include it.
+	Apply(*Snapshot, store.Commit)
 	// Updated is called once every index has received a Load or Apply. Side effects belong here.
 	Updated()
 }
@@ -63,7 +63,7 @@ type Tables interface {
 // New returns a DB whose tables are empty until [DB.Run] has loaded them.
 func New(s store.Store, log *slog.Logger) *DB {
 	db := &DB{Store: s, log: log}
-	db.current.Store(&Snapshot{entries: newEntries()})
+	db.current.Store(Empty())
 	return db
 }
 
@@ -105,14 +105,9 @@ func (db *DB) load(ctx context.Context) (store.Watcher, error) {
 	if sequence < written { // the store has lost commits, which will never arrive
 		db.written.CompareAndSwap(written, sequence)
 	}
-	next := db.Snapshot().reloaded(docs, sequence)
-	db.publish(next, next.loadInto)
+	next := db.Snapshot().Reloaded(docs, sequence)
+	db.publish(next, func(x Index) { x.Load(next) })
 	return watcher, nil
-}
-
-func (s *Snapshot) loadInto(x Index) {
-	docs, _, _ := s.List(context.Background(), store.Query{}) // the query is valid
-	x.Load(docs, s.sequence)
 }
 
 func (db *DB) follow(ctx context.Context, watcher store.Watcher) error {
@@ -123,7 +118,8 @@ func (db *DB) follow(ctx context.Context, watcher store.Watcher) error {
 			return err
 		}
 		if s := db.Snapshot(); commit.Sequence > s.sequence {
-			db.publish(s.after(commit), func(x Index) { x.Apply(commit) })
+			next := s.After(commit)
+			db.publish(next, func(x Index) { x.Apply(next, commit) })
 		}
 	}
 	return ctx.Err()
@@ -148,7 +144,7 @@ func (db *DB) Attach(loaded func(), indexes ...Index) (detach func()) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	for _, x := range indexes {
-		db.Snapshot().loadInto(x)
+		x.Load(db.Snapshot())
 	}
 	loaded()
 	for _, x := range indexes {

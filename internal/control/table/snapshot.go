@@ -23,6 +23,9 @@ type Snapshot struct {
 	changedAt map[string]uint64 // by kind: the last commit since the load that changed it
 }
 
+// Empty returns a snapshot that is not loaded.
+func Empty() *Snapshot { return &Snapshot{entries: newEntries()} }
+
 // entry is one record, which is decoded when it is first read.
 type entry struct {
 	store.Document
@@ -140,6 +143,12 @@ func (s *Snapshot) List(_ context.Context, q store.Query) (docs []store.Document
 	return docs, s.sequence, nil
 }
 
+// Documents returns all records, undecoded.
+func (s *Snapshot) Documents() []store.Document {
+	docs, _, _ := s.List(context.Background(), store.Query{}) // the query is valid
+	return docs
+}
+
 func isCached(name string) bool {
 	k := kind.Lookup(name)
 	return k != nil && k.Cached()
@@ -158,8 +167,8 @@ func (s *Snapshot) newEntry(d store.Document) *entry {
 	return e
 }
 
-// reloaded returns the successor of s that holds exactly the given documents.
-func (s *Snapshot) reloaded(docs []store.Document, sequence uint64) *Snapshot {
+// Reloaded returns the successor of s that holds exactly the given documents.
+func (s *Snapshot) Reloaded(docs []store.Document, sequence uint64) *Snapshot {
 	next := &Snapshot{sequence: sequence, entries: newEntries(), loads: s.loads + 1, changedAt: map[string]uint64{}}
 	for _, d := range docs {
 		if isCached(d.Kind) {
@@ -169,8 +178,8 @@ func (s *Snapshot) reloaded(docs []store.Document, sequence uint64) *Snapshot {
 	return next
 }
 
-// after returns the successor of s that includes a commit. Calls must not overlap.
-func (s *Snapshot) after(c store.Commit) *Snapshot {
+// After returns the successor of s that includes a commit. Calls must not overlap.
+func (s *Snapshot) After(c store.Commit) *Snapshot {
 	next := *s
 	next.sequence = c.Sequence
 	for _, change := range c.Changes {

@@ -223,10 +223,12 @@ func TestSnapshot_ChangedSince(t *testing.T) {
 
 type recorder []string
 
-func (r *recorder) Load(d []store.Document, _ uint64) { *r = append(*r, fmt.Sprint("load ", len(d))) }
+func (r *recorder) Load(s *table.Snapshot) { *r = append(*r, fmt.Sprint("load ", len(s.Documents()))) }
 
-func (r *recorder) Apply(c store.Commit) { *r = append(*r, "apply "+c.Changes[0].Name) }
-func (r *recorder) Updated()             { *r = append(*r, "updated") }
+func (r *recorder) Apply(_ *table.Snapshot, c store.Commit) {
+	*r = append(*r, "apply "+c.Changes[0].Name)
+}
+func (r *recorder) Updated() { *r = append(*r, "updated") }
 
 func TestDB_ReloadsAfterLostWatch(t *testing.T) {
 	withFixture(t, func(f *fixture) {

@@ -144,7 +144,7 @@ func (db *DB) latest(ctx context.Context, kind string) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	return db.Snapshot().reloaded(docs, sequence), nil
+	return db.Snapshot().Reloaded(docs, sequence), nil
 }
 
 // withStaged applies t's writes of a kind to rows, which are in order of name.

@@ -101,7 +101,7 @@ func steadyTerm(tb testing.TB, n int) *leaderTerm {
 		add(service.KindGateway.Name, g, service.Gateway{Name: g, Serving: v, Persisted: v})
 		w.gateways = append(w.gateways, routing.GatewayState{Name: g, Connected: true, Serving: v, Persisted: v})
 	}
-	t.cache.load(docs, uint64(len(docs)))
+	t.cache.loadDocuments(docs, uint64(len(docs)))
 	return t
 }
 

@@ -73,9 +73,9 @@ func TestHostUsage_MatchesFullScan(t *testing.T) {
 				delete(stored, w.Key)
 			}
 			if rapid.Bool().Draw(t, "reload") {
-				cache.load(slices.Collect(maps.Values(stored)), version)
+				cache.loadDocuments(slices.Collect(maps.Values(stored)), version)
 			} else {
-				cache.apply(store.Commit{Sequence: version, Changes: []store.Change{change}})
+				cache.applyCommit(store.Commit{Sequence: version, Changes: []store.Change{change}})
 			}
 			slots, reservations := map[string]int{}, service.NewReservations()
 			for _, s := range cache.serviceSnapshots() {
@@ -156,7 +156,7 @@ func TestRestingServices_EndRestWhenPlanMayChange(t *testing.T) {
 	}
 	commit := func(w store.Write) func(*leaderTerm, *changingHosts) {
 		return func(term *leaderTerm, _ *changingHosts) {
-			term.cache.apply(store.Commit{Sequence: 1000, Changes: []store.Change{{Document: store.Document{Key: w.Key, Version: 1000, Body: w.Body}}}})
+			term.cache.applyCommit(store.Commit{Sequence: 1000, Changes: []store.Change{{Document: store.Document{Key: w.Key, Version: 1000, Body: w.Body}}}})
 		}
 	}
 	for name, c := range map[string]struct {

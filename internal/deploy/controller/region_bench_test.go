@@ -108,7 +108,7 @@ func regionTerm(tb testing.TB, sizes ...int) (*leaderTerm, *changingHosts) {
 		add(service.KindCatalog.Name, name, catalog)
 		add(service.KindRoutes.Name, name, service.Routes{Service: name, Current: s.Routing().BuildRoute(catalog.Traffic, catalog.HostNames)})
 	}
-	t.cache.load(docs, uint64(len(docs)))
+	t.cache.loadDocuments(docs, uint64(len(docs)))
 	t.cluster.tracker.index.polledAt = time.Time{} // the term began before the hosts had instances
 	t.cluster.clusterState()
 	return t, hosts

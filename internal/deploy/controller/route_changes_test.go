@@ -62,13 +62,13 @@ func TestRouteChanges_MatchFullLoad(t *testing.T) {
 		if stored[change.Key] = change.Document; change.Deleted {
 			delete(stored, change.Key)
 		}
-		if cache.apply(store.Commit{Sequence: version, Changes: []store.Change{change}}); random.IntN(3) == 0 {
+		if cache.applyCommit(store.Commit{Sequence: version, Changes: []store.Change{change}}); random.IntN(3) == 0 {
 			continue
 		}
 		gateways = gateways.With(view.Epoch{}, cache.takeGatewayRoutes())
 		discovery = discovery.With(view.Epoch{}, State{cache: cache}.TakeRouteChanges(false))
 		loaded := newStoreCache("")
-		loaded.load(slices.Collect(maps.Values(stored)), version)
+		loaded.loadDocuments(slices.Collect(maps.Values(stored)), version)
 		if diff := cmp.Diff(gateways.With(view.Epoch{}, loaded.takeGatewayRoutes()).Routes(), gateways.Routes()); diff != "" {
 			t.Fatalf("commit %d: the gateways' routes differ:\n%s", version, diff)
 		}
@@ -93,7 +93,7 @@ func TestRouteChanges_ListOnlyChangedServices(t *testing.T) {
 	}
 	take()
 	key := store.Key{Kind: policy.KindExposure.Name, Name: cache.serviceSnapshots()[0].Service}
-	cache.apply(store.Commit{Sequence: 1 << 20, Changes: []store.Change{{Document: store.Document{Key: key, Version: 1 << 20, Body: []byte("{}")}}}})
+	cache.applyCommit(store.Commit{Sequence: 1 << 20, Changes: []store.Change{{Document: store.Document{Key: key, Version: 1 << 20, Body: []byte("{}")}}}})
 	for _, c := range take() {
 		if c.Full || len(c.Routes) != 1 || len(c.Unrouted) != 0 {
 			t.Errorf("full %v, %d routes and %d unrouted services; want one route", c.Full, len(c.Routes), len(c.Unrouted))
@@ -105,7 +105,7 @@ func TestRouteChanges_CallersIgnoreTheHostNamesOfGateways(t *testing.T) {
 	for listeners, matchesName := range map[string]bool{`["http"]`: true, `[]`: false} {
 		body := `{"name": "httproute.a", "hosts": ["a.example"], "listeners": ` + listeners + `, "services": ["web"], "rules": [{"matches": [{}]}]}`
 		cache := newStoreCache("")
-		cache.load([]store.Document{{Key: store.Key{Kind: rules.Kind.Name, Name: "httproute.a"}, Version: 1, Body: []byte(body)}}, 1)
+		cache.loadDocuments([]store.Document{{Key: store.Key{Kind: rules.Kind.Name, Name: "httproute.a"}, Version: 1, Body: []byte(body)}}, 1)
 		if sets, err := rules.Decode(cache.attachedRules("web")); err != nil || len(sets) != 1 || (len(sets[0].Hosts) == 0) != matchesName {
 			t.Errorf("with the listeners %s, callers get %s (error: %v)", listeners, cache.attachedRules("web"), err)
 		}
@@ -124,19 +124,19 @@ func TestRouteChanges_CorruptRulesAreNotWithdrawn(t *testing.T) {
 	cache := newStoreCache("")
 	cache.takeGatewayRoutes()
 	State{cache: cache}.TakeRouteChanges(false)
-	cache.apply(store.Commit{Sequence: 1, Changes: []store.Change{{Document: valid}}})
+	cache.applyCommit(store.Commit{Sequence: 1, Changes: []store.Change{{Document: valid}}})
 	published, attached := cache.takeGatewayRoutes().Routes, cache.attachedRules("web")
 	if touched := (State{cache: cache}).TakeRouteChanges(false).Unrouted; len(published) != 1 || published[0].Validate() != nil ||
 		attached == "" || !slices.Equal(touched, []string{"web"}) {
 		t.Fatalf("published %v, attached %q, and touched the views of %v", published, attached, touched)
 	}
-	cache.load([]store.Document{corrupt}, 2)
+	cache.loadDocuments([]store.Document{corrupt}, 2)
 	if got := cache.takeGatewayRoutes().Routes; !cmp.Equal(got, published) || cache.attachedRules("web") != attached {
 		t.Errorf("a corrupt record is published as %v", got)
 	}
 	// Gateways keep their rules if an entry is invalid, but not if it is missing.
 	next := newStoreCache("")
-	next.load([]store.Document{corrupt}, 2)
+	next.loadDocuments([]store.Document{corrupt}, 2)
 	if got := next.takeGatewayRoutes().Routes; len(got) != 1 || got[0].Validate() == nil {
 		t.Errorf("a new leader publishes %v, want an invalid entry", got)
 	}
@@ -144,7 +144,7 @@ func TestRouteChanges_CorruptRulesAreNotWithdrawn(t *testing.T) {
 	next.rules.recompile = func(name string, _ []store.Document) *rules.Set {
 		return &rules.Set{Name: name, Rules: []rules.Rule{{Matches: []rules.Match{{}}, Protection: &rules.Protection{Maintenance: "Soon"}}}}
 	}
-	next.load([]store.Document{corrupt}, 2)
+	next.loadDocuments([]store.Document{corrupt}, 2)
 	if got := next.takeGatewayRoutes().Routes; len(got) != 1 || got[0].Validate() == nil || rules.DenyProtected(got[0].Rules) == "" {
 		t.Errorf("a new leader publishes %v, want an invalid entry that shows the protection", got)
 	}
@@ -154,7 +154,7 @@ func TestIsGuarded_ByAHostNameThatAnotherRouteCloses(t *testing.T) {
 	cache := newStoreCache("")
 	put := func(name, rule string) {
 		body := `{"name": "` + name + `", "listeners": ["http"], "hosts": ["a.test"], "rules": [{"matches": [{}], ` + rule + `}]}`
-		cache.apply(store.Commit{Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: rules.Kind.Name, Name: name}, Body: []byte(body)}}}})
+		cache.applyCommit(store.Commit{Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: rules.Kind.Name, Name: name}, Body: []byte(body)}}}})
 	}
 	put("httproute.api", `"backends": [{"service": "api"}]`)
 	for _, protection := range []string{`{"users": {"a": "b"}}`, "null"} {

@@ -35,7 +35,7 @@ func (u *testCache) document(kind string, v any) store.Document {
 func (u *testCache) commit(kind string, v any) {
 	u.t.Helper()
 	d := u.document(kind, v)
-	u.apply(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: d}}})
+	u.applyCommit(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: d}}})
 }
 
 // routesText describes the published routes of hello.
@@ -77,12 +77,12 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 	// The fallback survives a reload within the term. A new leader has none, and treats the routes as
 	// unverified.
 	all := []store.Document{u.document(service.KindDesired.Name, service.Desired{Service: "hello", Generation: 1, Instances: 1}), u.document(service.KindCatalog.Name, service.Catalog{Service: "hello"}), u.document(service.KindRoutes.Name, corrupt)}
-	u.load(all, u.at)
+	u.loadDocuments(all, u.at)
 	if got := u.routesText(); got != "100% to hello-00001" {
 		t.Errorf("routes after a reload = %s, want the last readable ones", got)
 	}
 	next := &testCache{t: t, storeCache: newStoreCache(""), at: u.at}
-	next.load(all, u.at)
+	next.loadDocuments(all, u.at)
 	if got := next.routesText(); got != "unknown" || !next.snapshot("hello").Routing().RoutesMayBeCorrupt(&service.ClusterState{Observer: service.ReportsOnly{}}) {
 		t.Errorf("routes on a new leader = %s, want unknown and unverified", got)
 	}
@@ -96,7 +96,7 @@ func TestMirror_CorruptRoutesAreNotEmpty(t *testing.T) {
 	}
 	// A deleted record has no fallback.
 	u.at++
-	u.apply(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: service.KindRoutes.Name, Name: "hello"}}, Deleted: true}}})
+	u.applyCommit(store.Commit{Sequence: u.at, Changes: []store.Change{{Document: store.Document{Key: store.Key{Kind: service.KindRoutes.Name, Name: "hello"}}, Deleted: true}}})
 	if got := u.routesText(); got != "unknown" || u.snapshot("hello").Routing().CorruptRoutesMessage() != "" {
 		t.Errorf("routes after deletion = %s, want unknown", got)
 	}
@@ -110,4 +110,12 @@ func TestAlertSet_KeepsOneAlertForEachRoute(t *testing.T) {
 	if s.replace(alerts...); len(s.list()) != 2 {
 		t.Errorf("active alerts = %v, want both", s.list())
 	}
+}
+
+func (sc *storeCache) loadDocuments(documents []store.Document, sequence uint64) {
+	sc.load(sc.tables.Load().Reloaded(documents, sequence))
+}
+
+func (sc *storeCache) applyCommit(commit store.Commit) {
+	sc.apply(sc.tables.Load().After(commit), commit)
 }

@@ -11,8 +11,9 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
@@ -22,6 +23,37 @@ type cacheUpdate struct {
 	cache    *storeCache
 	original map[string]*service.Snapshot // by service; read-only
 	edited   map[string]*service.Snapshot // by service; mutable copies
+	affinity []string                     // services whose session affinity may have changed
+}
+
+// applyChange adds one change of a commit.
+func (u *cacheUpdate) applyChange(change store.Change) {
+	sc := u.cache
+	switch change.Kind {
+	case rules.Kind.Name:
+		u.applyRules(change)
+		return
+	case policy.Kind.Name:
+		u.affinity = append(u.affinity, change.Name)
+	}
+	sc.staleRoutes.addRecord(change.Key)
+	if change.Deleted || change.Kind != job.KindRun.Name { // a run's memory must not appear free meanwhile
+		u.removeDocument(change.Key)
+	}
+	if !change.Deleted {
+		u.addDocument(change.Document)
+	}
+}
+
+func (u *cacheUpdate) applyRules(change store.Change) {
+	sets, stale := u.cache.rules, &u.cache.staleRoutes
+	u.affinity = append(u.affinity, sets.sticky[change.Name]...)
+	if change.Deleted {
+		sets.remove(change.Name, stale)
+	} else {
+		sets.put(change.Document, stale)
+	}
+	u.affinity = append(u.affinity, sets.sticky[change.Name]...)
 }
 
 // previousRoute returns the last route of the service that was decoded successfully before this
@@ -71,17 +103,6 @@ func (u *cacheUpdate) setRun(recordName string, workers service.Revision) {
 	}
 }
 
-// decodeRecord decodes a cluster-wide record. On failure it lists the record as corrupt in the cache
-// and returns false.
-func decodeRecord[T any](u *cacheUpdate, d store.Document) (service.Doc[T], bool) {
-	var v T
-	if err := json.Unmarshal(d.Body, &v); err != nil {
-		u.cache.corrupt[d.Key] = err.Error()
-		return service.Doc[T]{}, false
-	}
-	return service.Doc[T]{Value: v, Version: d.Version}, true
-}
-
 // addDocument decodes a store record and adds it to the cache.
 func (u *cacheUpdate) addDocument(d store.Document) {
 	u.cache.access.Put(d.Kind, d.Name, d.Version, d.Body)
@@ -95,17 +116,10 @@ func (u *cacheUpdate) addDocument(d store.Document) {
 	}
 	switch d.Kind {
 	case service.KindHostName.Name:
-		if v, ok := decodeRecord[service.HostNameClaim](u, d); ok && !v.Value.Exposed {
+		if v := docOf(u.cache.tables.Load(), service.KindHostName, d.Name); v.Exists() && !v.Value.Exposed {
 			state.Decode(u.mutableSnapshot(v.Value.Service), d, u.cache.digestKey)
 			u.cache.claims[d.Name] = v.Value.Service
 		}
-	case service.KindGateway.Name:
-		v, ok := decodeRecord[service.Gateway](u, d)
-		if !ok {
-			v.Version = d.Version // keep the gateway, and assume that it may use any route table
-		}
-		v.Value.Name = d.Name
-		u.cache.gateways[d.Name] = v
 	case job.KindJob.Name:
 		u.cache.applications.putJob(d)
 	case job.KindRun.Name:
@@ -115,26 +129,18 @@ func (u *cacheUpdate) addDocument(d store.Document) {
 		} else {
 			u.setRun(d.Name, service.Revision{})
 		}
-	case service.KindVolume.Name:
-		if v, ok := decodeRecord[service.Volume](u, d); ok {
-			u.cache.volumes[d.Name] = v
-		}
-	case service.KindRestore.Name:
-		v, _ := decodeRecord[service.LostPeriod](u, d)
-		u.cache.lostPeriod = v.Value
 	case identity.KindRevocation.Name:
 		if host, ok := revokedHost(d.Key); ok {
 			u.cache.revokedHosts[host] = true
 		}
 	case service.KindHost.Name:
-		if v, ok := decodeRecord[fleet.Host](u, d); ok {
-			u.cache.hosts[d.Name] = v
+		if u.cache.hostRecord(d.Name).Value.Retired {
+			u.cache.retiredHosts[d.Name] = true
 		}
 	}
 }
 
 func (u *cacheUpdate) removeDocument(k store.Key) {
-	delete(u.cache.corrupt, k)
 	u.cache.access.Delete(k.Kind, k.Name)
 	switch k.Kind {
 	case service.KindHostName.Name:
@@ -143,16 +149,12 @@ func (u *cacheUpdate) removeDocument(k store.Key) {
 			s.Claims = slices.DeleteFunc(s.Claims, func(d service.Doc[string]) bool { return d.Value == k.Name })
 			delete(u.cache.claims, k.Name)
 		}
-	case service.KindGateway.Name:
-		delete(u.cache.gateways, k.Name)
 	case job.KindJob.Name:
 		u.cache.applications.removeJob(k.Name)
 	case job.KindRun.Name:
 		u.setRun(k.Name, service.Revision{})
-	case service.KindVolume.Name:
-		delete(u.cache.volumes, k.Name)
 	case service.KindHost.Name:
-		delete(u.cache.hosts, k.Name)
+		delete(u.cache.retiredHosts, k.Name)
 	default:
 		if owner := state.OwnerOf(k); owner != "" {
 			removeFromSnapshot(u.mutableSnapshot(owner), k)

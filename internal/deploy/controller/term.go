@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/fairlead-platform/fairlead/internal/control/leader"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/store"
 )
@@ -110,9 +111,9 @@ func (t *leaderTerm) run(ctx context.Context) {
 	t.running.Wait()
 }
 
-// Load replaces the cached records with a full copy of the store, read at the given sequence.
-func (t *leaderTerm) Load(documents []store.Document, sequence uint64) {
-	t.cache.load(documents, sequence)
+// Load rebuilds the cache from the tables.
+func (t *leaderTerm) Load(tables *table.Snapshot) {
+	t.cache.load(tables)
 	if t.cluster.termStart.IsZero() { // hosts and gateways cannot connect before the first load
 		t.cluster.termStart = time.Now()
 		t.cluster.recallFailures(t.cluster.termStart)
@@ -120,9 +121,9 @@ func (t *leaderTerm) Load(documents []store.Document, sequence uint64) {
 	t.pending = storeChanges{reloaded: true, routes: true, gateways: true}
 }
 
-// Apply updates the in-memory copy of the store with one commit.
-func (t *leaderTerm) Apply(commit store.Commit) {
-	t.pending.routes, t.pending.gateways, t.pending.hosts = t.cache.apply(commit)
+// Apply updates the cache with one commit.
+func (t *leaderTerm) Apply(tables *table.Snapshot, commit store.Commit) {
+	t.pending = t.cache.apply(tables, commit)
 }
 
 // Updated is called after the cached store changes. It notifies gateways, hosts and the reconciler.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -25,19 +26,10 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
-func (sc *storeCache) volume(name string) service.Doc[service.Volume] {
-	sc.mu.Lock()
-	defer sc.mu.Unlock()
-	return sc.volumes[name]
-}
-
 // volumeProblems returns the [volume.Problem] of each managed volume that has one.
 func (sc *storeCache) volumeProblems(state func() *service.ClusterState) map[string]string {
-	sc.mu.Lock()
-	volumes := maps.Clone(sc.volumes)
-	sc.mu.Unlock()
 	out := map[string]string{}
-	for name, v := range volumes {
+	for name, v := range docsOf(sc.tables.Load(), service.KindVolume) {
 		if !v.Value.Managed {
 			continue
 		}
@@ -74,11 +66,13 @@ func (sc *storeCache) volumeAlerts(cs *service.ClusterState, isReturning func(vo
 
 // volumesOfHosts returns what hosts declare and report about volumes. Only a connected host can reveal a managed
 // volume, because an operator may have given up those of the others.
-func volumesOfHosts(hosts map[string]fleet.HostState, stored map[string]service.Doc[fleet.Host]) map[string]service.Volume {
-	all := map[string]service.Volume{}
+func volumesOfHosts(hosts map[string]fleet.HostState, stored iter.Seq2[string, service.Doc[fleet.Host]]) map[string]service.Volume {
+	all, retired := map[string]service.Volume{}, map[string]bool{}
 	declare := func(name string) { all[name] = service.Volume{Host: all[name].Host, Declared: true} }
 	for host, record := range stored {
-		if !hosts[host].Connected && !record.Value.Retired {
+		if record.Value.Retired {
+			retired[host] = true
+		} else if !hosts[host].Connected {
 			for name := range strings.FieldsSeq(record.Value.DeclaredVolumes) {
 				declare(name)
 			}
@@ -89,7 +83,7 @@ func volumesOfHosts(hosts map[string]fleet.HostState, stored map[string]service.
 			all[name] = service.Volume{Host: max(all[name].Host, host), Declared: true}
 		}
 		for _, name := range h.Volumes {
-			if h.Connected || !stored[host].Value.Retired {
+			if h.Connected || !retired[host] {
 				declare(name)
 			}
 		}

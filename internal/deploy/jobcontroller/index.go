@@ -9,6 +9,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -111,10 +112,10 @@ type index struct {
 
 func newIndex() *index { return &index{added: make(chan struct{}, 1), jobs: map[string]*snapshot{}} }
 
-func (x *index) Load(documents []store.Document, _ uint64) {
+func (x *index) Load(tables *table.Snapshot) {
 	var changes []store.Change
 	var lost service.LostPeriod
-	for _, d := range documents {
+	for _, d := range tables.Documents() {
 		if jobOf(d.Key) != "" {
 			changes = append(changes, store.Change{Document: d})
 		} else if d.Kind == service.KindRestore.Name {
@@ -131,7 +132,7 @@ func (x *index) Load(documents []store.Document, _ uint64) {
 	x.applyLocked(changes)
 }
 
-func (x *index) Apply(commit store.Commit) {
+func (x *index) Apply(_ *table.Snapshot, commit store.Commit) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.applyLocked(commit.Changes)

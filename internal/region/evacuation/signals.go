@@ -78,8 +78,8 @@ type index struct {
 	copied *table.Snapshot
 }
 
-func (*index) Load([]store.Document, uint64) {}
-func (*index) Apply(store.Commit)            {}
+func (*index) Load(*table.Snapshot)                {}
+func (*index) Apply(*table.Snapshot, store.Commit) {}
 
 func (x *index) Updated() {
 	tables := x.term.Snapshot()
