@@ -328,8 +328,18 @@ func TestDelivery(t *testing.T) {
 			f.start()
 			f.hold(2 * minute)
 			f.expectList("GuardTripped critical true [{all delivered}]; InstanceQuarantined warning true [{all delivered}]")
-			f.hold(takeoverGrace, "GuardTripped/pay")
+			f.hold(condition.InstanceQuarantined.DetectionTime(), "GuardTripped/pay")
 			f.expect("a", "-"+quarantine)
+		},
+		"NewLeaderSoonResolvesAnOutageThatItDoesNotSee": func(f *fixture) {
+			f.add("all", webhook("a"))
+			f.hold(minute, "NoHealthyInstances/pay")
+			f.expect("a", "+NoHealthyInstances/pay")
+			f.stop()
+			f.hold(minute)
+			f.start()
+			f.hold(40 * time.Second)
+			f.expect("a", "-NoHealthyInstances/pay")
 		},
 		"NewLeaderSendsPendingResolutions": func(f *fixture) {
 			f.add("all", webhook("a"))
@@ -387,7 +397,7 @@ func TestDelivery(t *testing.T) {
 			f.expectList("InstanceQuarantined warning true [{am delivered}]")
 			f.setStatus("am0", 0)
 			f.hold(2*resendInterval, quarantine)
-			if f.expect("am1", "+"+quarantine+" +"+quarantine+" +"+quarantine); time.Until(f.last.EndsAt) < takeoverGrace {
+			if f.expect("am1", "+"+quarantine+" +"+quarantine+" +"+quarantine); time.Until(f.last.EndsAt) < condition.InstanceQuarantined.DetectionTime() {
 				f.t.Errorf("endsAt = %s, want it far in the future", f.last.EndsAt)
 			}
 			f.events = map[string][]string{}

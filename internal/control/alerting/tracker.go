@@ -22,9 +22,6 @@ const (
 	resolveDelay = 15 * time.Second
 	// suspicionMemory replaces it for a suspected regression whose release is still watched.
 	suspicionMemory = 5 * time.Minute
-	// takeoverGrace is how long a new leader has to observe the conditions that its predecessor
-	// reported. It starts without evidence, and some conditions take minutes to detect.
-	takeoverGrace = 5 * time.Minute
 )
 
 // Alert is a condition together with the party that is responsible for it.
@@ -106,7 +103,7 @@ func (t tracker) observe(observed []Alert, now time.Time) {
 	}
 	for key, x := range t {
 		if x.keepUntil.IsZero() {
-			x.keepUntil = now.Add(takeoverGrace)
+			x.keepUntil = now.Add(x.Condition().DetectionTime())
 		}
 		if !seen[key] && (!x.firing || !now.Before(x.keepUntil)) {
 			delete(t, key)

@@ -37,6 +37,8 @@ type declaration struct {
 	SharesPage bool
 	// Delay is how long the condition must last before its alert fires.
 	Delay time.Duration
+	// Evident is true if the present state of instances and nodes shows the condition, without a history of evidence.
+	Evident bool
 	// Subjects names the details that tell the alerts of one service apart. They become labels, so their values
 	// must not change while the condition lasts.
 	Subjects string
@@ -47,6 +49,14 @@ type declaration struct {
 	// Scoped, if set, replaces the message for a user who may read a service but not the cluster, because the message
 	// can name other workloads or quote their output. It may refer to details.
 	Scoped string
+}
+
+// DetectionTime is how long a new leader may take to observe the condition. It keeps its predecessor's alert until then.
+func (c Condition) DetectionTime() time.Duration {
+	if c.Evident {
+		return 30 * time.Second
+	}
+	return 5 * time.Minute
 }
 
 // Topic is a section of the alerts reference.

@@ -5,7 +5,7 @@ import "time"
 // The conditions of gateways and hosts.
 var (
 	GatewayUnreachable = machines.declare(declaration{
-		Reason: "GatewayUnreachable", Severity: Warning, Pages: true, Delay: time.Minute, Subjects: "gateway", Runbook: "gateway-problem",
+		Reason: "GatewayUnreachable", Severity: Warning, Evident: true, Pages: true, Delay: time.Minute, Subjects: "gateway", Runbook: "gateway-problem",
 		Text:    "A gateway is not reporting. Instances that it may route to keep running.",
 		Details: "`gateway`",
 		Advice:  "Check its log and clock. Restart it, or run `fairlead cluster gateways retire NAME`.",
@@ -42,7 +42,7 @@ var (
 		Advice:  "Stop the copy, and delete its data directory.",
 	})
 	HostUnreachable = machines.declare(declaration{
-		Reason: "HostUnreachable", Severity: Warning, Pages: true, SharesPage: true, Delay: time.Minute, Subjects: "host", Runbook: "host-problem",
+		Reason: "HostUnreachable", Severity: Warning, Evident: true, Pages: true, SharesPage: true, Delay: time.Minute, Subjects: "host", Runbook: "host-problem",
 		Text:    "A host is not reporting.",
 		Details: "`host`",
 		Advice: "Read its log, which names a [wrong clock](runbook.md#wrong-clock). Restart it or, if it is gone for good, run `fairlead " +
@@ -68,7 +68,7 @@ var (
 		Advice:  "Correct the leader's clock.",
 	})
 	HostPartitioned = machines.declare(declaration{
-		Reason: "HostPartitioned", Severity: Warning, Delay: time.Minute, Subjects: "host", Runbook: "host-problem",
+		Reason: "HostPartitioned", Severity: Warning, Evident: true, Delay: time.Minute, Subjects: "host", Runbook: "host-problem",
 		Text:    "A host reaches a gateway but not the control plane.",
 		Details: "`host`, `gateway`",
 		Advice:  "Check its process, then its network.",

@@ -5,7 +5,7 @@ import "time"
 // The conditions of services and pools.
 var (
 	NoHealthyInstances = services.declare(declaration{
-		Reason: "NoHealthyInstances", Severity: Critical, Pages: true, SharesPage: true, Delay: 10 * time.Second, Runbook: "no-healthy-instances",
+		Reason: "NoHealthyInstances", Severity: Critical, Evident: true, Pages: true, SharesPage: true, Delay: 10 * time.Second, Runbook: "no-healthy-instances",
 		Text: "No instance is healthy, apart from overridden ones, or the view has been unintentionally empty for 5 s. Also: a revision with " +
 			"traffic has been down for its ready timeout, or requests time out during a handover.",
 		Details: "`service`, `instance`, `cause`; with an override, `target`, `requested_by`",
@@ -189,7 +189,7 @@ var (
 		Advice:  "Follow the remedy; see `fairlead get sinks`.",
 	})
 	InstancesUnsupervised = services.declare(declaration{
-		Reason: "InstancesUnsupervised", Severity: Warning, Delay: 2 * time.Minute, Runbook: "host-problem",
+		Reason: "InstancesUnsupervised", Severity: Warning, Evident: true, Delay: 2 * time.Minute, Runbook: "host-problem",
 		Text:    "Instances are on unreachable hosts.",
 		Details: "`unreachable`, `total`",
 		Advice:  "Run `fairlead get hosts`.",
@@ -207,13 +207,13 @@ var (
 		Advice:  "Run `fairlead discovery override approve` or `remove`.",
 	})
 	PodsPending = services.declare(declaration{
-		Reason: "PodsPending", Severity: Warning, Delay: 2 * time.Minute, Subjects: "revision", Runbook: "kubernetes-runtime-problem",
+		Reason: "PodsPending", Severity: Warning, Evident: true, Delay: 2 * time.Minute, Subjects: "revision", Runbook: "kubernetes-runtime-problem",
 		Text:    "Kubernetes cannot start a pod of a deployed revision.",
 		Details: "`revision`, `error`",
 		Advice:  "[Remove the obstacle](deploys.md#pods-that-do-not-start).",
 	})
 	PlacementBlocked = services.declare(declaration{
-		Reason: "PlacementBlocked", Severity: Warning, Delay: 2 * time.Minute, Runbook: "not-enough-capacity",
+		Reason: "PlacementBlocked", Severity: Warning, Evident: true, Delay: 2 * time.Minute, Runbook: "not-enough-capacity",
 		Text:    "The instances that a service must add or move do not all fit on the hosts.",
 		Details: "`error`",
 		Advice:  "Add a host, or [free memory](instances.md#placement).",
@@ -255,7 +255,7 @@ var (
 		Advice:  "Follow the message; see `fairlead explain SERVICE`.",
 	})
 	CrashLoop = services.declare(declaration{
-		Reason: "CrashLoop", Severity: Warning, Pages: true, SharesPage: true, Delay: time.Minute, Runbook: "jobs-or-workers-failing",
+		Reason: "CrashLoop", Severity: Warning, Evident: true, Pages: true, SharesPage: true, Delay: time.Minute, Runbook: "jobs-or-workers-failing",
 		Text:    "Instances of a worker pool keep exiting.",
 		Details: "`service`, `revision`, `count`, `total`",
 		Advice:  "Run `fairlead logs POOL --previous`.",

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // intent is what the user may expect of a service once it has settled. Where a command's result depends
@@ -152,14 +154,15 @@ func describe(status *pb.GetStatusResponse) (text string) {
 // backgroundAlerts may outlast their cause by minutes, and so do not count as the report of an outage.
 var backgroundAlerts = []string{"ReleaseRolledBack", "SlowPropagation", "SourceProblem", "OrphanedRun", "JobLost"}
 
-// takeoverGrace is how long a new leader keeps an alert that it has not observed itself.
-const takeoverGrace = 5 * time.Minute
-
 // isInherited reports whether an alert began under an earlier leader, and the present one may still be keeping it.
 func (w *world) isInherited(a *pb.Condition) bool {
+	c, declared := condition.Lookup(alert.Reason(a.GetReason()))
+	if !declared || a.GetSince() == nil {
+		return false
+	}
 	return slices.ContainsFunc([]string{"control-1", "control-2"}, func(replica string) bool {
 		elected := w.roles[replica].LeadingSince()
-		return a.GetSince() != nil && a.GetSince().AsTime().Before(elected) && time.Since(elected) < takeoverGrace
+		return a.GetSince().AsTime().Before(elected) && time.Since(elected) < c.DetectionTime()
 	})
 }
 
