@@ -181,7 +181,7 @@ func printServiceHistory(p *printer, service string, m *fairleadv1.GetServiceTim
 		p.line("%s: failed requests since %s", service, start)
 	}
 	if timeline.GetIncomplete() {
-		p.line("Some of the stored history has not been read yet, or cannot be read.")
+		p.line("Some of this period is missing: no server was running, or its history is not stored or cannot be read.")
 	}
 	failures, changes := m.GetFailures(), m.GetChanges()
 	printFirstRows(p, "PATH RESULT REVISION REQUESTS FROM LATEST REQUEST-ID", failures, len(failures), func(f *fairleadv1.FailingPath) []string {

@@ -57,6 +57,11 @@ func parseName(name string) (id fileID, ok bool) {
 	return id, id.resolution >= 0 && id.name() == name
 }
 
+// end returns when the file's period ends.
+func (id fileID) end() int64 {
+	return id.resolution.startOf(id.start) + int64(periods[id.resolution].Seconds())
+}
+
 func (id fileID) expired(now time.Time) bool { return id.start < id.resolution.cutoff(now) }
 
 // cutoff returns the start of the oldest period that is retained.

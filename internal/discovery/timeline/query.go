@@ -2,6 +2,7 @@ package timeline
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -61,10 +62,7 @@ func (h *history) query(subject Subject, m *pb.TimelineRange) (*Range, error) {
 	h.mu.Lock()
 	stored, summed := *cmp.Or(h.series[subject], new([resolutions]series)), h.summedLocked()
 	open := period{h.openStart, proto.CloneOf(h.open[subject])}
-	out.incomplete = !h.loaded
-	for id, state := range h.files {
-		out.incomplete = out.incomplete || state == corrupt && out.includes(id.start)
-	}
+	out.incomplete = !h.loaded || h.hasGapLocked(out)
 	h.mu.Unlock()
 
 	usesMinutes := func(at int64) bool {
@@ -77,6 +75,21 @@ func (h *history) query(subject Subject, m *pb.TimelineRange) (*Range, error) {
 	}
 	slices.SortStableFunc(out.retained, comparePeriods)
 	return out, nil
+}
+
+// hasGapLocked reports whether some of the range has no readable file, although recording had begun.
+func (h *history) hasGapLocked(r *Range) bool {
+	var recordedUntil int64
+	skips := func(next int64) bool {
+		return recordedUntil != 0 && max(recordedUntil, r.start.Unix()) < min(fine.startOf(next), r.end.Unix())
+	}
+	for _, id := range slices.Backward(slices.SortedFunc(maps.Keys(h.files), newestFirst)) {
+		if skips(id.start) || h.files[id] == corrupt && r.includes(id.start) {
+			return true
+		}
+		recordedUntil = max(recordedUntil, id.end())
+	}
+	return skips(h.openStart)
 }
 
 func (r *Range) includes(unix int64) bool { return unix >= r.start.Unix() && unix <= r.end.Unix() }

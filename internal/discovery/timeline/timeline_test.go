@@ -202,7 +202,9 @@ func TestTimeline_TellsTheNextDayWhatFailedJustBeforeAStop(t *testing.T) {
 			if all, recent := day.Failures(""), r.last(time.Hour); len(all) != 2 || len(recent.Failures(""))+len(recent.Changes()) != 0 {
 				t.Errorf("the day's failures are %v, and the last hour's %v", all, recent.Failures(""))
 			}
-			r.checkSteady(24*time.Hour, 10*time.Minute, 7) // the outage has no points
+			if got := day.Timeline(); len(got.GetPoints()) != 7 || !got.GetIncomplete() {
+				t.Errorf("with the outage, the day has %d points, incomplete: %t", len(got.GetPoints()), got.GetIncomplete())
+			}
 			r.stop()
 		}
 	})
@@ -225,6 +227,22 @@ func TestTimeline_CatchesUpAfterAnOutageOfTheBucket(t *testing.T) {
 		r.elect()
 		r.checkSteady(time.Hour, time.Minute, 36)
 		r.checkSteady(24*time.Hour, 10*time.Minute, 4)
+	})
+}
+
+func TestTimeline_SaysThatUnstoredMinutesAreLost(t *testing.T) {
+	inRegion(t, func(t *testing.T, r *region) {
+		r.pass(12 * time.Minute)
+		r.bucket.down.Store(true)
+		r.pass(3 * time.Minute)
+		r.stop()
+		r.bucket.down.Store(false)
+		r.elect()
+		r.pass(3 * time.Minute)
+		if got := r.last(time.Hour).Timeline(); !got.GetIncomplete() || len(got.GetPoints()) != 15 {
+			t.Errorf("%d points, incomplete: %t", len(got.GetPoints()), got.GetIncomplete())
+		}
+		r.checkSteady(2*time.Minute, time.Minute, 2)
 	})
 }
 

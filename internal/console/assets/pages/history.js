@@ -97,7 +97,7 @@ function Charts({ timeline: { start, end, step, points = [], incomplete }, chang
   const times = points.map((p) => Math.min(fmt.unixTime(p.start) + seconds / 2, range[1]));
   const shared = { times, range, maxGap: 1.5 * seconds, flags: changes.map(flagOf) };
   return html`
-    ${incomplete && html`<${Notice} tone="warn">Some of the stored history has not been read yet, or cannot be read.<//>`}
+    ${incomplete && html`<${Notice} tone="warn">Some of this period is missing: no server was running, or its history is not stored or cannot be read.<//>`}
     ${measures.length === 0 && html`<${Empty} text="Nothing was measured in this period." />`}
     <div class="charts history">
       ${measures.map((measure) => html`<${Chart} ...${shared} ...${plotOf(measure, points)} />`)}
