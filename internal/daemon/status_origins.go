@@ -113,7 +113,7 @@ func (r statusReader) Releases() (out []alerting.Alert) {
 	return slices.DeleteFunc(out, r.concernsPreview)
 }
 
-// Watched implements [alerting.Config.Watched].
+// Watched reports whether a revision is still being judged, so that its suspected regression stays open.
 func (r statusReader) Watched(name, revision string) bool {
 	s := r.Controller.Services()[name]
 	return s != nil && s.Catalog.Value.Watches(revision)

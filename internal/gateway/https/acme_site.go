@@ -138,7 +138,8 @@ func (s *site) Load(_ context.Context, key string) ([]byte, error) {
 	return nil, fs.ErrNotExist
 }
 
-// Store collects the parts of a new certificate. Metadata alone is the CA's advice on when to renew the current one.
+// Store receives a certificate in three calls: its key, its chain and then its metadata, which completes it. Metadata that
+// follows no key updates the current certificate, when the CA has advised a new time to renew it.
 func (s *site) Store(ctx context.Context, key string, value []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
