@@ -24,7 +24,7 @@ type Snapshot struct {
 }
 
 // Empty returns a snapshot that is not loaded.
-func Empty() *Snapshot { return &Snapshot{entries: newEntries()} }
+func Empty() *Snapshot { return &Snapshot{entries: newEntries(), changedAt: map[string]uint64{}} }
 
 // entry is one record, which is decoded when it is first read.
 type entry struct {

@@ -425,19 +425,18 @@ func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 	if n == 0 || share.Percent == 0 && share.Tag == "" {
 		return true
 	}
-	rule := s.Scaling().CapacityFor(share.Revision, share.Percent, n)
-	if rule == service.NeedsNone {
+	needed, rule := n, s.Scaling().CapacityFor(share.Revision, share.Percent, n)
+	switch {
+	case rule == service.NeedsNone:
 		return true
-	}
-	if s.Catalog.Value.Serves(share.Revision) && rule == service.NeedsOne {
-		if n > s.Scaling().InstanceCount(rev) {
-			return false // it is autoscaled, and its share grows
-		}
-		n = 1
-		if len(rev.SlotsOnPartitionedHosts(w)) > 0 {
-			return true
-		}
+	case rule == service.NeedsAll, !s.Catalog.Value.Serves(share.Revision):
+	case n > s.Scaling().InstanceCount(rev):
+		return false // it is autoscaled, and its share grows
+	case len(rev.SlotsOnPartitionedHosts(w)) > 0:
+		return true
+	default:
+		needed = 1
 	}
 	live, _ := rd.newReadyTracker(0, rev, 0).countReady(rev.In(w).WorkingSlots(), w)
-	return live >= n
+	return live >= needed
 }

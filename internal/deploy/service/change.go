@@ -66,6 +66,8 @@ const (
 type changeRule struct {
 	// A change is about some subjects, and ends the open changes that are about any subject that it replaces.
 	about, replaces subjects
+	// inherits has the subjects whose settings it keeps, although it ends the changes that requested them.
+	inherits subjects
 	// saga is the kind of saga that carries it out alone, beside any deploy. Otherwise it needs whichever the planner finds.
 	saga  string
 	abort abortEffect
@@ -84,8 +86,8 @@ const (
 // release, which may then be deployed again.
 var changeRules = map[ChangeKind]changeRule{
 	ChangeDeploy:       {about: release, replaces: everything, abort: endsAbort},
-	ChangeRollback:     {about: release | split, replaces: everything, abort: endsAbort},
-	ChangeRetry:        {about: release, replaces: everything, abort: endsAbort},
+	ChangeRollback:     {about: release | split, replaces: everything, inherits: size, abort: endsAbort},
+	ChangeRetry:        {about: release, replaces: everything, inherits: size, abort: endsAbort},
 	ChangeDelete:       {about: release, replaces: everything},
 	ChangeAbort:        {about: course, replaces: everything, abort: beginsAbort},
 	ChangeTraffic:      {about: split, replaces: split | course, saga: WorkTraffic},

@@ -10,7 +10,7 @@ import (
 
 // ChangeState is how far a change has got. Its values are part of the API.
 //
-//	open ──► done ──► failed or aborted, if the release is rolled back
+//	open ──► done ──► failed or aborted, if its rollout is rolled back automatically, or aborted
 //	│ ▲  └─► failed, blocked, aborted, superseded
 //	▼ │
 //	stalled
@@ -205,7 +205,9 @@ func (p changeProgress) bySaga() (_ Outcome, decided bool) {
 	}
 	switch r.State {
 	case saga.Done:
-		return p.outcome(ChangeDone), r.Kind == p.rule.saga
+		if r.Kind == p.rule.saga { // other changes may need several sagas
+			return p.outcome(ChangeDone), true
+		}
 	case saga.Failed:
 		if r.Code == "" {
 			return p.failure(ChangeAborted), true
@@ -215,10 +217,14 @@ func (p changeProgress) bySaga() (_ Outcome, decided bool) {
 		return p.failure(ChangeStalled), true
 	case saga.Waiting:
 		retriedToTheEnd := r.Kind == WorkDelete
-		return p.failure(ChangeStalled), !retriedToTheEnd && !p.ended && !p.waitsBehindDeploy()
+		if !retriedToTheEnd && !p.ended && !p.waitsBehindDeploy() {
+			return p.failure(ChangeStalled), true
+		}
 	case saga.Superseded:
 		plannedAgain := p.rule.saga != "" && !p.ended && p.Desired.StandingOf(r.Generation) != Current
-		return p.replaced(), !plannedAgain
+		if !plannedAgain {
+			return p.replaced(), true
+		}
 	}
 	return Outcome{}, false
 }
@@ -288,6 +294,9 @@ func (p changeProgress) replaced() Outcome {
 		o.Reason = "superseded by the rollout of " + rollout.Revision + ": " + rollout.Message
 	default:
 		o.Reason = fmt.Sprintf("superseded by generation %d, requested by %s", by.Generation, author)
+	}
+	if p.ended && p.isAbout(changeRules[by.Kind].inherits) {
+		o.Reason += ", which keeps this setting"
 	}
 	return o
 }

@@ -95,6 +95,17 @@ func TestChangeLog_TellsEachOutcome(t *testing.T) {
 	}
 }
 
+func TestChangeLog_SaysThatASupersededSettingIsKept(t *testing.T) {
+	t.Parallel()
+	for commands, kept := range map[string]bool{"scale rollback": true, "scale retry": true, "scale scale": false, "traffic rollback": false} {
+		d := desiredAfter(commands)
+		o, _ := ChangeLog{Desired: &d, Catalog: &Catalog{Latest: "s-00001"}}.Outcome(d.Changes[1])
+		if o.State != ChangeSuperseded || strings.Contains(o.Reason, "keeps this setting") != kept {
+			t.Errorf("%s: %+v", commands, o)
+		}
+	}
+}
+
 func TestChangeLog_OutcomeOutlastsItsSaga(t *testing.T) {
 	t.Parallel()
 	d, c := desiredAfter("deploy scale"), &Catalog{Latest: "s-00001", Traffic: []TrafficShare{{}}}

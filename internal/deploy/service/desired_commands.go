@@ -385,11 +385,12 @@ func (d Desired) rolledBackTo(revision string) bool {
 	return d.pinsAllTrafficTo(revision) && !d.ExplicitlyPinned()
 }
 
-// Rollback pins all traffic to the chosen revision until the next release, and restores its template. It preserves
-// tags and discards the changes of an unfinished deploy.
+// Rollback pins all traffic to the chosen revision until the next release, and restores its template. It keeps tags, the
+// instance count, autoscaling and host names, except for the changes of an unfinished deploy.
 func Rollback(d Desired, c Catalog, choice RollbackChoice, revs []Revision) Desired {
 	target, found := findRevision(revs, choice.Revision)
-	if d = d.WithRollbackPinMarked().withPinnedTag(target.Template, revs); d.rolloutPending(c, revs) {
+	d = d.WithRollbackPinMarked().withPinnedTag(target.Template, revs)
+	if d.rolloutPending(c, revs) {
 		d = d.withSettings(d.PreviousSettings)
 	}
 	next := d.Next(ChangeRollback, Author{})

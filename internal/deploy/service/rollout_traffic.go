@@ -303,23 +303,44 @@ func (v RolloutView) fullCount(revision string) int {
 // countAt returns the fixed instance count of the revision or baseline when it has the given share.
 func (v RolloutView) countAt(revision string, share int) int {
 	full, slots := v.fullCount(revision), len(v.s.Revision(revision).Value.Slots)
-	bounded, isNew := v.Strategy.MaxSurge != "", revision == v.Revision
 	switch {
 	case v.s.IsPool(), full == 0:
 		return full
-	case v.Phase == PhaseConfirming && !isNew:
-		return max(percentOfCount(full, share), slots)
-	case v.Phase == PhaseRollingBack && isNew && !bounded:
+	case revision == v.Revision:
+		return v.newCountAt(share, full, slots)
+	}
+	return v.baselineCountAt(share, full, slots)
+}
+
+// newCountAt sizes the new revision for its share. At 10% of 8 instances, it has one.
+func (v RolloutView) newCountAt(share, full, slots int) int {
+	bounded := v.Strategy.MaxSurge != ""
+	switch {
+	case v.Phase == PhaseRollingBack && bounded:
+		return surrenderedCount(full, share)
+	case v.Phase == PhaseRollingBack:
 		return max(slots, 1)
-	case v.Phase == PhaseConfirming, !bounded && (!isNew || v.Strategy.SlowStart):
+	case v.Phase == PhaseConfirming, v.Strategy.SlowStart && !bounded:
 		return full
-	case v.Surrenders(revision):
-		return max((full*share+50)/100, 1) // rounding both counts up would use up a surge of one
-	case isNew:
-		return max(percentOfCount(full, share), 1)
+	}
+	return max(percentOfCount(full, share), 1)
+}
+
+// baselineCountAt keeps the baseline ready for all of the traffic, unless a surge limit makes it give up instances.
+func (v RolloutView) baselineCountAt(share, full, slots int) int {
+	switch {
+	case v.Phase == PhaseConfirming:
+		return max(percentOfCount(full, share), slots)
+	case v.Strategy.MaxSurge == "":
+		return full
+	case v.Phase == PhaseProgressing:
+		return surrenderedCount(full, share)
 	}
 	return max(percentOfCount(full, share), min(slots, full), 1)
 }
+
+// surrenderedCount rounds to the nearest count, because to round both revisions up would use up a surge of one.
+func surrenderedCount(full, share int) int { return max((full*share+50)/100, 1) }
 
 // count returns the fixed instance count of a revision that the rollout sizes. While traffic moves, each
 // revision has the instances for the larger of its current and next share.
@@ -416,12 +437,21 @@ const (
 // that is already serving.
 func (s Scaling) CapacityFor(revision string, percent, n int) CapacityRule {
 	v, d := s.CurrentRollout(), s.Desired.Value
-	if percent < v.Serving(revision) && (v.SetsTraffic() || d.Strategy.With(d.StrategyOverride).gradual()) {
+	movesInSteps := v.SetsTraffic() || d.Strategy.With(d.StrategyOverride).gradual()
+	switch serving := v.Serving(revision); {
+	case percent < serving && movesInSteps:
 		return NeedsNone
-	}
-	sized := v.Strategy.MaxSurge != "" || v.Strategy.gradual() && revision == v.Revision
-	if v.includes(revision) && percent > v.Serving(revision) && (sized || v.SetsTraffic() && len(s.Revision(revision).Value.Slots) < n) {
+	case percent > serving && v.isUndersized(revision, n):
 		return NeedsAll
 	}
 	return NeedsOne
+}
+
+// isUndersized reports whether the rollout may have left the revision with fewer than n instances.
+func (v RolloutView) isUndersized(revision string, n int) bool {
+	if !v.includes(revision) {
+		return false
+	}
+	sizedForItsShare := v.Strategy.MaxSurge != "" || v.Strategy.gradual() && revision == v.Revision
+	return sizedForItsShare || v.SetsTraffic() && len(v.s.Revision(revision).Value.Slots) < n
 }
