@@ -33,10 +33,10 @@ const (
 
 func validateARC(c *federation.ARCSource) error {
 	if len(c.Controls) < 2 || len(c.Controls) > maxRegions {
-		return errcode.New(errcode.Invalid, "set --arc-control REGION=ARN for each region", "the signal needs routing controls for 2 to %d regions", maxRegions)
+		return errcode.New(errcode.Invalid, "add an entry to arc.controls for each region", "the signal needs routing controls for 2 to %d regions", maxRegions)
 	}
 	if len(c.Endpoints) == 0 || len(c.Endpoints) > maxLocations {
-		return errcode.New(errcode.Invalid, "set --arc-endpoint AWS_REGION=URL for each of the cluster's five endpoints",
+		return errcode.New(errcode.Invalid, "list the cluster's five endpoints in arc.endpoints",
 			"the signal needs 1 to %d cluster endpoints", maxLocations)
 	}
 	seen := map[string]bool{}
