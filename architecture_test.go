@@ -77,6 +77,7 @@ var pure = []string{
 type goPackage struct {
 	ImportPath, Dir, Doc                     string
 	Deps, GoFiles, TestGoFiles, XTestGoFiles []string
+	Imports                                  []string
 }
 
 func shortName(importPath string) string {
@@ -86,7 +87,7 @@ func shortName(importPath string) string {
 func listPackages(t *testing.T) (all []goPackage) {
 	t.Helper()
 	out, err := exec.Command("go", "list", "-tags=integration,slow,privileged,cloud,xds",
-		"-json=ImportPath,Dir,Doc,Deps,GoFiles,TestGoFiles,XTestGoFiles", "./...").Output()
+		"-json=ImportPath,Dir,Doc,Deps,Imports,GoFiles,TestGoFiles,XTestGoFiles", "./...").Output()
 	if err != nil {
 		t.Fatalf("cannot list packages: %v", err)
 	}
@@ -120,6 +121,20 @@ func (p goPackage) testSource(t *testing.T) (text string) {
 		text += readFile(t, filepath.Join(p.Dir, f))
 	}
 	return text
+}
+
+// Templates call methods by name, so the linker would keep every method, and the client would exceed its size limit.
+func TestClientUsesNoTemplates(t *testing.T) {
+	all := listPackages(t)
+	cli := all[slices.IndexFunc(all, func(p goPackage) bool { return p.ImportPath == module+"internal/cli" })]
+	for _, p := range all {
+		inClient := p.ImportPath == cli.ImportPath || slices.Contains(cli.Deps, p.ImportPath)
+		for _, name := range []string{"text/template", "html/template"} {
+			if inClient && slices.Contains(p.Imports, name) {
+				t.Errorf("%s imports %s", shortName(p.ImportPath), name)
+			}
+		}
+	}
 }
 
 func TestImportRules(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 )
 
 // This file replaces kong's Parse and Run, which look up methods by name. If any code does that, the
-// linker keeps every exported method of every dependency, and the client nearly doubles in size. From
-// version 1.16, kong's Validate does it too. `make release` checks the size.
+// linker keeps every exported method of every dependency, and the client nearly doubles in size.
+// `make release` checks the size.
 
 // errAnswered means that --help or --version has been answered, and no command is to run.
 var errAnswered = errors.New("answered")

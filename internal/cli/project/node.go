@@ -57,18 +57,17 @@ func nodeRecipe(d *directory) (Recipe, error) {
 	v.Version = nodeVersion(d, p)
 	v.Builds = p.Scripts["build"] != ""
 	recipe := Recipe{Name: "Node.js", Ignore: []string{"**/node_modules"}}
-	name := "node"
 
 	v.Command, v.Output = nodeEntry(d, p, v.Manager)
 	switch {
 	case v.Output != "":
-		recipe.Name, name = "static Node.js", "node-site"
+		recipe.Name, recipe.Dockerfile = "static Node.js", nodeSiteDockerfile(v)
 	case v.Command == "":
 		return Recipe{}, noWebCommand("Node.js", `add a "start" script to package.json`)
+	default:
+		recipe.Dockerfile = nodeDockerfile(v)
 	}
-	var err error
-	recipe.Dockerfile, err = dockerfile(name, v)
-	return recipe, err
+	return recipe, nil
 }
 
 // nodeEntry returns either the command of the project's server, or the directory to which it builds a static site.

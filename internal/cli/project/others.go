@@ -32,12 +32,8 @@ func goRecipe(d *directory) (Recipe, error) {
 	default:
 		return Recipe{}, noWebCommand("Go", "keep one program in cmd")
 	}
-	text, err := dockerfile("go", map[string]string{
-		"Version":  cmp.Or(find(`(?m)^go (1\.\d+)`, d.read("go.mod")), "1"),
-		"Packages": strings.Join(mains, " "),
-		"Command":  command,
-	})
-	return Recipe{Name: "Go", Dockerfile: text, Ignore: []string{"bin"}}, err
+	text := goDockerfile(cmp.Or(find(`(?m)^go (1\.\d+)`, d.read("go.mod")), "1"), mains, command)
+	return Recipe{Name: "Go", Dockerfile: text, Ignore: []string{"bin"}}, nil
 }
 
 func rubyRecipe(d *directory) (Recipe, error) {
@@ -60,14 +56,13 @@ func rubyRecipe(d *directory) (Recipe, error) {
 		recipe.Ignore = append(recipe.Ignore, "storage/*")
 	}
 	const version = `(\d\.\d+(?:\.\d+)?)`
-	var err error
-	recipe.Dockerfile, err = dockerfile("ruby", map[string]any{
-		"Version": cmp.Or(find(version, d.read(".ruby-version")), find(`(?m)^ruby ['"]`+version, d.read("Gemfile")), defaultRuby),
-		"Command": command,
-		"Assets":  isRails && find(`(propshaft|sprockets)`, gems) != "",
-		"SQLite":  isRails && strings.Contains(d.read("config/database.yml"), "adapter: sqlite3"),
+	recipe.Dockerfile = rubyDockerfile(rubyValues{
+		Version: cmp.Or(find(version, d.read(".ruby-version")), find(`(?m)^ruby ['"]`+version, d.read("Gemfile")), defaultRuby),
+		Command: command,
+		Assets:  isRails && find(`(propshaft|sprockets)`, gems) != "",
+		SQLite:  isRails && strings.Contains(d.read("config/database.yml"), "adapter: sqlite3"),
 	})
-	return recipe, err
+	return recipe, nil
 }
 
 func staticRecipe(d *directory) (Recipe, error) {
@@ -75,7 +70,6 @@ func staticRecipe(d *directory) (Recipe, error) {
 	if !d.has("index.html") {
 		root = "public"
 	}
-	text, err := dockerfile("static", root)
 	ignore := []string{"**/.*", "!.well-known", "!public/.well-known", "Dockerfile", "Procfile"}
-	return Recipe{Name: "static", Dockerfile: text, Ignore: ignore, ServesFiles: true}, err
+	return Recipe{Name: "static", Dockerfile: staticDockerfile(root), Ignore: ignore, ServesFiles: true}, nil
 }

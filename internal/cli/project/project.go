@@ -4,19 +4,14 @@ package project
 
 import (
 	"cmp"
-	"embed"
-	"encoding/json"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strings"
-	"text/template"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/userfile"
-	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // Recipe says how to build a project.
@@ -123,37 +118,4 @@ func find(pattern, text string) string {
 func noWebCommand(kind, advice string) error {
 	return errcode.New(errcode.Invalid, advice+", or a Procfile with a line such as `web: COMMAND`",
 		"this is a %s project, but nothing says how to start its server", kind)
-}
-
-//go:embed templates
-var templateFiles embed.FS
-
-// dockerfile fills in the named template.
-func dockerfile(name string, values any) (string, error) {
-	t, err := template.New("").Funcs(template.FuncMap{"shell": shellCommand, "write": writeCommand}).ParseFS(templateFiles, "templates/*")
-	if err != nil {
-		return "", err
-	}
-	var text strings.Builder
-	err = t.ExecuteTemplate(&text, name+".dockerfile", values)
-	return text.String(), err
-}
-
-// shellCommand returns the argument of a CMD that runs line in a shell.
-func shellCommand(line string) (string, error) {
-	var text strings.Builder
-	e := json.NewEncoder(&text)
-	e.SetEscapeHTML(false)
-	err := e.Encode(ShellCommand(line))
-	return strings.TrimSpace(text.String()), err
-}
-
-// writeCommand returns a shell command that writes the named template file to path. Not every builder has here-documents.
-func writeCommand(name, path string) (string, error) {
-	content, err := templateFiles.ReadFile("templates/" + name)
-	command := `printf '%s\n'`
-	for line := range strings.Lines(string(content)) {
-		command += " \\\n  " + workload.ShellQuote([]string{strings.TrimSuffix(line, "\n")})
-	}
-	return command + " \\\n  >" + path, err
 }

@@ -45,8 +45,8 @@ func pythonRecipe(d *directory) (Recipe, error) {
 	if v.Command = cmp.Or(d.procfile.Web, v.Command); v.Command == "" {
 		return Recipe{}, noWebCommand("Python", "add an app.py or main.py that defines a Flask or FastAPI `app`")
 	}
-	recipe.Dockerfile, err = dockerfile("python", v)
-	return recipe, err
+	recipe.Dockerfile = pythonDockerfile(v)
+	return recipe, nil
 }
 
 // refersToFiles matches a line of requirements.txt that needs other files of the project.

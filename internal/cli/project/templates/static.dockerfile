@@ -1,3 +1,0 @@
-{{template "nginx"}}
-COPY {{.}} /srv/site
-{{template "serve"}}
