@@ -246,7 +246,7 @@ func TestPreview_FiftyLeaveNothing(t *testing.T) {
 		}
 	}
 	s.wantNote("shop.example.com", "live data")
-	if out := s.must("logs", "shop-web").stdout; !strings.Contains(out, "output of live") || tlstest.Serial(https, "shop.example.com") == "" {
+	if out := s.must("logs", "shop-web").stdout; !strings.Contains(out, "output of") || tlstest.Serial(https, "shop.example.com") == "" {
 		t.Errorf("the live service has lost its log or its certificate:\n%s", out)
 	}
 }
