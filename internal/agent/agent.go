@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/notify"
+	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/base/telemetry"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/stream/viewclient"
@@ -60,6 +61,8 @@ const (
 	maxUnresolved = 200
 	// maxServices limits all subscriptions.
 	maxServices = 2000
+	// forgetInterval is the longest that an unwatched view outlasts its service.
+	forgetInterval = 10 * time.Minute
 	// outcomeQueueSize allows for one batch from each workload.
 	outcomeQueueSize    = 256
 	maxReconnectBackoff = 5 * time.Second
@@ -116,6 +119,7 @@ func New(cfg Config) (*Agent, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	a.cancel = cancel
 	a.running.Go(func() { a.views.Panics.RunWithRestart(ctx, "watching views", func() { _ = a.views.Run(ctx) }) })
+	a.running.Go(func() { a.forgetDeletedServices(ctx) })
 	if cfg.SiblingViews != "" {
 		a.running.Go(func() { a.borrowViews(ctx) })
 	}
@@ -156,6 +160,9 @@ func (a *Agent) subscribeLocked(service string) error {
 		return nil
 	}
 	if len(a.subscribed) >= maxServices {
+		a.forgetDeletedLocked()
+	}
+	if len(a.subscribed) >= maxServices {
 		return errcode.New(errcode.Exhausted, "", "the agent cannot subscribe to %s: it has reached the limit of %d services", service, maxServices)
 	}
 	a.subscribed[service] = true
@@ -167,6 +174,24 @@ func (a *Agent) subscribeLocked(service string) error {
 func (a *Agent) unsubscribeLocked(service string) {
 	delete(a.subscribed, service)
 	a.views.Unsubscribe(service)
+}
+
+// forgetDeletedServices calls forgetDeletedLocked periodically, until ctx is done.
+func (a *Agent) forgetDeletedServices(ctx context.Context) {
+	for retry.Sleep(ctx, forgetInterval) {
+		a.mu.Lock()
+		a.forgetDeletedLocked()
+		a.mu.Unlock()
+	}
+}
+
+// forgetDeletedLocked drops the views of the deleted services that no client watches. They have no endpoints to keep for an outage.
+func (a *Agent) forgetDeletedLocked() {
+	for service := range a.subscribed {
+		if v := a.views.View(service); v != nil && v.Deleted && !a.retained[service] {
+			a.unsubscribeLocked(service)
+		}
+	}
 }
 
 // pruneUnresolvedLocked cancels the oldest subscriptions without a view, leaving maxUnresolved.

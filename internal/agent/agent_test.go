@@ -359,3 +359,25 @@ func TestAgent_LimitsAllSubscriptions(t *testing.T) {
 		}
 	}
 }
+
+func TestAgent_DeletedServiceDoesNotCountTowardTheLimit(t *testing.T) {
+	p := resolvertest.New(t)
+	p.Set("preview", resolvertest.Endpoint("i1", "127.0.0.1:9"))
+	l := start(t, p, t.TempDir(), agent.Config{})
+	l.awaitOK("/v1/resolve/preview")
+	p.Publish(view.Service{Name: "preview", Deleted: true})
+	views := l.agent.Views()
+	for changed := views.Changed(); !views.View("preview").Deleted; changed = views.Changed() {
+		<-changed
+	}
+	p.Stop()
+	hub := l.agent.NewHub()
+	for i := range 2000 {
+		if err := hub.Connect(l.agent.Anonymous(fmt.Sprint("workload-", i)), "", "").Subscribe(fmt.Sprint("service-", i)); err != nil {
+			t.Fatalf("subscription %d: %v", i+1, err)
+		}
+	}
+	if views.Has("preview") {
+		t.Error("the view is still cached")
+	}
+}
