@@ -43,6 +43,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/taskqueue"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volumedata"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/inventory"
@@ -307,6 +308,7 @@ type deps struct {
 	health     *healthReader
 	access     *accessReader
 	settings   *settingsStore
+	volumes    *volumedata.Manager
 	lists      *sourcelist.Lists
 	transport  *transport.Checker
 	failover   failoverPolicies
@@ -363,6 +365,7 @@ func newDeps(c Config) *deps {
 	d.health = &healthReader{state: d.state, leader: c.Leader, discovery: c.Discovery, tables: c.Store, sources: c.Sources}
 	d.access = &accessReader{state: d.state, gateways: c.Gateways}
 	d.settings = &settingsStore{Records: c.Store, Bucket: c.Bucket}
+	d.volumes = &volumedata.Manager{Store: c.Store, Sessions: c.Sessions, Cluster: c.Leader.ClusterState}
 	d.lists = &sourcelist.Lists{
 		Store: c.Store, Discovery: c.Discovery, Clients: c.Views, Orchestrators: c.Sources, Static: c.Static,
 		LiveMove: c.Leader.Move, CheckDeployedClients: d.checkDeployedClients,
@@ -427,7 +430,7 @@ func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 	mux.Handle(fairleadv1connect.NewApplicationAPIServiceHandler(&applicationAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewPreviewAPIServiceHandler(previewAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewSecretAPIServiceHandler(&secretAPI{d}, opts...))
-	mux.Handle(fairleadv1connect.NewVolumeAPIServiceHandler(volumeAPI{d}, opts...))
+	mux.Handle(fairleadv1connect.NewVolumeAPIServiceHandler(volumeAPI{d.volumes, d.authorizer}, opts...))
 	mux.Handle(fairleadv1connect.NewQueueAPIServiceHandler(&queueAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewAdminAPIServiceHandler(&adminAPI{d}, opts...))
 	mux.Handle(fairleadv1connect.NewOverviewAPIServiceHandler(overviewAPI{d}, opts...))

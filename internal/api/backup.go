@@ -54,7 +54,7 @@ func (a backupAPI) CopyVolumes(ctx context.Context, req *fairleadv1.CopyVolumesR
 		return err
 	}
 	include := func(name string) bool { return !slices.Contains(req.GetExclude(), name) }
-	return Volumes{volumeAPI{a.deps}}.Copy(ctx, include, stream.Send)
+	return a.deps.volumes.Copy(ctx, include, stream.Send)
 }
 
 // backupStream sends each write as one message.

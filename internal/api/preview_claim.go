@@ -177,16 +177,16 @@ func (c *previewClaim) workloadExists(name string) (bool, error) {
 }
 
 func (c *previewClaim) volumeExists(name string) (bool, error) {
-	s, err := volumeAPI{c.deps}.load(c.ctx)
+	s, err := c.volumes.Load(c.ctx)
 	if err != nil {
 		return false, err
 	}
-	if err := s.checkManaged(name); err != nil {
+	if err := s.CheckManaged(name); err != nil {
 		return false, err
 	}
 	_, _, hasOwner, err := records.Get(c.ctx, c.Store, desired.KindVolumeOwner, name)
 	hasData := !volume.IsNew(s.ClusterState, name) || len(volume.Copies(s.ClusterState, name, "")) > 0
-	return hasOwner || hasData || len(s.users[name]) > 0, err
+	return hasOwner || hasData || s.IsMounted(name), err
 }
 
 func (c *previewClaim) secretExists(name string) (bool, error) {

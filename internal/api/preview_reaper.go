@@ -21,6 +21,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volumedata"
 	"github.com/fairlead-platform/fairlead/internal/schema/preview"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
@@ -162,11 +163,11 @@ func (p *Previews) deleteCertificates(ctx context.Context, r preview.Record) err
 // deleteVolumes waits for a host that is not connected, which would otherwise keep the data for good.
 func (p *Previews) deleteVolumes(ctx context.Context, r preview.Record) error {
 	for _, name := range r.Volumes {
-		_, err := volumeAPI{p.api}.DeleteVolume(ctx, &pb.DeleteVolumeRequest{Volume: name})
+		_, err := p.api.volumes.DeleteVolume(ctx, &pb.DeleteVolumeRequest{Volume: name})
 		switch {
 		case errors.Is(err, errcode.NotFound): // it never got a host
-			err = volumeAPI{p.api}.forget(ctx, name)
-		case errcode.HasReason(err, reasonVolumeNotManaged): // a host has since declared its own storage under that name
+			err = p.api.volumes.Forget(ctx, name)
+		case errcode.HasReason(err, volumedata.ReasonNotManaged): // a host has since declared its own storage under that name
 			err = nil
 		}
 		if err != nil {

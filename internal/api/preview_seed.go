@@ -70,14 +70,14 @@ func (a *resourceAPI) seedPreview(ctx context.Context, req *pb.ApplyResourcesReq
 
 // findSeeds returns the preview's empty volumes. It fails if the preview would get no data at all.
 func (a *resourceAPI) findSeeds(ctx context.Context, r preview.Record) (seeds []seed, _ error) {
-	volumes, err := volumeAPI{a.deps}.load(ctx)
+	volumes, err := a.volumes.Load(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var missing error
 	getsData := false
 	for _, name := range r.Volumes {
-		if volumes.hasData(name) {
+		if volumes.HasData(name) {
 			getsData = true
 			continue
 		}
@@ -119,7 +119,7 @@ func (a *resourceAPI) fill(ctx context.Context, s seed) (note alert.Alert, _ err
 	if s.backup == nil {
 		return alert.New("StartsEmpty", "It starts empty, because no backup has {volume}.", s.live), nil
 	}
-	volumes, err := volumeAPI{a.deps}.load(ctx)
+	volumes, err := a.volumes.Load(ctx)
 	if err != nil {
 		return note, err
 	}
@@ -130,7 +130,7 @@ func (a *resourceAPI) fill(ctx context.Context, s seed) (note alert.Alert, _ err
 	}
 	_, err = s.backup.Volumes(ctx, func(*pb.BackupProgress) {}, func(volume string, archive io.Reader) (err error) {
 		if volume == s.live {
-			_, err = volumeAPI{a.deps}.importVolume(ctx, req, inputOf(archive))
+			_, err = a.volumes.Import(ctx, req, archive)
 		}
 		return err
 	})

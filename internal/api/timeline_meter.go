@@ -32,7 +32,7 @@ func (m *timelineMeter) Lead(t *leader.Term) {
 }
 
 func (m *timelineMeter) measureVolumes(ctx context.Context) map[string]int64 {
-	volumes, err := volumeAPI{m.deps}.list(ctx, volumeTimeout, func(string) (bool, error) { return true, nil })
+	volumes, err := m.volumes.List(ctx, volumeTimeout, func(string) (bool, error) { return true, nil })
 	if err != nil && ctx.Err() == nil {
 		m.Log.Warn("cannot measure volumes for their history; will retry", "error", err)
 	}

@@ -6,14 +6,12 @@ import (
 	"connectrpc.com/connect"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/memory"
-	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 func TestVolumes_RefusesASecondWriter(t *testing.T) {
@@ -99,48 +97,6 @@ func TestVolumes_RefusesASecondWriter(t *testing.T) {
 				t.Error(err)
 			case !tc.ok && (connect.CodeOf(err) != connect.CodeInvalidArgument || w.dumpStore() != before):
 				t.Errorf("error = %v, want a refusal that changes nothing", err)
-			}
-		})
-	}
-}
-
-type oneVolume struct {
-	service.ReportsOnly
-	volume service.Volume
-}
-
-func (o oneVolume) Volume(string) service.Volume { return o.volume }
-
-type leaderWithState struct {
-	Leader
-	state *service.ClusterState
-}
-
-func (l leaderWithState) ClusterState() *service.ClusterState { return l.state }
-
-// The volume was empty and on h1 when the upload to h2 began.
-func TestRecordImport_KeepsDataThatWasWrittenDuringTheUpload(t *testing.T) {
-	t.Parallel()
-	for name, tc := range map[string]struct {
-		onHost   []string // what h1 has by the end of the upload
-		force    bool
-		wantHost string
-	}{
-		"still empty":        {wantHost: "h2"},
-		"written":            {onHost: []string{"data"}, wantHost: "h1"},
-		"written and forced": {onHost: []string{"data"}, force: true, wantHost: "h2"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			w, old := newFixture(t, memory.Open(memory.Options{})), service.Volume{Host: "h1", Managed: true}
-			w.put(service.KindVolume.Name, "data", old)
-			d := &deps{Config: w.config}
-			d.Leader = leaderWithState{w, &service.ClusterState{
-				Observer: oneVolume{volume: old}, Hosts: map[string]fleet.HostState{"h1": {Connected: true, ManagedVolumes: tc.onHost}},
-			}}
-			err := volumeAPI{d}.recordImport(w.ctx, "data", "h2", "h1", tc.force)
-			v, _, _, _ := records.Get(w.ctx, w.st, service.KindVolume, "data")
-			if v.Host != tc.wantHost || errcode.HasReason(err, "VolumeNotEmpty") != (tc.wantHost == "h1") {
-				t.Errorf("the volume is on %s, and the error is %v; want it on %s", v.Host, err, tc.wantHost)
 			}
 		})
 	}

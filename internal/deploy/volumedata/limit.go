@@ -1,4 +1,4 @@
-package api
+package volumedata
 
 import (
 	"context"
@@ -15,16 +15,16 @@ import (
 const minVolumeLimit = 1 << 20
 
 // SetVolumeLimit has a volume's host enforce a limit, and stores that for later imports.
-func (a volumeAPI) SetVolumeLimit(ctx context.Context, req *pb.SetVolumeLimitRequest) (*pb.SetVolumeLimitResponse, error) {
+func (m *Manager) SetVolumeLimit(ctx context.Context, req *pb.SetVolumeLimitRequest) (*pb.SetVolumeLimitResponse, error) {
 	name, limit := req.GetVolume(), req.GetLimitBytes()
 	if limit != 0 && limit < minVolumeLimit {
 		return nil, errcode.New(errcode.Invalid, "use a size such as 10Gi, or none", "the limit of a volume must be at least 1Mi")
 	}
-	s, err := a.load(ctx)
+	s, err := m.Load(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkManaged(name); err != nil {
+	if err := s.CheckManaged(name); err != nil {
 		return nil, err
 	}
 	v, problem := s.Volume(name), volume.Problem(s.ClusterState, name)
@@ -35,11 +35,11 @@ func (a volumeAPI) SetVolumeLimit(ctx context.Context, req *pb.SetVolumeLimitReq
 	case dataIsLost: // the limit applies to the import that replaces it
 	case problem != "":
 		return nil, s.checkAvailable(name)
-	case !s.hasData(name):
+	case !s.HasData(name):
 		return nil, errcode.New(errcode.Conflict, "first start a workload that mounts it, or import it", "volume %s has not been created yet", name)
 	default:
 		command := &pb.VolumeCommand{Volume: name, Action: workload.VolumeLimit, LimitBytes: limit}
-		if err := a.perform(ctx, v.Host, command, nil, nil); err != nil {
+		if err := m.perform(ctx, v.Host, command, nil, nil); err != nil {
 			return nil, err
 		}
 	}
@@ -49,11 +49,11 @@ func (a volumeAPI) SetVolumeLimit(ctx context.Context, req *pb.SetVolumeLimitReq
 	} else {
 		records.Overwrite(&tx, service.KindVolumeLimit, name, limit)
 	}
-	return &pb.SetVolumeLimitResponse{}, tx.Commit(context.WithoutCancel(ctx), a.Store) // the host has committed
+	return &pb.SetVolumeLimitResponse{}, tx.Commit(context.WithoutCancel(ctx), m.Store) // the host has committed
 }
 
 // limitOf returns the size limit of a volume, or zero.
-func (a volumeAPI) limitOf(ctx context.Context, name string) (int64, error) {
-	limit, _, _, err := records.Get(ctx, a.Store, service.KindVolumeLimit, name)
+func (m *Manager) limitOf(ctx context.Context, name string) (int64, error) {
+	limit, _, _, err := records.Get(ctx, m.Store, service.KindVolumeLimit, name)
 	return limit, records.IgnoreCorrupt(err)
 }

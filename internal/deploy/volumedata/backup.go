@@ -1,4 +1,4 @@
-package api
+package volumedata
 
 import (
 	"cmp"
@@ -24,15 +24,6 @@ import (
 // importMessageBytes limits the data in a message to a host, so that the message fits a 32 KiB buffer.
 const importMessageBytes = 31 << 10
 
-// Volumes lets backups read and replace the data of volumes. It works only on the leader.
-type Volumes struct{ api volumeAPI }
-
-// Volumes returns the access to volumes that backups need.
-func (a *API) Volumes() Volumes { return Volumes{volumeAPI{a.deps}} }
-
-// ClusterState returns nil unless this replica leads.
-func (v Volumes) ClusterState() *service.ClusterState { return v.api.Leader.ClusterState() }
-
 // backupPlan says what a backup does with each volume.
 type backupPlan struct {
 	byHost  map[string][]string
@@ -43,20 +34,20 @@ type backupPlan struct {
 	main []service.Revision
 }
 
-func (v Volumes) plan(ctx context.Context, include func(name string) bool) (backupPlan, error) {
-	s, err := v.api.load(ctx)
+func (m *Manager) plan(ctx context.Context, include func(name string) bool) (backupPlan, error) {
+	s, err := m.Load(ctx)
 	if err != nil {
 		return backupPlan{}, err
 	}
-	names, err := v.names(ctx, s)
+	names, err := m.names(ctx, s)
 	if err != nil {
 		return backupPlan{}, err
 	}
-	catalogs, err := records.ListStrict(ctx, v.api.Store, service.KindCatalog)
+	catalogs, err := records.ListStrict(ctx, m.Store, service.KindCatalog)
 	if err != nil {
 		return backupPlan{}, err
 	}
-	previews, err := records.List(ctx, v.api.Store, preview.Kind, "")
+	previews, err := records.List(ctx, m.Store, preview.Kind, "")
 	if err != nil {
 		return backupPlan{}, err
 	}
@@ -73,7 +64,7 @@ func (v Volumes) plan(ctx context.Context, include func(name string) bool) (back
 			omit(name, pb.OmittedVolume_REASON_KUBERNETES_CLAIM)
 		case !stored.Managed && (stored.Declared || s.declared[name]):
 			omit(name, pb.OmittedVolume_REASON_DECLARED)
-		case !s.hasData(name):
+		case !s.HasData(name):
 		case !include(name):
 			omit(name, pb.OmittedVolume_REASON_EXCLUDED)
 		case volume.Problem(s.ClusterState, name) != "":
@@ -87,16 +78,16 @@ func (v Volumes) plan(ctx context.Context, include func(name string) bool) (back
 }
 
 // Names returns the sorted names of the volumes that exist, or that workloads mount.
-func (v Volumes) Names(ctx context.Context) ([]string, error) {
-	s, err := v.api.load(ctx)
+func (m *Manager) Names(ctx context.Context) ([]string, error) {
+	s, err := m.Load(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return v.names(ctx, s)
+	return m.names(ctx, s)
 }
 
-func (v Volumes) names(ctx context.Context, s *volumeState) ([]string, error) {
-	stored, _, err := v.api.Store.List(ctx, store.Query{Kind: service.KindVolume.Name})
+func (m *Manager) names(ctx context.Context, s *State) ([]string, error) {
+	stored, _, err := m.Store.List(ctx, store.Query{Kind: service.KindVolume.Name})
 	names := slices.AppendSeq(slices.Collect(maps.Keys(s.declared)), maps.Keys(s.users))
 	for _, d := range stored {
 		names = append(names, d.Name)
@@ -106,8 +97,8 @@ func (v Volumes) names(ctx context.Context, s *volumeState) ([]string, error) {
 }
 
 // WithData returns the sorted names of the volumes that a backup must include.
-func (v Volumes) WithData(ctx context.Context) ([]string, error) {
-	p, err := v.plan(ctx, func(string) bool { return true })
+func (m *Manager) WithData(ctx context.Context) ([]string, error) {
+	p, err := m.plan(ctx, func(string) bool { return true })
 	names := slices.Concat(append(slices.Collect(maps.Values(p.byHost)), p.unavailable)...)
 	slices.Sort(names)
 	return names, err
@@ -115,8 +106,8 @@ func (v Volumes) WithData(ctx context.Context) ([]string, error) {
 
 // Copy passes a consistent archive of each included volume to send, and names the others. If one of the former is not
 // available, it fails before it sends anything.
-func (v Volumes) Copy(ctx context.Context, include func(name string) bool, send func(*pb.CopyVolumesResponse) error) error {
-	p, err := v.plan(ctx, include)
+func (m *Manager) Copy(ctx context.Context, include func(name string) bool, send func(*pb.CopyVolumesResponse) error) error {
+	p, err := m.plan(ctx, include)
 	if err != nil {
 		return err
 	}
@@ -130,7 +121,7 @@ func (v Volumes) Copy(ctx context.Context, include func(name string) bool, send 
 		}
 	}
 	for _, host := range slices.Sorted(maps.Keys(p.byHost)) {
-		if err := v.copyFromHost(ctx, host, p.byHost[host], p.main, send); err != nil {
+		if err := m.copyFromHost(ctx, host, p.byHost[host], p.main, send); err != nil {
 			return err
 		}
 	}
@@ -138,20 +129,20 @@ func (v Volumes) Copy(ctx context.Context, include func(name string) bool, send 
 }
 
 // CopyFiles is like Copy for one volume, but passes on its files as they are, even if it has a backup command.
-func (v Volumes) CopyFiles(ctx context.Context, name string, send func(*pb.CopyVolumesResponse) error) error {
-	s, err := v.api.load(ctx)
+func (m *Manager) CopyFiles(ctx context.Context, name string, send func(*pb.CopyVolumesResponse) error) error {
+	s, err := m.Load(ctx)
 	if err != nil {
 		return err
 	}
 	if err := s.checkAvailable(name); err != nil {
 		return err
 	}
-	return v.copyFromHost(ctx, volume.HostOf(s.ClusterState, name), []string{name}, nil, send)
+	return m.copyFromHost(ctx, volume.HostOf(s.ClusterState, name), []string{name}, nil, send)
 }
 
 // copyFromHost requires the host to send exactly the named volumes, so that it cannot supply another host's. It runs
 // no backup commands but those of main.
-func (v Volumes) copyFromHost(ctx context.Context, host string, names []string, main []service.Revision, send func(*pb.CopyVolumesResponse) error) error {
+func (m *Manager) copyFromHost(ctx context.Context, host string, names []string, main []service.Revision, send func(*pb.CopyVolumesResponse) error) error {
 	command := &pb.VolumeCommand{Action: workload.VolumeBackUp, Volumes: names}
 	disputes := map[string]string{} // by volume
 	for _, name := range names {
@@ -165,7 +156,7 @@ func (v Volumes) copyFromHost(ctx context.Context, host string, names []string, 
 	}
 	due, current := slices.Clone(names), ""
 	var sendErr error
-	err := v.api.perform(ctx, host, command, nil, func(out *pb.SessionOutput) error {
+	err := m.perform(ctx, host, command, nil, func(out *pb.SessionOutput) error {
 		next := out.GetNextVolume()
 		switch i := slices.Index(due, next.GetVolume()); {
 		case i >= 0:
@@ -194,19 +185,19 @@ func (v Volumes) copyFromHost(ctx context.Context, host string, names []string, 
 
 // Restore makes an archive the data of a volume, and returns its host. With replace, the volume may have data, and
 // the instances that mount it are restarted.
-func (v Volumes) Restore(ctx context.Context, name string, archive io.Reader, replace bool) (host string, _ error) {
-	s, err := v.api.load(ctx)
+func (m *Manager) Restore(ctx context.Context, name string, archive io.Reader, replace bool) (host string, _ error) {
+	s, err := m.Load(ctx)
 	if err != nil {
 		return "", err
 	}
 	lostWithHost := volume.Problem(s.ClusterState, name) == volume.HostRetired
-	return v.api.importVolume(ctx, &pb.ImportVolumeRequest{Volume: name, Force: replace || lostWithHost, Restart: replace}, inputOf(archive))
+	return m.importVolume(ctx, &pb.ImportVolumeRequest{Volume: name, Force: replace || lostWithHost, Restart: replace}, inputOf(archive))
 }
 
 // Swap is like Restore with replace, for a volume whose host has its data. It then passes the data that it has replaced to send,
 // as Copy does. Once it has called send, the archive is the volume's data, even if it fails.
-func (v Volumes) Swap(ctx context.Context, name string, archive io.Reader, send func(*pb.CopyVolumesResponse) error) (host string, _ error) {
-	s, err := v.api.load(ctx)
+func (m *Manager) Swap(ctx context.Context, name string, archive io.Reader, send func(*pb.CopyVolumesResponse) error) (host string, _ error) {
+	s, err := m.Load(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -214,7 +205,7 @@ func (v Volumes) Swap(ctx context.Context, name string, archive io.Reader, send 
 	if err := cmp.Or(s.checkAvailable(name), s.checkImport(name, host, true)); err != nil {
 		return "", err
 	}
-	limit, err := v.api.limitOf(ctx, name)
+	limit, err := m.limitOf(ctx, name)
 	if err != nil {
 		return "", err
 	}
@@ -222,7 +213,7 @@ func (v Volumes) Swap(ctx context.Context, name string, archive io.Reader, send 
 		return send(&pb.CopyVolumesResponse{NextVolume: &pb.VolumeCopy{Volume: name, Host: host, Method: pb.VolumeCopy_METHOD_IDLE}})
 	})
 	command := &pb.VolumeCommand{Volume: name, Action: workload.VolumeSwap, LimitBytes: limit}
-	return host, v.api.perform(ctx, host, command, inputOf(archive), func(out *pb.SessionOutput) error {
+	return host, m.perform(ctx, host, command, inputOf(archive), func(out *pb.SessionOutput) error {
 		if err := begin(); err != nil {
 			return err
 		}
@@ -231,14 +222,8 @@ func (v Volumes) Swap(ctx context.Context, name string, archive io.Reader, send 
 }
 
 // Rehearse makes a host unpack an archive as if to import it, and then delete it.
-func (v Volumes) Rehearse(ctx context.Context, host, name string, archive io.Reader) error {
-	return v.api.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: workload.VolumeRehearseImport}, inputOf(archive), nil)
-}
-
-// RetireHost retires a host, and revokes its identity.
-func (v Volumes) RetireHost(ctx context.Context, name string) error {
-	_, err := (&adminAPI{v.api.deps}).RetireHost(ctx, &pb.RetireHostRequest{Name: name})
-	return err
+func (m *Manager) Rehearse(ctx context.Context, host, name string, archive io.Reader) error {
+	return m.perform(ctx, host, &pb.VolumeCommand{Volume: name, Action: workload.VolumeRehearseImport}, inputOf(archive), nil)
 }
 
 // inputOf returns the messages that carry r to a host. Only the real end of r ends the input.
