@@ -70,6 +70,8 @@ type fixture struct {
 	stopping     []string         // stopping slots for the next leader
 	loadDelay    time.Duration    // added to the time in which the next leader loads its state
 
+	deployments func(*fakeLeader) Deployments // if set, its result replaces the fake's one service
+
 	orchestrators *orchestrator.Manager // optional
 	retired       bool                  // whether the next leader treats the host as retired
 	checkPort     func(context.Context, string) error
@@ -119,9 +121,13 @@ func (r *fixture) lead(l *runningEngine) *runningEngine {
 		backlog: &r.backlog, readyPath: r.readyPath,
 	}
 	l.cancel, l.done = end, make(chan struct{})
+	deployments := Deployments(l.fake)
+	if r.deployments != nil {
+		deployments = r.deployments(l.fake)
+	}
 	go func() {
 		defer close(l.done)
-		l.Engine.Run(ctx, l.fake, l.fake)
+		l.Engine.Run(ctx, l.fake, deployments)
 	}()
 	return l
 }

@@ -24,7 +24,6 @@ var update = flag.Bool("update", false, "rewrite the recorded verdicts")
 
 // A change in how evidence reaches the rules must not change any verdict, or its time.
 func TestVerdicts_MatchRecording(t *testing.T) {
-	const file = "testdata/verdicts.txt"
 	var got strings.Builder
 	for seed := range uint64(6) {
 		withFixture(t, func(r *fixture) {
@@ -36,13 +35,18 @@ func TestVerdicts_MatchRecording(t *testing.T) {
 			}
 		})
 	}
+	compareWithRecording(t, "testdata/verdicts.txt", got.String())
+}
+
+func compareWithRecording(t *testing.T, file, got string) {
+	t.Helper()
 	if *update {
-		if err := os.WriteFile(file, []byte(got.String()), 0o644); err != nil {
+		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
 	want, err := os.ReadFile(file)
-	if d := cmp.Diff(string(want), got.String()); d != "" || err != nil {
+	if d := cmp.Diff(string(want), got); d != "" || err != nil {
 		t.Errorf("%v (-recorded +now):\n%s", err, d)
 	}
 }
