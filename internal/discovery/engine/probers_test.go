@@ -562,13 +562,13 @@ func (f *simFleet) storedAssignment() (targets map[string]string, version uint64
 	all := f.leader.instances("s")
 	f.leader.inspect("s", func(t *shard) {
 		for _, x := range all {
-			if len(f.target(x.ID).Probers) > 0 {
+			if len(f.target(x.ID).Probers()) > 0 {
 				instances = append(instances, scheduler.Node{ID: x.ID, Zone: x.Zone})
 			}
 		}
 		picks := scheduler.Assign(probers, instances, scheduler.MaxTargets)
 		for _, x := range instances {
-			for _, numericID := range f.target(x.ID).Probers {
+			for _, numericID := range f.target(x.ID).Probers() {
 				name := t.probes.ProberName(numericID)
 				if targets[name] = strings.TrimSpace(targets[name] + " " + x.ID); !slices.Contains(picks[x.ID].Probers, name) {
 					f.t.Errorf("%s is assigned to %s, but the stored probers give %v", x.ID, name, picks[x.ID].Probers)
@@ -655,8 +655,8 @@ func TestAssignment_AppliesOnlyOnceStored(t *testing.T) {
 		f.startProber("p-a3", "a")
 		f.advance(20 * time.Second)
 		for i := range 6 {
-			if x := f.target(instanceOf("a", i).ID); !slices.Equal(x.Probers, []uint32{1, 2}) {
-				t.Fatalf("assignment applied before it was stored: %v", x.Probers)
+			if x := f.target(instanceOf("a", i).ID); !slices.Equal(x.Probers(), []uint32{1, 2}) {
+				t.Fatalf("assignment applied before it was stored: %v", x.Probers())
 			}
 		}
 		unblock()
@@ -684,7 +684,7 @@ func TestAssignment_PreviousAcceptedDuringHandover(t *testing.T) {
 		}
 		before := discardedAfter(20)
 		// Add probers until a1 moves away from the first.
-		for i, id := 0, f.target("a1").Probers[0]; slices.Contains(f.target("a1").Probers, id); i++ {
+		for i, id := 0, f.target("a1").Probers()[0]; slices.Contains(f.target("a1").Probers(), id); i++ {
 			f.startProber(fmt.Sprintf("p-x%d", i), "a")
 			if discardedAfter(1) != before {
 				t.Errorf("result from the previous prober was discarded during handover")
@@ -702,7 +702,7 @@ func TestProbes_RefusalTriggersSecondProber(t *testing.T) {
 		for i := range 5 {
 			x := instanceOf("a", i)
 			refused := func() (n int) {
-				for _, s := range f.target(x.ID).Results {
+				for _, s := range f.target(x.ID).Results() {
 					if s.Result == eligibility.Refused {
 						n++
 					}
@@ -753,10 +753,10 @@ func TestProbes_IntervalAdapts(t *testing.T) {
 }
 
 // target returns a copy of the scheduler's target, or the zero value.
-func (f *simFleet) target(id string) scheduler.Target {
+func (f *simFleet) target(id string) *scheduler.Target {
 	t := f.leader.currentLeaderState()
 	if t == nil {
-		return scheduler.Target{}
+		return &scheduler.Target{}
 	}
 	e, _ := t.index.Get(id)
 	return t.probes.Target(e.NumericID)

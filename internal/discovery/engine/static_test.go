@@ -269,8 +269,8 @@ func TestStatic_ProbeFollowsTheAddress(t *testing.T) {
 				target := ls.probes.Target(numericID)
 				check := target.Check
 				got := fmt.Sprint(check.Type, " ", check.TLS, " ", append(strings.Fields(check.Headers["Host"]), check.HostNames...))
-				if got != c.want || target.Results[0].Result != eligibility.TimedOut {
-					t.Errorf("%+v: check = %s, results = %+v", c, got, target.Results)
+				if got != c.want || target.Results()[0].Result != eligibility.TimedOut {
+					t.Errorf("%+v: check = %s, results = %+v", c, got, target.Results())
 				}
 			})
 		})

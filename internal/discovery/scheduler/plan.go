@@ -162,13 +162,14 @@ func (sc *Scheduler) reassign(targets []*Target) {
 	}
 }
 
-// proberIDs returns the sorted numeric IDs of the named probers.
-func (sc *Scheduler) proberIDs(names []string) (numericIDs []uint32) {
+// proberIDs returns the numeric IDs of the named probers, of which there are at most two.
+func (sc *Scheduler) proberIDs(names []string) (pair proberPair) {
+	numericIDs := pair[:0]
 	for _, name := range names {
 		if m := sc.probers[name]; m != nil {
 			numericIDs = append(numericIDs, m.NumericID)
 		}
 	}
 	slices.Sort(numericIDs)
-	return numericIDs
+	return pair
 }

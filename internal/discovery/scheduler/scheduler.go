@@ -86,7 +86,8 @@ type Scheduler struct {
 	probers            map[string]*registeredProber // by name
 	probersByNumericID map[uint32]*registeredProber
 	targets            map[uint32]*Target // by numeric instance ID
-	inHandover         map[*Target]bool   // targets whose previous probers are still accepted
+	handovers          map[*Target]handover
+	deliveries         []delivery // a buffer for ProberStream.Submit
 	// pendingDeletes names the probers whose records must be deleted.
 	pendingDeletes       map[string]bool
 	version              uint64        // of the newest assignment
@@ -96,7 +97,7 @@ type Scheduler struct {
 	wake                 chan struct{} // wakes Run
 	noProberReachable    bool
 
-	checks        map[string]*fleet.NetworkCheck // the latest of each service, so that its targets can share it
+	settings      map[serviceZone]*probeSettings // the latest, so that targets can share them
 	starting      map[*Target]bool               // targets probed at StartupInterval
 	activeProbers []Node                         // the probers that the current assignment uses, sorted
 	picker        picker                         // assigns targets to activeProbers
@@ -198,9 +199,9 @@ func New(cfg Config, docs []store.Document, lastTick int64) *Scheduler {
 	now := time.Now()
 	sc := &Scheduler{
 		cfg: cfg, probers: map[string]*registeredProber{}, probersByNumericID: map[uint32]*registeredProber{},
-		targets: map[uint32]*Target{}, inHandover: map[*Target]bool{}, pendingDeletes: map[string]bool{},
+		targets: map[uint32]*Target{}, handovers: map[*Target]handover{}, pendingDeletes: map[string]bool{},
 		wake: make(chan struct{}, 1), starting: map[*Target]bool{}, waiting: map[*Target]bool{},
-		checks: map[string]*fleet.NetworkCheck{}, lastTick: lastTick,
+		settings: map[serviceZone]*probeSettings{}, lastTick: lastTick,
 	}
 	for _, d := range docs {
 		var r ProberRecord

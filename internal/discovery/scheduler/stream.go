@@ -162,7 +162,7 @@ func (s *ProberStream) NextUpdate() (n ProberUpdate) {
 	for _, numericID := range slices.Sorted(maps.Keys(s.pending)) {
 		if x := s.sc.targets[numericID]; x != nil && x.assignedTo(s.prober.NumericID) {
 			n.Targets = append(n.Targets, ProbeTarget{
-				NumericID: numericID, ID: x.id, Address: x.address, Check: x.Check, Interval: x.Interval, SoleProber: len(x.Probers) == 1,
+				NumericID: numericID, ID: x.id, Address: x.address, Check: x.Check, Interval: x.Interval, SoleProber: len(x.Probers()) == 1,
 			})
 		} else if s.sentFull {
 			n.RemovedTargets = append(n.RemovedTargets, numericID)
@@ -188,6 +188,11 @@ type ProbeResult struct {
 
 // Receiver takes the results about some targets. It must not wait, or call the Scheduler.
 type Receiver interface{ AddProbe(evidence.ProbeReport) }
+
+type delivery struct {
+	to     Receiver
+	report evidence.ProbeReport
+}
 
 const (
 	maxProbeAge = 10 * time.Second
@@ -217,15 +222,11 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 	if slices.ContainsFunc(results, func(r ProbeResult) bool { return r.Result == eligibility.Good || r.Answered }) {
 		m.newlySilent = 0
 	}
-	type delivery struct {
-		to     Receiver
-		report evidence.ProbeReport
-	}
-	deliveries := make([]delivery, 0, len(results))
+	deliveries := sc.deliveries[:0]
 	for result, x := range prefetch.Each(results, func(r *ProbeResult) *Target { return sc.targets[r.Instance] }) {
 		r := *result
 		sc.probeBytes.Add(uint64(max(r.Bytes, 0)))
-		if reason := x.check(m.NumericID, r); reason != "" {
+		if reason := sc.check(x, m.NumericID, r); reason != "" {
 			sc.cfg.Discarded.Add(reason, 1)
 			continue
 		}
@@ -242,6 +243,7 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 	for _, d := range deliveries {
 		d.to.AddProbe(d.report)
 	}
+	sc.deliveries = deliveries
 	if len(results) > 0 && m.NumericID != 0 {
 		m.lastProbe = sc.cfg.Now()
 	}
@@ -249,11 +251,11 @@ func (s *ProberStream) Submit(sequence uint64, results []ProbeResult) bool {
 }
 
 // check returns the reason to discard a prober's result about t, which may be nil, or "".
-func (t *Target) check(prober uint32, r ProbeResult) outcome.DiscardReason {
+func (sc *Scheduler) check(t *Target, prober uint32, r ProbeResult) outcome.DiscardReason {
 	switch {
 	case t == nil:
 		return outcome.UnknownInstance
-	case !slices.Contains(t.Probers, prober) && !slices.Contains(t.PreviousProbers, prober):
+	case !slices.Contains(t.Probers(), prober) && !sc.wasAssigned(t, prober):
 		return evidence.NotAssigned
 	case r.Result > eligibility.Refused || r.Age < 0:
 		return outcome.OutOfRange
@@ -261,6 +263,12 @@ func (t *Target) check(prober uint32, r ProbeResult) outcome.DiscardReason {
 		return evidence.TooOld
 	}
 	return ""
+}
+
+// wasAssigned reports whether a prober has been replaced so recently that its results about t still count.
+func (sc *Scheduler) wasAssigned(t *Target, prober uint32) bool {
+	h := sc.handovers[t]
+	return slices.Contains(h.probers.list(), prober)
 }
 
 // outcomeOf returns what a result about t says about its prober.
@@ -282,7 +290,7 @@ func (sc *Scheduler) ProbeNow(numericID uint32) {
 	sc.lock()
 	defer sc.mu.Unlock()
 	if x := sc.targets[numericID]; x != nil {
-		for _, id := range x.Probers {
+		for _, id := range x.Probers() {
 			sc.probersByNumericID[id].requestProbe(numericID)
 		}
 	}
@@ -299,7 +307,7 @@ func (m *registeredProber) requestProbe(numericID uint32) {
 // isRoutineSuccess reports whether r is not worth saving for display: it is a success without
 // details, and there is no saved result to replace.
 func (t *Target) isRoutineSuccess(r ProbeResult) bool {
-	return r.Result == eligibility.Good && r.Detail == "" && len(t.Results) == 0
+	return r.Result == eligibility.Good && r.Detail == "" && t.latest == nil
 }
 
 // maxDetailBytes limits the retained length of ProbeResult.Detail.
@@ -308,22 +316,26 @@ const maxDetailBytes = 200
 // recordResult saves a result for display. On a newly refused connection it asks the target's other
 // probers to probe immediately, to distinguish a closed port from a network fault.
 func (sc *Scheduler) recordResult(x *Target, m *registeredProber, r ProbeResult) {
-	i := slices.IndexFunc(x.Results, func(s LastResult) bool { return s.Prober == m.NumericID })
-	if i < 0 {
-		unassigned := func(s LastResult) bool { return !slices.Contains(x.Probers, s.Prober) }
-		x.Results = append(slices.DeleteFunc(x.Results, unassigned), LastResult{Prober: m.NumericID})
-		i = len(x.Results) - 1
+	if x.latest == nil {
+		x.latest = &latestResults{}
 	}
-	x.Results[i].Result, x.Results[i].Detail = r.Result, strings.ToValidUTF8(r.Detail[:min(len(r.Detail), maxDetailBytes)], "")
-	m.followUp(x, &x.Results[i], r)
-	wasRefused := slices.Contains(x.refusedProbers, m.NumericID)
+	latest := x.latest
+	i := slices.IndexFunc(latest.results, func(s LastResult) bool { return s.Prober == m.NumericID })
+	if i < 0 {
+		unassigned := func(s LastResult) bool { return !slices.Contains(x.Probers(), s.Prober) }
+		latest.results = append(slices.DeleteFunc(latest.results, unassigned), LastResult{Prober: m.NumericID})
+		i = len(latest.results) - 1
+	}
+	latest.results[i].Result, latest.results[i].Detail = r.Result, strings.ToValidUTF8(r.Detail[:min(len(r.Detail), maxDetailBytes)], "")
+	m.followUp(x, &latest.results[i], r)
+	wasRefused := slices.Contains(latest.refusedProbers, m.NumericID)
 	switch refused := r.Result == eligibility.Refused; {
 	case wasRefused && !refused:
-		x.refusedProbers = slices.DeleteFunc(x.refusedProbers, func(h uint32) bool { return h == m.NumericID })
+		latest.refusedProbers = slices.DeleteFunc(latest.refusedProbers, func(h uint32) bool { return h == m.NumericID })
 	case refused && !wasRefused:
-		x.refusedProbers = append(x.refusedProbers, m.NumericID)
-		for _, h := range x.Probers {
-			if !slices.Contains(x.refusedProbers, h) {
+		latest.refusedProbers = append(latest.refusedProbers, m.NumericID)
+		for _, h := range x.Probers() {
+			if !slices.Contains(latest.refusedProbers, h) {
 				sc.probersByNumericID[h].requestProbe(x.numericID)
 			}
 		}
@@ -360,13 +372,13 @@ func (sc *Scheduler) Describe(numericID uint32) string {
 	switch {
 	case x == nil || x.stopped:
 		return "not probed: the instance is not listening yet, or is stopping"
-	case len(x.Probers) == 0 && sc.noProberReachable:
+	case len(x.Probers()) == 0 && sc.noProberReachable:
 		return "not probed: no prober is reachable"
-	case len(x.Probers) == 0:
+	case len(x.Probers()) == 0:
 		return "not probed: assignment is pending, or all probers are at capacity"
 	}
 	var probers []string
-	for _, h := range x.Probers {
+	for _, h := range x.Probers() {
 		if m := sc.probersByNumericID[h]; m != nil {
 			probers = append(probers, m.Name+sc.describeProber(x, m))
 		}
@@ -392,8 +404,8 @@ func (sc *Scheduler) FailingCheck(numericID uint32) string {
 	if x == nil || x.stopped {
 		return ""
 	}
-	for _, r := range x.Results {
-		if r.Result != eligibility.Good && slices.Contains(x.Probers, r.Prober) {
+	for _, r := range x.Results() {
+		if r.Result != eligibility.Good && slices.Contains(x.Probers(), r.Prober) {
 			return fmt.Sprintf("%s (%s)", x.describeCheck(), cmp.Or(r.Detail, r.Result.String()))
 		}
 	}
@@ -405,7 +417,7 @@ func (sc *Scheduler) ProbersCutOff(numericID uint32) bool {
 	sc.lock()
 	defer sc.mu.Unlock()
 	x := sc.targets[numericID]
-	return x != nil && len(x.Probers) > 0 && !slices.ContainsFunc(x.Probers, func(id uint32) bool {
+	return x != nil && len(x.Probers()) > 0 && !slices.ContainsFunc(x.Probers(), func(id uint32) bool {
 		m := sc.probersByNumericID[id]
 		return m == nil || m.cutOffSince.IsZero()
 	})
@@ -417,7 +429,7 @@ func (sc *Scheduler) describeProber(x *Target, m *registeredProber) string {
 	switch {
 	case x.crossZone:
 		notes = append(notes, "from zone "+m.Zone)
-	case len(x.Probers) == 1:
+	case len(x.Probers()) == 1:
 		notes = append(notes, "sole prober")
 	}
 	if m.unreachable {
@@ -426,7 +438,7 @@ func (sc *Scheduler) describeProber(x *Target, m *registeredProber) string {
 	if !m.suspectSince.IsZero() {
 		notes = append(notes, "suspect")
 	}
-	for _, s := range x.Results {
+	for _, s := range x.Results() {
 		if s.Prober == m.NumericID && s.Detail != "" {
 			notes = append(notes, fmt.Sprintf("%s: %s", s.Result, s.Detail))
 		}

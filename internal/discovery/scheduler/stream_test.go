@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"context"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -8,10 +9,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/evidence"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/store"
 )
 
 func TestTarget_ChecksResults(t *testing.T) {
-	target := &Target{Probers: []uint32{1}, PreviousProbers: []uint32{2}}
+	sc, target := New(Config{}, nil, 0), &Target{}
+	sc.setProbers(target, proberPair{2}, false)
+	sc.setProbers(target, proberPair{1}, false)
 	for name, c := range map[string]struct {
 		target *Target
 		prober uint32
@@ -26,7 +30,7 @@ func TestTarget_ChecksResults(t *testing.T) {
 		"from the future": {target, 1, ProbeResult{Age: -1}, outcome.OutOfRange},
 		"unknown result":  {target, 1, ProbeResult{Result: eligibility.Refused + 1}, outcome.OutOfRange},
 	} {
-		if got := c.target.check(c.prober, c.result); got != c.want {
+		if got := sc.check(c.target, c.prober, c.result); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
@@ -48,5 +52,21 @@ func TestScheduler_ShardsDoNotWaitForItsLock(t *testing.T) {
 	sc.mu.Unlock()
 	if kept, removed := sc.Target(1), sc.Target(2); kept.Interval != StartupInterval || removed.Check != nil {
 		t.Errorf("the updates were not applied in order: %+v, %+v", kept, removed)
+	}
+}
+
+func TestTrack_TargetFollowsItsZone(t *testing.T) {
+	sc := New(Config{Commit: func(context.Context, []store.Write) error { return nil }}, nil, 0)
+	for _, zone := range []string{"a", "b"} {
+		sc.probers[zone] = newProber(ProberRecord{Name: zone, Zone: zone})
+	}
+	sc.scheduleFullPlan()
+	sc.updateAssignments(t.Context())
+	for _, zone := range []string{"a", "b"} {
+		x := registry.Instance{NumericID: 1, Source: registry.Lease, Address: "10.0.0.1:80", Zone: zone, Listening: true}
+		sc.Track(x, eligibility.DefaultContract(), evaluate.Condition{}, nil)
+		if got := sc.Target(1).Probers(); len(got) != 1 || sc.ProberName(got[0]) != zone {
+			t.Errorf("in zone %s, the probers are %v", zone, got)
+		}
 	}
 }

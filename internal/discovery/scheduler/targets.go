@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unique"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
@@ -26,30 +25,65 @@ const (
 	MaxRelaxedSeconds = 8
 )
 
-// Target is the probe state of an instance.
+// Target is the probe state of an instance. A region has one for each, so what they have in common is in
+// probeSettings, and what few of them need is in latestResults and Scheduler.handovers.
 type Target struct {
-	id, zone     string
-	service      string
-	numericID    uint32
-	address      string
-	Check        *fleet.NetworkCheck // immutable
-	Interval     time.Duration       // baseInterval, shortened during startup or lengthened under traffic
-	baseInterval int                 // the health contract's probe interval, in seconds
-	static       bool                // see [registeredProber.followUp]
-	condition    evaluate.Condition
+	*probeSettings
+	id, address string
+	numericID   uint32
+	condition   evaluate.Condition
+	stopped     bool          // no longer probed
+	crossZone   bool          // the probers are outside the instance's zone
+	Interval    time.Duration // baseInterval, shortened during startup or lengthened under traffic
+	startTick   int64         // when probing started
+
+	probers  proberPair
+	reserved [2]*candidate  // the probers whose capacity the target uses, or nil
+	latest   *latestResults // nil while all results have been routine successes
+}
+
+// probeSettings says how to probe a service's instances in one zone. It is immutable.
+type probeSettings struct {
+	serviceZone
+	Check        *fleet.NetworkCheck
+	baseInterval int  // the health contract's probe interval, in seconds
+	static       bool // see [registeredProber.followUp]
 	receiver     Receiver
-	startTick    int64 // when probing started
+}
 
-	Probers         []uint32     // numeric IDs of the assigned probers
-	probersBuf      [2]uint32    // inline storage for Probers
-	PreviousProbers []uint32     // replaced probers whose results still count
-	handoverEnd     int64        // tick at which PreviousProbers is cleared
-	crossZone       bool         // the probers are outside the instance's zone
-	reserved        []*candidate // the probers whose capacity the target uses
-	stopped         bool         // no longer probed
+type serviceZone struct{ service, zone string }
 
+// proberPair holds the sorted numeric IDs of up to two probers, followed by zeros.
+type proberPair [2]uint32
+
+func (p *proberPair) list() []uint32 {
+	if n := slices.Index(p[:], 0); n >= 0 {
+		return p[:n]
+	}
+	return p[:]
+}
+
+// Probers returns the numeric IDs of the assigned probers.
+func (t *Target) Probers() []uint32 { return t.probers.list() }
+
+// handover is the period in which the results of a target's replaced probers still count.
+type handover struct {
+	probers proberPair
+	endTick int64
+}
+
+// latestResults holds what a target's probers have last said about it.
+type latestResults struct {
+	results        []LastResult // one per prober
 	refusedProbers []uint32     // probers whose latest connection the instance refused
-	Results        []LastResult // one per prober
+}
+
+// Results returns the saved result of each prober.
+func (t *Target) Results() []LastResult {
+	if t.latest == nil {
+		return nil
+	}
+	return t.latest.results
 }
 
 // LastResult is a prober's latest result for a target, for display.
@@ -62,7 +96,7 @@ type LastResult struct {
 }
 
 func (t *Target) assignedTo(prober uint32) bool {
-	return !t.stopped && slices.Contains(t.Probers, prober)
+	return !t.stopped && slices.Contains(t.Probers(), prober)
 }
 
 func compareTargets(a, b *Target) int { return cmp.Compare(a.id, b.id) }
@@ -70,48 +104,59 @@ func compareTargets(a, b *Target) int { return cmp.Compare(a.id, b.id) }
 // Track starts, updates or stops the probing of an instance. An instance is probed from when it first
 // listens until it is terminating. Its results go to r.
 func (sc *Scheduler) Track(x registry.Instance, c eligibility.Contract, condition evaluate.Condition, r Receiver) {
-	var check *fleet.NetworkCheck
+	settings := probeSettings{serviceZone: serviceZone{x.Service, x.Zone}, baseInterval: c.ProbeInterval, static: c.Static, receiver: r}
 	if c.Profile.Probe && !x.Gone && !x.Terminating {
-		check = sc.checkFor(x, c)
+		settings.Check = sc.checkFor(x, c)
 	}
 	if c.Static { // it may be a URL
 		x.Address = registry.HostPort(x.Address)
 	}
-	static, interval := c.Static, c.ProbeInterval
-	sc.update(func() { sc.track(&x, check, static, interval, condition, r) })
+	sc.update(func() { sc.track(&x, settings, condition) })
 }
 
-func (sc *Scheduler) track(x *registry.Instance, check *fleet.NetworkCheck, static bool, interval int, condition evaluate.Condition, r Receiver) {
+func (sc *Scheduler) track(x *registry.Instance, settings probeSettings, condition evaluate.Condition) {
 	t := sc.targets[x.NumericID]
 	switch {
-	case t == nil && (check == nil || !x.Listening && !x.EverReady):
+	case t == nil && (settings.Check == nil || !x.Listening && !x.EverReady):
 		return
 	case t == nil:
-		t = &Target{id: x.ID, service: x.Service, numericID: x.NumericID, startTick: sc.lastTick, stopped: true}
+		t = &Target{probeSettings: &probeSettings{}, id: x.ID, numericID: x.NumericID, startTick: sc.lastTick, stopped: true}
 		sc.targets[x.NumericID] = t
 	}
-	if t.condition, t.receiver, t.static, t.baseInterval = condition, r, static, interval; check == nil {
+	t.condition = condition
+	if settings.Check == nil {
 		sc.stop(t)
 		return
 	}
-	if !t.stopped && t.address == x.Address && sameCheck(t.Check, check) {
+	moved := t.zone != x.Zone
+	sameProbes := !t.stopped && t.address == x.Address && sameCheck(t.Check, settings.Check)
+	t.probeSettings = sc.share(settings)
+	if sameProbes && !moved {
 		sc.setInterval(t)
 		return
 	}
-	if !sameCheck(sc.checks[x.Service], check) {
-		sc.checks[x.Service] = check
-	}
-	moved := t.zone != x.Zone
-	t.zone, t.address, t.Check = unique.Make(x.Zone).Value(), x.Address, sc.checks[x.Service]
-	t.stopped, t.Interval, t.Results, t.refusedProbers = false, 0, nil, nil
+	t.address, t.stopped, t.Interval, t.latest = x.Address, false, 0, nil
 	sc.setInterval(t)
 	switch {
-	case len(t.Probers) > 0 && (!moved || len(sc.activeProbers) == 0):
-	case len(t.Probers) == 0 && len(sc.waiting) > 0: // older targets go first
+	case len(t.Probers()) > 0 && (!moved || len(sc.activeProbers) == 0):
+	case len(t.Probers()) == 0 && len(sc.waiting) > 0: // older targets go first
 		sc.waiting[t] = true
 	default:
 		sc.assign(t)
 	}
+}
+
+// share returns a copy of settings that other targets may have too.
+func (sc *Scheduler) share(settings probeSettings) *probeSettings {
+	latest := sc.settings[settings.serviceZone]
+	if latest != nil && sameCheck(latest.Check, settings.Check) {
+		settings.Check = latest.Check
+	}
+	if latest == nil || *latest != settings {
+		latest = new(settings)
+		sc.settings[settings.serviceZone] = latest
+	}
+	return latest
 }
 
 func sameCheck(a, b *fleet.NetworkCheck) bool { return a == b || reflect.DeepEqual(a, b) }
@@ -131,7 +176,8 @@ func (sc *Scheduler) SetCondition(numericID uint32, c evaluate.Condition) {
 func (sc *Scheduler) assign(x *Target) {
 	x.release()
 	a, reserved := sc.picker.pick(Node{x.id, x.zone})
-	if x.reserved = reserved; len(a.Probers) == 0 {
+	copy(x.reserved[:], reserved)
+	if len(a.Probers) == 0 {
 		sc.waiting[x] = true
 	} else {
 		delete(sc.waiting, x)
@@ -145,15 +191,17 @@ func (sc *Scheduler) stop(x *Target) {
 	x.release()
 	delete(sc.starting, x)
 	delete(sc.waiting, x)
-	sc.setProbers(x, nil, false)
+	sc.setProbers(x, proberPair{}, false)
 }
 
 // release returns the capacity that the target reserved.
 func (t *Target) release() {
 	for _, c := range t.reserved {
-		c.capacity++
+		if c != nil {
+			c.capacity++
+		}
 	}
-	t.reserved = nil
+	clear(t.reserved[:])
 }
 
 // assignWaiting gives any free capacity to the oldest targets that have no prober.
@@ -216,34 +264,37 @@ func (sc *Scheduler) Remove(numericID uint32) {
 		if x := sc.targets[numericID]; x != nil {
 			sc.stop(x)
 			delete(sc.targets, numericID)
-			delete(sc.inHandover, x)
+			delete(sc.handovers, x)
 		}
 	})
 }
 
 // setProbers sets a target's probers. Results from the previous ones are accepted for HandoverTicks.
-func (sc *Scheduler) setProbers(x *Target, probers []uint32, crossZone bool) {
-	same := slices.Equal(x.Probers, probers)
+func (sc *Scheduler) setProbers(x *Target, probers proberPair, crossZone bool) {
+	previous := x.probers
+	same := previous == probers
 	if same && x.crossZone == crossZone {
 		return
 	}
-	previous := slices.Clone(x.Probers)
 	sc.notifyProbers(x, true)
 	sc.removeFromProbers(x)
-	x.Probers, x.crossZone = append(x.probersBuf[:0], probers...), crossZone
+	x.probers, x.crossZone = probers, crossZone
 	sc.addToProbers(x)
 	sc.notifyProbers(x, true)
 	if same {
 		return
 	}
-	if x.refusedProbers = nil; len(previous) > 0 {
-		x.PreviousProbers, x.handoverEnd, sc.inHandover[x] = previous, sc.lastTick+HandoverTicks, true
+	if x.latest != nil {
+		x.latest.refusedProbers = nil
+	}
+	if previous != (proberPair{}) {
+		sc.handovers[x] = handover{previous, sc.lastTick + HandoverTicks}
 	}
 }
 
 func (sc *Scheduler) addToProbers(x *Target) {
-	sc.numProbed += min(len(x.Probers), 1)
-	for _, h := range x.Probers {
+	sc.numProbed += min(len(x.Probers()), 1)
+	for _, h := range x.Probers() {
 		if m := sc.probersByNumericID[h]; m != nil {
 			if m.targets[x.numericID] = x.crossZone; x.crossZone {
 				m.crossZone++
@@ -253,8 +304,8 @@ func (sc *Scheduler) addToProbers(x *Target) {
 }
 
 func (sc *Scheduler) removeFromProbers(x *Target) {
-	sc.numProbed -= min(len(x.Probers), 1)
-	for _, h := range x.Probers {
+	sc.numProbed -= min(len(x.Probers()), 1)
+	for _, h := range x.Probers() {
 		if m := sc.probersByNumericID[h]; m != nil {
 			if m.targets[x.numericID] {
 				m.crossZone--
@@ -270,12 +321,7 @@ func (sc *Scheduler) Tick(tick int64) {
 	sc.lock()
 	defer sc.mu.Unlock()
 	sc.lastTick = tick
-	for x := range sc.inHandover {
-		if tick >= x.handoverEnd {
-			x.PreviousProbers = nil
-			delete(sc.inHandover, x)
-		}
-	}
+	maps.DeleteFunc(sc.handovers, func(_ *Target, h handover) bool { return tick >= h.endTick })
 	sc.assignWaiting()
 	for x := range sc.starting {
 		sc.setInterval(x)
@@ -287,7 +333,7 @@ func (sc *Scheduler) Tick(tick int64) {
 		}
 	}
 	if tick%startupTicks == 0 { // forget deleted services
-		clear(sc.checks)
+		clear(sc.settings)
 	}
 }
 
@@ -317,7 +363,7 @@ func (sc *Scheduler) setInterval(x *Target) {
 // notifyProbers queues an update about a target on the streams of its probers. Unless it is urgent, it waits for the
 // next tick, to share a message with others.
 func (sc *Scheduler) notifyProbers(x *Target, urgent bool) {
-	for _, h := range x.Probers {
+	for _, h := range x.Probers() {
 		if m := sc.probersByNumericID[h]; m != nil && m.stream != nil {
 			if m.stream.pending[x.numericID] = true; urgent {
 				m.stream.wakeUp()
@@ -326,16 +372,16 @@ func (sc *Scheduler) notifyProbers(x *Target, urgent bool) {
 	}
 }
 
-// Target returns a copy of the probe state of an instance, or the zero value if it has none.
-func (sc *Scheduler) Target(numericID uint32) Target {
+// Target returns a copy of the probe state of an instance. It is empty if the instance has none.
+func (sc *Scheduler) Target(numericID uint32) *Target {
 	sc.lock()
 	defer sc.mu.Unlock()
 	if x := sc.targets[numericID]; x != nil {
 		out := *x
-		out.Results, out.Probers, out.PreviousProbers = slices.Clone(x.Results), slices.Clone(x.Probers), slices.Clone(x.PreviousProbers)
-		return out
+		out.latest = &latestResults{results: slices.Clone(x.Results())}
+		return &out
 	}
-	return Target{}
+	return &Target{probeSettings: &probeSettings{}}
 }
 
 // NumProbed returns the number of instances that have a prober.
