@@ -5,15 +5,14 @@ import "iter"
 // ProberHealth tracks one prober's latest results. If most of its targets fail at once, the prober
 // itself is probably broken or partitioned.
 type ProberHealth struct {
-	interval int64                   // probe interval in seconds; older results expire
-	latest   map[uint32]targetResult // keyed by numeric instance ID
-	failed   int                     // unexplained failures in latest
-	excused  int                     // failures in latest that another signal confirms
-	prunedAt int64                   // tick at which expired results were last removed
+	interval int64                    // probe interval in seconds; older results expire
+	probedAt map[uint32]int64         // the tick of each target's latest probe, by numeric instance ID
+	failures map[uint32]targetFailure // the targets that this probe did not reach
+	failed   int                      // unexplained failures
+	prunedAt int64                    // tick at which expired results were last removed
 }
 
-type targetResult struct {
-	at      int64 // tick of the target's latest probe
+type targetFailure struct {
 	outcome TargetOutcome
 	service string
 }
@@ -33,27 +32,31 @@ const minSuspectTargets = 5
 
 // NewProberHealth returns a tracker for a prober with the given probe interval in seconds.
 func NewProberHealth(interval int) *ProberHealth {
-	return &ProberHealth{interval: int64(interval), latest: map[uint32]targetResult{}}
+	return &ProberHealth{interval: int64(interval), probedAt: map[uint32]int64{}, failures: map[uint32]targetFailure{}}
 }
 
 // Observe records a probe result. Record all results of a tick before calling Suspect, so that
 // simultaneous failures are considered together.
 func (h *ProberHealth) Observe(instanceID uint32, service string, o TargetOutcome, nowTick int64) {
-	if h.failed+h.excused > 0 {
-		h.count(h.latest[instanceID].outcome, -1)
+	h.probedAt[instanceID] = nowTick
+	h.forgetFailure(instanceID)
+	if o != TargetReached {
+		h.failures[instanceID] = targetFailure{o, service}
 	}
-	h.latest[instanceID] = targetResult{nowTick, o, service}
-	h.count(o, 1)
+	if o == TargetUnreachable {
+		h.failed++
+	}
 }
 
-func (h *ProberHealth) count(o TargetOutcome, n int) {
-	switch o {
-	case TargetUnreachable:
-		h.failed += n
-	case TargetDown:
-		h.excused += n
+func (h *ProberHealth) forgetFailure(instanceID uint32) {
+	if h.failures[instanceID].outcome == TargetUnreachable {
+		h.failed--
 	}
+	delete(h.failures, instanceID)
 }
+
+// excused returns the number of failures that another signal confirms.
+func (h *ProberHealth) excused() int { return len(h.failures) - h.failed }
 
 // Suspect reports whether the prober itself appears faulty: in the last probe interval it could not reach
 // most of the targets that are not known to be down, and at least three. If it has fewer than five targets,
@@ -63,7 +66,7 @@ func (h *ProberHealth) Suspect(nowTick int64) bool {
 		return false // too few failures, whichever results have expired
 	}
 	failed, total := h.Counts(nowTick)
-	return 2*failed > max(total-h.excused, minSuspectTargets) && (total >= minSuspectTargets || h.severalServicesFail())
+	return 2*failed > max(total-h.excused(), minSuspectTargets) && (total >= minSuspectTargets || h.severalServicesFail())
 }
 
 // ReachesNone reports whether the prober could reach none of the targets that are not known to be down, and has any.
@@ -72,14 +75,14 @@ func (h *ProberHealth) ReachesNone(nowTick int64) bool {
 		return false
 	}
 	failed, total := h.Counts(nowTick)
-	return failed > 0 && failed == total-h.excused
+	return failed > 0 && failed == total-h.excused()
 }
 
 // Targets iterates over the numeric IDs of the targets whose latest probe had outcome o, as of the last call to Counts.
 func (h *ProberHealth) Targets(o TargetOutcome) iter.Seq[uint32] {
 	return func(yield func(uint32) bool) {
-		for id, r := range h.latest {
-			if r.outcome == o && !yield(id) {
+		for id := range h.probedAt {
+			if h.failures[id].outcome == o && !yield(id) {
 				return
 			}
 		}
@@ -88,7 +91,7 @@ func (h *ProberHealth) Targets(o TargetOutcome) iter.Seq[uint32] {
 
 func (h *ProberHealth) severalServicesFail() bool {
 	services := map[string]bool{}
-	for _, r := range h.latest {
+	for _, r := range h.failures {
 		if r.outcome == TargetUnreachable {
 			services[r.service] = true
 		}
@@ -99,14 +102,14 @@ func (h *ProberHealth) severalServicesFail() bool {
 // Counts returns the numbers of unreachable and total targets in the probe interval that ends at nowTick.
 func (h *ProberHealth) Counts(nowTick int64) (failed, total int) {
 	if nowTick == h.prunedAt {
-		return h.failed, len(h.latest)
+		return h.failed, len(h.probedAt)
 	}
 	h.prunedAt = nowTick
-	for i, g := range h.latest {
-		if nowTick-g.at > h.interval {
-			h.count(g.outcome, -1)
-			delete(h.latest, i)
+	for id, at := range h.probedAt {
+		if nowTick-at > h.interval {
+			h.forgetFailure(id)
+			delete(h.probedAt, id)
 		}
 	}
-	return h.failed, len(h.latest)
+	return h.failed, len(h.probedAt)
 }
