@@ -247,7 +247,7 @@ func (b *instanceBuffer) soleRefusedGroup(dim outcome.Dimension) *outcome.Caller
 // mayBeCallerFault reports whether a problem in one client zone or revision may explain the
 // instance's refused connections. refusals is the result of [Collector.countExclusiveRefusals].
 func (b *instanceBuffer) mayBeCallerFault(refusals map[groupKey]int, nowTick int64) bool {
-	if slices.ContainsFunc(b.probes, func(p eligibility.Probe) bool { return p.Result == eligibility.Refused }) {
+	if slices.ContainsFunc(b.probes.changes, func(p eligibility.Probe) bool { return p.Result == eligibility.Refused }) {
 		return false
 	}
 	for dim := range outcome.NumDimensions {

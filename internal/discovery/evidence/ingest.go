@@ -64,9 +64,7 @@ type instanceBuffer struct {
 	dirty     bool // it is in service.dirty
 	refused   bool // it is in Collector.refused
 
-	// If any flag is set, the evidence is emitted in this tick.
-	probeChanged   bool // a probe failed, or is a prober's first success
-	latencyChanged bool // responses are slow, or were until recently
+	latencyChanged bool // responses are slow, or were until recently, so the evidence is emitted in this tick
 
 	earlyEjectionTick int64           // tick in which the instance was last ejected ahead of the regular evaluation
 	batchStart        int64           // first tick of the evidence that is not emitted yet, or 0
@@ -75,10 +73,7 @@ type instanceBuffer struct {
 	batched           successes       // from earlier ticks, not emitted yet
 	latency           *latencyTracker // nil until the first samples
 	self              selfReports
-
-	probes         []eligibility.Probe
-	probesBuf      [6]eligibility.Probe // inline storage for probes
-	passingProbers [2]uint32            // probers whose last emitted result was a success, or 0
+	probes            probeBuffer
 
 	key          outcome.InstanceKey
 	peers        unique.Handle[peerKey]
@@ -139,7 +134,7 @@ func (c *Collector) SetInstance(x Instance) {
 			c.services[x.Service] = s
 		}
 		o = &instanceBuffer{service: s, numericID: x.NumericID, key: outcome.KeyOf(x.ID), lastServiceTotal: s.total}
-		o.probes, c.instances[x.NumericID], s.byKey[o.key] = o.probesBuf[:0], o, o
+		c.instances[x.NumericID], s.byKey[o.key] = o, o
 		*o.phase() = append(*o.phase(), o)
 	}
 	peers := unique.Make(peerKey{revision: x.Revision, zone: x.Zone})

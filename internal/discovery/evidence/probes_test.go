@@ -1,6 +1,7 @@
 package evidence
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -49,5 +50,22 @@ func TestAddProbe_LimitsEachProber(t *testing.T) {
 	e, _ := in.EndTick().row(1)
 	if discarded := in.counters.Discarded.Counts()[outcome.TooMany]; len(e.Probes) != maxProbesPerTick || discarded != 2*maxProbesPerTick {
 		t.Errorf("%d results sealed and %d discarded", len(e.Probes), discarded)
+	}
+}
+
+func TestAddProbe_KeepsCountedSuccessesBeforeAFailure(t *testing.T) {
+	in := newIngest(1)
+	in.AddProbe(1, 1, eligibility.Good)
+	in.AddProbe(1, 2, eligibility.Good)
+	in.EndTick()
+	for range 2 * maxProbesPerTick {
+		in.AddProbe(1, 2, eligibility.Good)
+	}
+	in.AddProbe(1, 1, eligibility.TimedOut)
+	in.AddProbe(1, 1, eligibility.Good)
+	e, _ := in.EndTick().row(1)
+	want := []eligibility.Probe{{Prober: 2, Count: maxProbesPerTick}, {Prober: 1, Count: 1, Result: eligibility.TimedOut}, {Prober: 1, Count: 1}}
+	if !slices.Equal(e.Probes, want) {
+		t.Errorf("probes = %+v, want %+v", e.Probes, want)
 	}
 }

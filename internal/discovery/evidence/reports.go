@@ -1,92 +1,12 @@
 package evidence
 
 import (
-	"cmp"
 	"slices"
 	"sync/atomic"
-	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/base/prefetch"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 )
-
-// maxProbesPerTick limits one prober's buffered results for an instance. It allows for two
-// scheduled probes, three follow-up probes after a refusal, and a stalled stream's backlog.
-const maxProbesPerTick = 8
-
-// ProbeReport is a result from a prober that is assigned to the instance.
-type ProbeReport struct {
-	Instance, Prober uint32 // numeric IDs
-	Result           eligibility.ProbeResult
-	FailedAt         time.Time // zero for a success
-	Suspect          bool      // it is a failure, and the prober has lost the instance's network
-}
-
-// AddProbes is like [Collector.AddProbe] for each report.
-func (c *Collector) AddProbes(reports []ProbeReport) {
-	for r := range prefetch.Each(reports, func(r *ProbeReport) *instanceBuffer { return c.instances[r.Instance] }) {
-		c.addProbe(r.Instance, r.Prober, r.Result, r.Suspect)
-	}
-}
-
-// AddProbe records a result from a prober that is assigned to the instance.
-func (c *Collector) AddProbe(numericID, prober uint32, result eligibility.ProbeResult) {
-	c.addProbe(numericID, prober, result, false)
-}
-
-func (c *Collector) addProbe(numericID, prober uint32, result eligibility.ProbeResult, suspect bool) {
-	switch o := c.instances[numericID]; {
-	case o == nil:
-		c.counters.Discarded.Add(outcome.UnknownInstance, 1)
-	case !o.profile.Probe:
-		c.counters.Discarded.Add(outcome.Undeclared, 1)
-	case o.probeCount(prober) >= maxProbesPerTick:
-		c.counters.Discarded.Add(outcome.TooMany, 1)
-	default:
-		o.probes = append(o.probes, eligibility.Probe{Prober: prober, Result: result, Count: 1, Suspect: suspect})
-		if o.batchStart = cmp.Or(o.batchStart, c.tick); result != eligibility.Good || !slices.Contains(o.passingProbers[:], prober) {
-			o.probeChanged = true
-			o.markDirty()
-		}
-		if result == eligibility.Refused {
-			c.markRefused(o)
-		}
-	}
-}
-
-// probeCount returns how many of a prober's results are buffered for the instance.
-func (b *instanceBuffer) probeCount(prober uint32) (n int) {
-	for _, p := range b.probes {
-		if p.Prober == prober {
-			n++
-		}
-	}
-	return n
-}
-
-// takeProbes returns the buffered results, in which each prober's successes are combined. Failures stay
-// separate, and are flagged as unreliable if most of their prober's targets are failing.
-func (b *instanceBuffer) takeProbes(isSuspect func(prober uint32) bool) (out []eligibility.Probe) {
-	for _, p := range b.probes {
-		at, passed := slices.Index(b.passingProbers[:], p.Prober), p.Result == eligibility.Good
-		switch {
-		case passed && at < 0: // its next successes can be batched
-			b.passingProbers = [...]uint32{p.Prober, cmp.Or(b.passingProbers[:]...)}
-		case !passed && at >= 0:
-			b.passingProbers[at] = 0
-		}
-		i := slices.IndexFunc(out, func(q eligibility.Probe) bool { return q.Prober == p.Prober })
-		if i >= 0 && passed && out[i].Result == eligibility.Good {
-			out[i].Count++
-			continue
-		}
-		p.Suspect = !passed && (p.Suspect || isSuspect(p.Prober))
-		out = append(out, p)
-	}
-	b.probes, b.probeChanged = b.probes[:0], false
-	return out
-}
 
 // Heartbeat records when a source last confirmed the self-reports of a group of instances, such as those on one
 // host. One write thus stands for the reports of them all. It is safe for concurrent use.

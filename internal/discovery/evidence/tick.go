@@ -164,7 +164,7 @@ func (c *Collector) takeEvidence(b *instanceBuffer) (e eligibility.Evidence, bat
 	if !bad {
 		b.batched.add(&now)
 	}
-	changed := b.probeChanged || b.latencyChanged || selfPending && b.self.latest != b.self.emitted
+	changed := b.probes.changed() || b.latencyChanged || selfPending && b.self.latest != b.self.emitted
 	if !bad && !changed && !unbatched && e.CallerFault == nil && (c.tick+int64(b.numericID))%successBatchTicks != 0 {
 		return e, false
 	}
@@ -174,7 +174,7 @@ func (c *Collector) takeEvidence(b *instanceBuffer) (e eligibility.Evidence, bat
 	if now.Span = 1; bad {
 		e.Outcomes = append(e.Outcomes, now)
 	}
-	e.Probes, b.batched, b.batchStart = b.takeProbes(c.isSuspect), successes{}, 0
+	e.Probes, b.batched, b.batchStart = b.probes.take(c.isSuspect), successes{}, 0
 	if selfPending {
 		if e.Self = b.self.take(); b.self.heartbeat != nil { // the next heartbeat starts the next batch
 			b.batchStart = c.tick + 1
