@@ -136,10 +136,15 @@ func (q *reportQueue) drain(f func(queuedReport, []byte)) {
 		f(r, q.data[start:r.end])
 		start = r.end
 	}
-	const keptBytes = 1 << 20 // without regard to the latest size
-	if q.reports, q.data = q.reports[:0], q.data[:0]; cap(q.data) > max(keptBytes, 4*start) {
-		q.data = nil
+	q.reports, q.data = reuse(q.reports), reuse(q.data)
+}
+
+// reuse empties a buffer. It drops one that was less than half full, or each would keep the size of its busiest second.
+func reuse[T any](buffer []T) []T {
+	if cap(buffer) > 2*len(buffer) {
+		return nil
 	}
+	return buffer[:0]
 }
 
 // reportBuffer holds a service's reports while they are applied.

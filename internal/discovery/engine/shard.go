@@ -216,7 +216,7 @@ func (sh *shard) AddProbe(r evidence.ProbeReport) {
 // takeProbes passes the waiting probe results to the collector.
 func (sh *shard) takeProbes() {
 	sh.mu.Lock()
-	sh.probeResults, sh.takenProbes = sh.takenProbes[:0], sh.probeResults
+	sh.probeResults, sh.takenProbes = reuse(sh.takenProbes), sh.probeResults
 	sh.mu.Unlock()
 	for part := range slices.Chunk(sh.takenProbes, 256) {
 		sh.keepRunning()
