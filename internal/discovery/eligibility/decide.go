@@ -54,9 +54,9 @@ func (s *State) Evaluate(c *Params, f ForcedEjection, nowTick int64) (ch Change,
 		s.Latency.recordEjection(c, nowTick)
 	}
 	wasIn, isIn := ch.From.inRotation(ch.FromRule), ch.To.inRotation(ch.Rule)
-	if wasIn != isIn && CountsAsFlap(ch.FromRule, ch.Rule) && s.Flaps.record(nowTick) {
+	if wasIn != isIn && CountsAsFlap(ch.FromRule, ch.Rule) && s.recordFlap(nowTick) {
 		s.Quarantine.start(nowTick)
-		s.Flaps = Flaps{}
+		s.Flaps = nil
 		ch.To, ch.Rule, ch.Weight, ch.Quarantined = Ineligible, Quarantined, 0, true
 		isIn = false
 	}
@@ -177,7 +177,7 @@ func (s *State) decide(c *Params, f ForcedEjection, a *assessment, nowTick int64
 // forgetFailures discards the evidence from before a standby became ready. A standby may refuse probes
 // and requests on purpose.
 func (s *State) forgetFailures(nowTick int64) {
-	s.Probes, s.Latency, s.Flaps, s.Quarantine = ProbeState{}, LatencyState{}, Flaps{}, Quarantine{}
+	s.Probes, s.Latency, s.Flaps, s.Quarantine = ProbeState{}, LatencyState{}, nil, Quarantine{}
 	s.NeedsHalfOpen, s.Routes = false, nil
 	s.Outcomes.reset(nowTick)
 }

@@ -112,7 +112,7 @@ func (s *State) recoveryPeriod(c *Params) int64 {
 // SlowAndNotRecovered reports whether the verdict is due to latency. That includes the half-open test
 // after an ejection for slowness.
 func (s *State) SlowAndNotRecovered() bool {
-	return s.Rule == Slow || s.Rule == PersistentlySlow || s.Rule == HalfOpen && s.Latency.EjectedAt > s.Flaps[flapLimit-1]
+	return s.Rule == Slow || s.Rule == PersistentlySlow || s.Rule == HalfOpen && s.Latency.EjectedAt > s.Flaps.ticks()[flapLimit-1]
 }
 
 // isSlow reports whether latency should lower the weight. A slow instance stays so on weaker evidence.

@@ -16,20 +16,30 @@ type Quarantine struct {
 	Level uint8 // number of times the duration has doubled
 }
 
-// Flaps holds the ticks at which health last moved an instance in or out of rotation, oldest first.
+// Flaps holds the ticks at which health last moved an instance in or out of rotation, oldest first. It is nil if that
+// has never happened. Copies of a [State] share it, so updates must make a copy.
 type Flaps [flapLimit]int64
 
-// record records a move in or out of rotation and reports whether to quarantine the instance.
-func (f *Flaps) record(nowTick int64) bool {
+func (f *Flaps) ticks() Flaps {
+	if f == nil {
+		return Flaps{}
+	}
+	return *f
+}
+
+// recordFlap records a move in or out of rotation and reports whether to quarantine the instance.
+func (s *State) recordFlap(nowTick int64) bool {
+	f := s.Flaps.ticks()
 	copy(f[:], f[1:])
 	f[flapLimit-1] = nowTick
+	s.Flaps = &f
 	return f[0] != 0 && nowTick-f[0] < FlapWindow
 }
 
 // Recent returns how often health signals moved the instance in or out of rotation within the
 // last [FlapWindow] seconds, up to five.
 func (f *Flaps) Recent(nowTick int64) (n int) {
-	for _, t := range f {
+	for _, t := range f.ticks() {
 		if t != 0 && nowTick-t < FlapWindow {
 			n++
 		}

@@ -35,7 +35,7 @@ type State struct {
 	NeedsHalfOpen bool   `json:",omitempty"` // ejected by outcomes, and no half-open test has passed since
 	HalfOpenOK    uint32 `json:",omitempty"` // successes in the latest half-open test, up to halfOpenSuccesses
 
-	Flaps      Flaps      `json:",omitzero"`
+	Flaps      *Flaps     `json:",omitempty"`
 	Quarantine Quarantine `json:",omitzero"` // keeps the instance out of rotation after too many Flaps
 }
 
@@ -58,9 +58,9 @@ type ProbeState struct {
 
 // LatestProbe is the most recent result from one of an instance's two probers.
 type LatestProbe struct {
+	At       int64 // tick of the result, or 0 if there is none
 	Prober   uint32
 	Result   ProbeResult
-	At       int64 // tick of the result, or 0 if there is none
 	Refusals uint8 // consecutive refused connections
 	Suspect  bool  `json:",omitempty"` // it is a failure, and its prober seemed faulty
 }

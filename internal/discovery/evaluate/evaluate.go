@@ -58,7 +58,8 @@ type Evaluator struct {
 	revoked         []string             // revoked identities, as sorted ROLE/NAME
 }
 
-// instance is the evaluator's state for one registered instance.
+// instance is the evaluator's state for one registered instance. It is the largest part of a leader's memory, so what
+// few instances need belongs in a table of their service, or behind a pointer.
 type instance struct {
 	service     *service
 	record      registry.Instance
@@ -66,13 +67,12 @@ type instance struct {
 	overridden  bool                 // ejected by an operator
 	duplicate   bool                 // see service.markDuplicates
 	calledReady bool                 // see Evaluator.SetReportedReady
-	stale       *registry.Overruling // nil unless its orchestrator cannot be read
 	condition   Condition            // as last reported
-	counted     healthCounts         // its part of service.counts
-	state       eligibility.State
+	groups      healthGroups         // in which service.counts includes it
 	standing    eligibility.Standing // of state, as of the last call to service.invalidate
-	dueTick     int64                // when to evaluate it next, or 0
-	queuedTick  int64                // when Evaluator.queue next visits it; may precede dueTick
+	state       eligibility.State
+	dueTick     int64 // when to evaluate it next, or 0
+	queuedTick  int64 // when Evaluator.queue next visits it; may precede dueTick
 }
 
 // New returns an empty Evaluator whose first tick is lastTick+1. Its views carry the given version
@@ -173,7 +173,7 @@ func (e *Evaluator) RemoveService(name string) {
 func (e *Evaluator) service(name string) *service {
 	s := e.services[name]
 	if s == nil {
-		s = &service{name: name}
+		s = &service{name: name, unreadable: map[*instance]registry.Overruling{}}
 		s.setContract(eligibility.DefaultContract(), e)
 		s.route.Service = name
 		e.services[name] = s
@@ -327,7 +327,8 @@ func (e *Evaluator) RemoveInstance(numericID uint32) {
 	s := x.service
 	i, _ := s.search(x.record.ID)
 	s.instances = slices.Delete(s.instances, i, i+1)
-	s.setCounted(x, healthCounts{})
+	s.setGroups(x, healthGroups{})
+	delete(s.unreadable, x)
 	e.dirty[s.name] = true
 }
 

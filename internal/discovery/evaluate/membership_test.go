@@ -38,7 +38,7 @@ func TestHealthCounts_FollowChanges(t *testing.T) {
 		}
 		var recounted service
 		for _, x := range e.Health("s").service.instances {
-			recounted.setCounted(&instance{}, x.healthCounts())
+			recounted.setGroups(&instance{}, x.healthGroups())
 		}
 		if got := e.services["s"].counts; got != recounted.counts {
 			t.Fatalf("step %d: counts = %+v, want %+v", step, got, recounted.counts)

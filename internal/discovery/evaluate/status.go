@@ -213,20 +213,20 @@ func (h ServiceHealth) BlockedEjections() map[eligibility.EjectionBlocker]int {
 // SlowInstances returns the sorted numeric IDs of the service's instances that were found to be slow and
 // have not recovered.
 func (h ServiceHealth) SlowInstances() []uint32 {
-	return h.instancesIn(func(c healthCounts) int32 { return c.slow })
+	return h.instancesIn(groupSlow)
 }
 
 // FailingInstances is like SlowInstances for those that were ejected because their requests fail.
 func (h ServiceHealth) FailingInstances() []uint32 {
-	return h.instancesIn(func(c healthCounts) int32 { return c.failing })
+	return h.instancesIn(groupFailing)
 }
 
-func (h ServiceHealth) instancesIn(count func(healthCounts) int32) (numericIDs []uint32) {
-	if count(h.service.counts) == 0 {
+func (h ServiceHealth) instancesIn(g healthGroup) (numericIDs []uint32) {
+	if h.service.counts[g] == 0 {
 		return nil
 	}
 	for _, x := range h.service.instances {
-		if count(x.healthCounts()) > 0 {
+		if x.healthGroups()[g] {
 			numericIDs = append(numericIDs, x.record.NumericID)
 		}
 	}
@@ -237,7 +237,7 @@ func (h ServiceHealth) instancesIn(count func(healthCounts) int32) (numericIDs [
 // StaleCounts returns how many of the service's instances in rotation lack recent evidence, and the
 // total in rotation.
 func (h ServiceHealth) StaleCounts() (stale, inRotation int) {
-	return int(h.service.counts.stale), int(h.service.counts.inRotation)
+	return h.service.counts[groupStale], h.service.counts[groupInRotation]
 }
 
 // ReceivedSignals returns the health signals ever received for the service's instances, by kind of source.

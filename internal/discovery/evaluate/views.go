@@ -256,13 +256,16 @@ type service struct {
 	tags              []view.Tag
 	shares            []view.Share // the route's traffic split
 	instances         []*instance  // sorted by ID
-	counts            healthCounts
+	counts            [numHealthGroups]int
 	routeNames        []string // see [Evaluator.SetRouteNames]
 	hasRouteStates    bool     // some instance may have any
 	publishTogether   bool
 	defaultPorts      map[string]map[string]int // see [Evaluator.SetPorts]
 	published         *view.Service
 	deferredIDs       map[string]bool // IDs of instances whose planned removal is not published yet
+
+	// unreadable has the instances whose orchestrator cannot be read, with what other sources say about their addresses.
+	unreadable map[*instance]registry.Overruling
 
 	activators     []string // addresses of the gateways that can wake the service
 	usesActivators bool     // the view lists them instead of the instances
@@ -281,36 +284,48 @@ type service struct {
 	awaitingReplacements bool // instances on a revoked or retired host are not replaced yet
 }
 
-// healthCounts counts instances for the alerts that are checked with every view.
-type healthCounts struct{ inRotation, stale, slow, failing int32 }
+// healthGroup is a set of a service's instances whose size the alerts check with every view.
+type healthGroup int
 
-// setCounted replaces an instance's part of the service's counts.
-func (s *service) setCounted(x *instance, c healthCounts) {
-	s.counts.inRotation += c.inRotation - x.counted.inRotation
-	s.counts.stale += c.stale - x.counted.stale
-	s.counts.slow += c.slow - x.counted.slow
-	s.counts.failing += c.failing - x.counted.failing
-	x.counted = c
-}
+const (
+	groupInRotation healthGroup = iota
+	groupStale                  // in rotation, without recent evidence
+	groupSlow
+	groupFailing
+	numHealthGroups
+)
 
-func (inst *instance) healthCounts() (c healthCounts) {
-	if r := &inst.record; !r.Gone && !r.Terminating && r.EverReady && inst.state.Verdict != eligibility.Ineligible {
-		if c.inRotation = 1; inst.state.Rule == eligibility.NoRecentEvidence {
-			c.stale = 1
+// healthGroups says which groups an instance is in.
+type healthGroups [numHealthGroups]bool
+
+// setGroups moves an instance between the groups that the service counts.
+func (s *service) setGroups(x *instance, groups healthGroups) {
+	for g := range numHealthGroups {
+		if x.groups[g] {
+			s.counts[g]--
+		}
+		if groups[g] {
+			s.counts[g]++
 		}
 	}
-	if inst.state.SlowAndNotRecovered() && !inst.record.Terminating {
-		c.slow = 1
+	x.groups = groups
+}
+
+func (inst *instance) healthGroups() healthGroups {
+	r, state := &inst.record, &inst.state
+	running := !r.Gone && !r.Terminating
+	inRotation := running && r.EverReady && state.Verdict != eligibility.Ineligible
+	return healthGroups{
+		groupInRotation: inRotation,
+		groupStale:      inRotation && state.Rule == eligibility.NoRecentEvidence,
+		groupSlow:       state.SlowAndNotRecovered() && !r.Terminating,
+		groupFailing:    state.FailingAndNotRecovered() && !r.Terminating,
 	}
-	if inst.state.FailingAndNotRecovered() && !inst.record.Terminating {
-		c.failing = 1
-	}
-	return c
 }
 
 // invalidate must be called after an instance has changed.
 func (s *service) invalidate(x *instance) {
-	s.setCounted(x, x.healthCounts())
+	s.setGroups(x, x.healthGroups())
 	x.standing = x.state.Standing(x.params())
 	s.hasRouteStates = s.hasRouteStates || len(x.state.Routes) > 0
 }
@@ -338,16 +353,24 @@ func (e *Evaluator) assemble(s *service) assemble.Result {
 // what the record's Overruled field should now be.
 func (e *Evaluator) SetStale(numericID uint32, stale bool) registry.Overruling {
 	x := e.instances[numericID]
-	if x != nil && (x.stale != nil) != stale {
-		if x.stale = nil; stale {
-			x.stale = new(x.record.Overruled)
-		}
-		e.dirty[x.service.name] = true
-	}
-	if x == nil || !stale {
+	if x == nil {
 		return registry.Overruling{}
 	}
-	return *x.stale
+	s := x.service
+	if x.isUnreadable() != stale {
+		if stale {
+			s.unreadable[x] = x.record.Overruled
+		} else {
+			delete(s.unreadable, x)
+		}
+		e.dirty[s.name] = true
+	}
+	return s.unreadable[x]
+}
+
+func (inst *instance) isUnreadable() bool {
+	_, unreadable := inst.service.unreadable[inst]
+	return unreadable
 }
 
 // SetReportedReady records whether an instance's latest report says that it is ready. The verdict follows at the next
@@ -362,7 +385,7 @@ func (e *Evaluator) SetReportedReady(numericID uint32, ready bool) (urgent bool)
 	if x.calledReady = ready; !x.awaitsReadiness() {
 		return false
 	}
-	if urgent = ready && s.published != nil && s.counts.inRotation == 0; urgent {
+	if urgent = ready && s.published != nil && s.counts[groupInRotation] == 0; urgent {
 		e.dirty[s.name] = true
 	} else {
 		e.dirtyAtTick[s.name] = true
@@ -378,30 +401,28 @@ func (inst *instance) awaitsReadiness() bool {
 // overruled returns the instances of unreadable sources whose addresses a readable one calls unready or gone. That
 // outlasts the latter's record, but not its removal from the service.
 func (s *service) overruled() map[*instance]bool {
-	if !slices.ContainsFunc(s.instances, func(x *instance) bool { return x.stale != nil }) {
+	if len(s.unreadable) == 0 {
 		return nil
 	}
 	current, scopes := map[string]*instance{}, map[string]bool{} // the former by address
 	for _, x := range s.instances {
 		if r := &x.record; r.Source == registry.Orchestrator && r.Group != registry.Unlisted {
 			scopes[r.Scope] = scopes[r.Scope] || !r.Gone
-			if x.stale == nil && (current[r.Address] == nil || !r.Gone && !r.Terminating) {
+			if !x.isUnreadable() && (current[r.Address] == nil || !r.Gone && !r.Terminating) {
 				current[r.Address] = x
 			}
 		}
 	}
 	out := map[*instance]bool{}
-	for _, x := range s.instances {
-		if x.stale == nil {
-			continue
-		}
+	for x, overruling := range s.unreadable {
 		if other := current[x.record.Address]; other != nil {
 			r := &other.record
-			if *x.stale = (registry.Overruling{}); r.Gone || r.Terminating || !r.Listening || r.EverReady && other.state.Verdict == eligibility.Ineligible {
-				*x.stale = registry.Overruling{Scope: r.Scope, Terminated: r.Terminating}
+			if overruling = (registry.Overruling{}); r.Gone || r.Terminating || !r.Listening || r.EverReady && other.state.Verdict == eligibility.Ineligible {
+				overruling = registry.Overruling{Scope: r.Scope, Terminated: r.Terminating}
 			}
+			s.unreadable[x] = overruling
 		}
-		out[x] = !x.overridden && (x.stale.Terminated || scopes[x.stale.Scope])
+		out[x] = !x.overridden && (overruling.Terminated || scopes[overruling.Scope])
 	}
 	return out
 }
@@ -453,7 +474,7 @@ func (inst *instance) claim() int {
 	switch r := &inst.record; {
 	case inst.overridden:
 		return 5
-	case r.EverReady && r.Source != registry.Static && inst.stale == nil:
+	case r.EverReady && r.Source != registry.Static && !inst.isUnreadable():
 		return 4
 	case r.EverReady && r.Source != registry.Static:
 		return 3

@@ -27,10 +27,9 @@ const (
 
 // Instance is the identity, location and lifecycle state of a registered instance.
 type Instance struct {
-	ID        string `json:"id"`
-	NumericID uint32 `json:"handle"` // compact ID used in health evidence; never reused within a store
-	Service   string `json:"service"`
-	Revision  string `json:"revision,omitempty"`
+	ID       string `json:"id"`
+	Service  string `json:"service"`
+	Revision string `json:"revision,omitempty"`
 	// RevisionUID distinguishes revisions that have had the same name. It is not stored.
 	RevisionUID string `json:"-"`
 	// Group is the name of the entry in the service's sources that selects this instance. It is empty for a
@@ -47,12 +46,18 @@ type Instance struct {
 	Metadata view.EncodedMetadata `json:"metadata,omitempty"`
 	// Protocol is the one that its source declares, or empty.
 	Protocol view.Protocol `json:"protocol,omitempty"`
+	// Scope groups the instances of a source: by host, by lease owner or by static service.
+	Scope string `json:"scope,omitempty"`
+	// Overruled is zero unless its source cannot be read, and another one has called its address unusable.
+	Overruled Overruling `json:"overruled,omitzero"`
+
+	// The small fields are adjacent, so that they need no padding.
+
+	NumericID uint32 `json:"handle"` // compact ID used in health evidence; never reused within a store
 	// FollowReadiness is true if its source declares that unready instances of the service are standbys.
 	FollowReadiness bool `json:"followReadiness,omitempty"`
 	// MTLS is true if the instance belongs to a deployed revision that serves mutual TLS.
 	MTLS bool `json:"mtls,omitempty"`
-	// Scope groups the instances of a source: by host, by lease owner or by static service.
-	Scope string `json:"scope,omitempty"`
 	// Expired means that its lease was not renewed in time.
 	Expired bool `json:"expired,omitempty"`
 	// Ephemeral means that Address passes to other workloads when the instance stops.
@@ -61,8 +66,6 @@ type Instance struct {
 	// ephemeral, or another host reported an instance there.
 	// Only the source can tell whether it still belongs to the instance.
 	Distrusted bool `json:"distrusted,omitempty"`
-	// Overruled is zero unless its source cannot be read, and another one has called its address unusable.
-	Overruled Overruling `json:"overruled,omitzero"`
 	// Listening is true if the source reports that the instance is serving, and Terminating if it was
 	// asked to stop.
 	Listening   bool `json:"listening,omitempty"`
