@@ -25,8 +25,8 @@ var (
 func TestRegion_CostOfAnInstance(t *testing.T) {
 	const (
 		warmUpSeconds, measuredSeconds = 90, 60 // the former outlasts slow start
-		maxLiveBytes                   = 10000
-		maxBytesPerSecond              = 10000
+		maxLiveBytes                   = 3700
+		maxBytesPerSecond              = 400
 	)
 	instances := *costInstances
 	withFixture(t, func(r *fixture) {
@@ -49,7 +49,8 @@ func TestRegion_CostOfAnInstance(t *testing.T) {
 			p.stream = nil
 		}
 		live := (withLeader - liveBytes()) / instances
-		runtime.KeepAlive(run)
+		runtime.KeepAlive(run) // the simulation, the store and the bucket must not count
+		runtime.KeepAlive(r)
 
 		perSecond := func(n uint64) float64 { return float64(n) / measuredSeconds / float64(instances) }
 		allocated := perSecond(after.TotalAlloc - before.TotalAlloc)
@@ -71,7 +72,9 @@ func (s *simRegion) steadyLoad(instances int) (run func(seconds int)) {
 	clients, timing := s.newClients(identities...), &outcome.Timing{BusyMicros: 100_000, Latency: outcome.Histogram{7*32 + 8, 2*32 + 9, 32 + 11}}
 	var reports [outcome.MaxStatsSeconds][]outcome.EncodedReport
 	for i := range reports {
-		reports[i] = s.report(clients, func(_, id string) outcome.Observation { return outcome.Observation{Instance: id, OK: 10, Timing: timing} })
+		reports[i] = s.report(clients, func(_, id string) outcome.Observation {
+			return outcome.Observation{Instance: id, OK: 10, Timing: timing}
+		})
 	}
 	reportsOf := func(relay int) []outcome.EncodedReport { return reports[(int(s.second)+relay)%len(reports)] }
 	pass := func(string) (eligibility.ProbeResult, bool) { return eligibility.Good, true }
