@@ -59,6 +59,7 @@ func (s *State) assess(c *Params, nowTick int64) assessment {
 	a.recentErrorRate = a.errorRate
 	if s.Outcomes.Episode != nil {
 		a.compareWithPeers(c, s)
+		a.boundDamping(c, &s.Outcomes)
 	}
 	a.excessRate = a.errorRate - min(a.peerErrorRate, a.errorRate)
 	return a
@@ -84,6 +85,16 @@ func (a *assessment) compareWithPeers(c *Params, s *State) {
 	}
 	if a.usesFailureRun || !a.hasPeerRate {
 		a.peerErrorRate, a.hasPeerRate = e.baseline(e.Sample), e.PeerResults > 0
+	}
+}
+
+// boundDamping replaces the average failure rates with those of a conclusive streak, if the average lags behind it.
+func (a *assessment) boundDamping(c *Params, o *OutcomeState) {
+	streak := o.Episode.Streak
+	lags := a.recentErrorRate < c.ErrorRateThreshold
+	if lags && c.outcomesCanEject() && streak.isConclusive(c, o.Last) {
+		a.errorRate = failureRate(streak.Sample)
+		a.recentErrorRate, a.peerErrorRate = a.errorRate, o.Episode.baseline(streak.Sample)
 	}
 }
 

@@ -103,7 +103,7 @@ func DefaultContract() Contract {
 		ProbeInterval:         5,
 		HalfLife:              5,
 		ProbeFailureThreshold: 500, // two failed probe rounds after a perfect history
-		ErrorRateThreshold:    240, // reached in five seconds if half of the requests fail
+		ErrorRateThreshold:    240, // the average reaches it in five seconds if half of the requests fail
 		DegradedThreshold:     150, // well above a healthy fleet's background error rate
 		RecoveryThreshold:     100,
 		OutlierMargin:         100,

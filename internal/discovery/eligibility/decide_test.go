@@ -196,9 +196,9 @@ func TestDamping_DefaultTable(t *testing.T) {
 	const want = `failing  by probes  by outcomes
 100%     5 s        2 s
 75%      15 s       3 s
-50%      never      5 s
-40%      never      7 s
-30%      never      12 s
+50%      never      4 s
+40%      never      4 s
+30%      never      4 s
 25%      never      24 s
 20%      never      never
 10%      never      never

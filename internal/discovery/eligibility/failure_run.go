@@ -14,6 +14,7 @@ type FailureRun struct {
 	outcome.Sample
 	PeerResults, PeerFailed uint64                   // requests to the other instances in the same period
 	Sources                 outcome.FailuresByClient // counts for the client identities that report failures
+	Streak                  FailureStreak            `json:",omitzero"`
 }
 
 const (
@@ -39,6 +40,7 @@ func (r *FailureRun) extend(c *Params, outcomes *outcome.Outcomes, nowTick int64
 		return nil
 	}
 	next.Sources = next.Sources.Merge(outcomes.TopFailingClients)
+	next.Streak = next.Streak.extend(c, outcomes.Sample(), nowTick)
 	return new(next)
 }
 

@@ -2,6 +2,7 @@ package evaluate
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
@@ -87,7 +88,10 @@ func (p *pipeline) wantNoEjections(t *testing.T) {
 }
 
 func TestOutcomes_GrayFailureDegradesThenEjects(t *testing.T) {
-	for _, reporters := range []int{1, 40} {
+	for reporters, want := range map[int][]eligibility.Verdict{
+		1:  {eligibility.Eligible, eligibility.Degraded, eligibility.Ineligible},
+		40: {eligibility.Eligible, eligibility.Ineligible}, // their first seconds are conclusive
+	} {
 		t.Run(fmt.Sprint(reporters, " reporters"), func(t *testing.T) {
 			p := newPipeline(3, "a", "b")
 			c := p.newCallers(reporters)
@@ -106,8 +110,8 @@ func TestOutcomes_GrayFailureDegradesThenEjects(t *testing.T) {
 					t.Errorf("%s became %s: %s", tr.Instance, tr.To, tr.Explain().Reason)
 				}
 			}
-			if len(seen) != 3 || seen[1] != eligibility.Degraded || seen[2] != eligibility.Ineligible {
-				t.Errorf("verdicts = %v, want eligible, degraded, ineligible", seen)
+			if !slices.Equal(seen, want) {
+				t.Errorf("verdicts = %v, want %v", seen, want)
 			}
 		})
 	}
