@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 	"time"
+	"weak"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
@@ -30,8 +31,9 @@ type hostIndex struct {
 // indexedService holds the instances of one service.
 type indexedService struct {
 	byHost    map[string][]*fleet.Instance
-	reports   *service.Reports // nil until it is needed after a change
-	changedAt uint64           // by hostIndex.clock
+	changedAt uint64 // by hostIndex.clock
+	// reports is a copy of the instances, which readers share until those change. It is weak, so that a service at rest has none.
+	reports weak.Pointer[service.Reports]
 }
 
 var noReports = service.NewReports(nil)
@@ -116,7 +118,8 @@ func (x *hostIndex) replaceInstances(host string, before, after []*fleet.Instanc
 			x.services[name] = s
 		}
 		if !slices.EqualFunc(s.byHost[host], list, fleet.SameReport) {
-			if s.reports = nil; !maps.Equal(occupancy(s.byHost[host]), occupancy(list)) {
+			s.reports = weak.Pointer[service.Reports]{}
+			if !maps.Equal(occupancy(s.byHost[host]), occupancy(list)) {
 				s.changedAt = x.tick()
 			}
 		}
@@ -180,20 +183,26 @@ func (x *hostIndex) reports(name string) *service.Reports {
 	if s == nil {
 		return noReports
 	}
-	if s.reports == nil {
-		n := 0
-		for _, list := range s.byHost {
-			n += len(list)
-		}
-		all := make([]fleet.Instance, 0, n)
-		for _, host := range slices.Sorted(maps.Keys(s.byHost)) {
-			for _, i := range s.byHost[host] {
-				all = append(all, *i)
-			}
-		}
-		s.reports = service.NewReports(all)
+	reports := s.reports.Value()
+	if reports == nil {
+		reports = service.NewReports(s.copyInstances())
+		s.reports = weak.Make(reports)
 	}
-	return s.reports
+	return reports
+}
+
+func (s *indexedService) copyInstances() []fleet.Instance {
+	n := 0
+	for _, list := range s.byHost {
+		n += len(list)
+	}
+	all := make([]fleet.Instance, 0, n)
+	for _, host := range slices.Sorted(maps.Keys(s.byHost)) {
+		for _, i := range s.byHost[host] {
+			all = append(all, *i)
+		}
+	}
+	return all
 }
 
 // serviceNames returns the services that have a process on any host.

@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
+	"runtime"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"pgregory.net/rapid"
 
@@ -92,6 +94,20 @@ func TestHostUsage_MatchesFullScan(t *testing.T) {
 			if got := cache.usage.copyReservations(); !reflect.DeepEqual(got, reservations) {
 				t.Fatalf("reservations = %v, want %v", got, reservations)
 			}
+		}
+	})
+}
+
+func TestHostIndex_KeepsNoCopyThatNobodyReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		term, _ := regionTerm(t, 5, 995)
+		first := weak.Make(term.cluster.clusterState().Reports("s1"))
+		runtime.GC()
+		if first.Value() != nil {
+			t.Error("the copy has survived a garbage collection")
+		}
+		if n := len(term.cluster.clusterState().InstancesOf("s1")); n != 995 {
+			t.Errorf("the next copy has %d instances, want 995", n)
 		}
 	})
 }
