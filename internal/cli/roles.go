@@ -110,6 +110,9 @@ func (cmd *hostCmd) Run(c *invocation) error {
 	if cmd.Attest.Method != "" && (!cmd.Runtime.Enabled || cmd.Name == "") {
 		return errcode.New(errcode.Invalid, "other hosts join with a token", "--attest needs --kubernetes, and the --name in the binding")
 	}
+	if cmd.Runtime.Standby && (cmd.Attest.Method == "" || cmd.Runtime.ClusterID == "") {
+		return errcode.New(errcode.Invalid, "each process must be able to take over with an empty data directory", "--standby needs --attest and --cluster-id")
+	}
 	if err := completeJoin(c.ctx, &cmd.Join, cmd.Attest); err != nil {
 		return err
 	}

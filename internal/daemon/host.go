@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host"
 	"github.com/fairlead-platform/fairlead/internal/host/certs"
 	"github.com/fairlead-platform/fairlead/internal/host/instancenet"
+	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/logs/otlp"
 	"github.com/fairlead-platform/fairlead/internal/schema/wire"
 )
@@ -39,7 +40,8 @@ type hostRole struct {
 }
 
 // openHost creates a host that joins with cfg, without starting it. Gateways reach its instances at advertise.
-func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Host) (*hostRole, error) {
+// lease is nil unless it is a Kubernetes runtime with a standby.
+func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Host, lease *kube.Lease) (*hostRole, error) {
 	h := &hostRole{p: p, name: cfg.Name, keep: o.KeepInstances}
 	dir := p.roleDir(cfg.Role, cfg.Name)
 	var err error
@@ -69,7 +71,7 @@ func openHost(p *process, cfg enroll.Config, advertise netip.Addr, o options.Hos
 	}
 	onInstance := h.agent.need
 	if runtime != nil { // pods use the proxies on their nodes
-		h.keep, onInstance = true, nil
+		h.keep, onInstance, runtime.Lease = true, nil, lease
 	}
 	h.host, err = host.New(host.Config{
 		Kubernetes: runtime, InstanceAPI: instanceAPI, Logs: logs,
@@ -168,7 +170,18 @@ func (Roles) Host(ctx context.Context, o options.Host) (err error) {
 	if err := cmp.Or(checkName(o.Name), err, checkZone(o.Zone), checkListenable(listenFlag{"--ops", o.Ops})); err != nil {
 		return err
 	}
-	h, err := openHost(p, joinConfig(identity.Host, o.Join, o.Attest), advertise, o)
+	var lease *kube.Lease
+	if o.Runtime.Standby {
+		if lease, err = standBy(ctx, o, advertise); err != nil {
+			return ignoreIfCanceled(ctx, err)
+		}
+		keeper := startTask(ctx, func(ctx context.Context) error {
+			defer cancel() // a process that has lost the Lease exits, and stands by once it is restarted
+			return lease.Keep(ctx)
+		})
+		defer func() { err = errors.Join(err, keeper.stop()) }() // after the host has stopped
+	}
+	h, err := openHost(p, joinConfig(identity.Host, o.Join, o.Attest), advertise, o, lease)
 	if err != nil {
 		return err
 	}

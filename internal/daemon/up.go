@@ -258,7 +258,7 @@ func (lc *localCluster) open() error {
 	for _, zone := range lc.opts.Zones {
 		h, err := openHost(lc.p, lc.member(identity.Host, hostNameForZone(zone)), lc.instanceIP, options.Host{
 			Instances: o.Instances, Registries: o.Registries, Zone: zone, KeepInstances: o.KeepInstances, BesideStore: o.Store == "",
-		})
+		}, nil)
 		if err != nil {
 			return err
 		}

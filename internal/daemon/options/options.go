@@ -269,6 +269,8 @@ type Runtime struct {
 	Enabled    bool     `name:"kubernetes" help:"Run instances as the pods of a Kubernetes cluster. Workloads select it with --runtime and this host's name."`
 	Kubeconfig string   `placeholder:"FILE" help:"Credentials for the cluster. Default: the pod's service account."`
 	ClusterID  string   `name:"cluster-id" placeholder:"ID" help:"Labels this runtime's objects; never change it. Default: random, kept in the data directory."`
+	Standby    bool     `help:"Share the runtime with other processes of the same --name and --cluster-id. A Lease selects one, and the others wait to take over."`
+	Replica    uint     `placeholder:"N" help:"With --standby, this process's number. Only 0 creates the Lease, so it must replace a runtime that has had no standby."`
 	Namespaces []string `placeholder:"NAME[=WORKLOAD]" default:"default" help:"Namespaces that workloads may use. The first is the default. In this and the --allow flags, =WORKLOAD limits an entry to the workloads that match a pattern."`
 
 	ServiceAccounts []string `name:"allow-service-accounts" placeholder:"NAME[=WORKLOAD]" help:"Service accounts that workloads may use."`

@@ -72,6 +72,8 @@ type Config struct {
 	Registry   image.Client // only for the entrypoints of one-off instances
 	Log        *slog.Logger
 	Metrics    promauto.Factory
+	// Lease is nil unless the runtime has a standby.
+	Lease *Lease
 }
 
 // Driver implements [driver.Driver]. Start and Cleanup return at once, and their requests are retried for as long
@@ -345,6 +347,9 @@ func (d *Driver) write(ctx context.Context, req *rest.Request, result runtime.Ob
 		defer func() { <-d.writing }()
 	case <-ctx.Done():
 		return ctx.Err()
+	}
+	if err := d.cfg.Lease.mayWrite(); err != nil {
+		return err
 	}
 	response := req.Timeout(kubeconfig.RequestTimeout).MaxRetries(0).Do(ctx)
 	if err := response.Error(); err != nil {

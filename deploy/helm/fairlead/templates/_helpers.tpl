@@ -106,7 +106,7 @@ nodeSelector: {{ merge (deepCopy ($values.nodeSelector | default dict)) (dict "k
 {{- with pick $values "tolerations" "affinity" "priorityClassName" }}
 {{ toYaml . }}
 {{- end }}
-{{- if not (has $role (list "agent" "runtime")) }}
+{{- if or $values.standby (not (has $role (list "agent" "runtime"))) }}
 topologySpreadConstraints:
 {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
 - topologyKey: {{ . }}

@@ -17,7 +17,9 @@
 {{- if has .Release.Namespace $namespaces }}
 {{- fail (printf "workloads cannot run in the release's namespace %s, where pods can read Fairlead's keys: change runtime.namespace or runtime.allow.namespaces" .Release.Namespace) }}
 {{- end }}
-# A StatefulSet starts a replacement only after the old pod has stopped, so two runtimes never share the pods.
+{{- if and $values.standby $values.existingClaim }}{{ fail "two pods cannot share a claim: remove runtime.standby or runtime.existingClaim" }}{{ end }}
+# A StatefulSet starts a replacement only after the old pod has stopped, so two runtimes never share the pods. With a
+# standby, a Lease ensures that.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -25,7 +27,7 @@ metadata:
   annotations:
     fairlead.dev/owner: {{ quote $owner }}
 spec:
-  replicas: 1
+  replicas: {{ $values.standby | ternary 2 1 }}
   serviceName: {{ $name }}-runtime
   podManagementPolicy: Parallel # an update can then replace a pod that is not ready
   selector:
@@ -43,6 +45,10 @@ spec:
         - --kubernetes
         - --name={{ $runtime }}
         - --cluster-id={{ $clusterID }}
+        {{- if $values.standby }}
+        - --standby
+        - --replica=$(POD_INDEX)
+        {{- end }}
         - --port-range={{ $values.portRange }}
         - --advertise=$(POD_IP)
         - --instance-api-url=http://{{ $name }}-runtime.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:7707
@@ -65,6 +71,10 @@ spec:
         {{- include "fairlead.args" $this | nindent 8 }}
         env:
         {{- include "fairlead.env" $this | nindent 8 }}
+        {{- if $values.standby }}
+        - name: POD_INDEX
+          valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
+        {{- end }}
         volumeMounts:
         {{- include "fairlead.volumeMounts" $this | nindent 8 }}
         ports:
@@ -77,7 +87,7 @@ kind: Service
 metadata:
   {{- include "fairlead.metadata" $this | nindent 2 }}
 spec:
-  publishNotReadyAddresses: true
+  publishNotReadyAddresses: {{ not $values.standby }}
   selector:
     {{- include "fairlead.selector" $this | nindent 4 }}
   ports:
@@ -110,6 +120,9 @@ rules:
 - {apiGroups: [""], resources: [secrets], verbs: [create, delete, get, list, patch]}
 - {apiGroups: [""], resources: [events], verbs: [list]}
 - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [create, delete, list, patch]}
+{{- if and $values.standby (eq . (first $namespaces)) }}
+- {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create, get, update]}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
