@@ -71,7 +71,11 @@ func (a *attempt) send(out *http.Request) {
 		a.written.Store(true)
 		wait.Sent()
 	}}
-	trace.GotConn = func(httptrace.GotConnInfo) { a.connected.Store(true) }
+	trace.GotConn = func(info httptrace.GotConnInfo) {
+		if a.connected.Store(true); a.exchange.transport.ownsBase {
+			balance.SetSilenceLimit(info.Conn, balance.SilenceLimit(out))
+		}
+	}
 	transport := a.exchange.transport.base
 	if a.pick.MTLS() {
 		transport, out.URL.Scheme = a.exchange.transport.mtlsTransport(cmp.Or(a.pick.Host(), a.exchange.service)), "https"

@@ -50,6 +50,7 @@ type Transport struct {
 	r              *resolver.Resolver
 	router         router
 	base           http.RoundTripper
+	ownsBase       bool     // it is the default, so its sockets have no options of the application's
 	derived        sync.Map // *http.Transport by service or namedKey; see mtlsTransport and forName
 	maxAttempts    int
 	attemptTimeout time.Duration // 0 means no timeout
@@ -118,7 +119,7 @@ func New(r *resolver.Resolver, options ...Option) *Transport {
 		o(t)
 	}
 	if t.base == nil {
-		t.base = defaultBaseTransport()
+		t.base, t.ownsBase = defaultBaseTransport(), true
 	}
 	return t
 }

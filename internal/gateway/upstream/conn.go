@@ -75,6 +75,8 @@ type conn struct {
 	interrupted chan struct{} // capacity 1
 	quiet       func() bool   // reports whether the instance has neither closed the idle connection nor written to it
 
+	silenceLimit time.Duration // the socket's; see [balance.SilenceLimit]
+
 	mtls       *MTLS                          // nil unless the connection uses mutual TLS
 	releaseTLS func()                         // set with mtls
 	rejection  atomic.Pointer[HandshakeError] // set if the instance rejected the gateway's certificate

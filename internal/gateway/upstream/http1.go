@@ -16,6 +16,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"github.com/fairlead-platform/fairlead/internal/gateway/http1"
+	"github.com/fairlead-platform/fairlead/internal/stream/balance"
 )
 
 // An HTTP/1.1 call writes its head and reads its response on the caller's goroutine. Only a body that could fill the
@@ -58,6 +59,10 @@ type http1Call struct {
 
 func (c *Call) doHTTP1(ctx context.Context, req *http.Request) (*http.Response, error) {
 	conn := c.conn
+	if limit := balance.SilenceLimit(req); limit != conn.silenceLimit {
+		balance.SetSilenceLimit(conn.socket.TCPConn, limit)
+		conn.silenceLimit = limit
+	}
 	sent, received := conn.sent.Load(), conn.received.Load()
 	c.http1.stopInterrupt = afterFunc(ctx, conn.interrupt)
 	writeErr := c.writeRequest(req)
