@@ -115,6 +115,7 @@ func (l *listing) NamesInstances() bool { return len(l.instances) > 0 }
 
 // newListing lists v's instances for queries with the given traffic tags.
 func newListing(v *view.Service, trafficTags []string) *listing {
+	v = balance.WithoutFeedback(v)
 	shares, largest := map[string]float64{}, 0.0
 	for _, t := range passing(v, trafficTags) {
 		shares[t.ID], largest = t.Share, max(largest, t.Share)

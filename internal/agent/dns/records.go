@@ -44,6 +44,14 @@ type record struct {
 // recordsFor is like buildRecords, but also handles ports, the zone consul and names that select nothing.
 // keep is false for those, because a client can send any number of them.
 func recordsFor(v *view.Service, key recordKey, clientZone string) (_ *recordSet, keep bool) {
+	switch {
+	case key.zone != "":
+		v = balance.WithoutStandIns(v)
+	case key.qtype == dns.TypeSRV:
+		v = balance.WithoutFeedback(v)
+	default:
+		v = balance.WithoutFeedbackOrPorts(v)
+	}
 	if key.consul {
 		set := buildConsulRecords(v, key)
 		return set, !set.missing

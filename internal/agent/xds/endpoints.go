@@ -47,7 +47,7 @@ const (
 // endpoints of equal weight. They also have the same revision, because gRPC reports load by locality.
 func loadAssignment(v *view.Service, p part, clientZone string, a *adjustment) *resource {
 	if v = p.subset(v); a != nil {
-		v = viewclient.EntryWithout(v, a.omitted)
+		v = viewclient.WithoutDistrusted(v, a.omitted)
 	}
 	b := newAssignmentBuilder(v, p)
 	if v != nil {

@@ -65,6 +65,8 @@ type Config struct {
 	Jitter func() float64
 	// Clock must be monotonic; nil means time.Now.
 	Clock func() time.Time
+	// Network, if set, replaces the system's name servers and dialer in the search for stand-ins.
+	Network *Network
 	// Log may be nil.
 	Log *slog.Logger
 
@@ -185,6 +187,7 @@ func (c *Config) setDefaults() {
 	if c.Clock == nil {
 		c.Clock = time.Now
 	}
+	c.Network = cmp.Or(c.Network, systemNetwork())
 	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
 	if c.NameFunc == nil {
 		c.NameFunc = func() string { return c.Name }
@@ -374,6 +377,7 @@ func (c *Client) Run(ctx context.Context) error {
 	}
 	start("persisting views", c.persistLoop)
 	start("following refused connections", c.followRefusals)
+	start("following Kubernetes Services", c.followCluster)
 	if c.cfg.followsGateways() {
 		start("following the region signal", c.followSignal)
 	}

@@ -13,11 +13,17 @@ import (
 // refusalCheckInterval is how often remembered refusals are checked against the state of the connection.
 const refusalCheckInterval = 250 * time.Millisecond
 
-// distrust holds the refusals of one service, and their effect on its view.
+// distrust holds the refusals and stand-ins of one service, and their effect on its view.
 type distrust struct {
 	refusals Refusals
-	ids      []string
-	view     routedView // without the endpoints in ids
+	ids      []string // of the endpoints that have refused
+	standIns standIns
+	view     routedView // without the lost endpoints
+}
+
+// lost returns the sorted IDs of the endpoints that must get no requests.
+func (d *distrust) lost() []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(d.ids, d.standIns.departed))))
 }
 
 // ReportRefused notes that an instance refused a connection. If its address is ephemeral, views omit it
@@ -46,12 +52,14 @@ func (t *serviceTable) trusted(x *serviceState, v *view.Service) *view.Service {
 		}
 		return x.withheld
 	}
-	if x == nil || len(x.distrust.ids) == 0 {
+	if x == nil || v == nil || len(x.distrust.ids)+len(x.distrust.standIns.services) == 0 {
 		return v
 	}
 	d := &x.distrust
 	if d.view.from != v {
-		d.view = routedView{v, EntryWithout(v, d.ids)}
+		degraded := *v
+		degraded.StandIns = d.standIns.services
+		d.view = routedView{v, WithoutDistrusted(&degraded, d.lost())}
 	}
 	return d.view.to
 }

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"syscall"
@@ -28,6 +29,28 @@ func Inside() bool { return os.Getenv(marker) != "" }
 // In the namespace, every address in 10.0.0.0/8 is local, and no other machine is reachable.
 func Enter(t *testing.T) bool {
 	t.Helper()
+	return enter(t, 0)
+}
+
+// EnterWithNameServer is like [Enter]. The child also has its own mounts, in which /etc/resolv.conf names only the
+// server at an IP address.
+func EnterWithNameServer(t *testing.T, ip string) bool {
+	t.Helper()
+	if !enter(t, syscall.CLONE_NEWNS) {
+		return false
+	}
+	file := filepath.Join(t.TempDir(), "resolv.conf")
+	if err := os.WriteFile(file, []byte("nameserver "+ip+"\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if err := syscall.Mount(file, "/etc/resolv.conf", "", syscall.MS_BIND, ""); err != nil {
+		t.Fatal(err)
+	}
+	return true
+}
+
+func enter(t *testing.T, unshare uintptr) bool {
+	t.Helper()
 	if Inside() {
 		if err := Configure(); err != nil {
 			t.Fatal(err)
@@ -40,6 +63,7 @@ func Enter(t *testing.T) bool {
 		run += "/" + subtests
 	}
 	cmd := Command("-test.run="+run, "-test.v", "-test.timeout="+flag.Lookup("test.timeout").Value.String())
+	cmd.SysProcAttr.Unshareflags = unshare // for mounts, package syscall also stops their propagation
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 	if err := cmd.Run(); err != nil {
 		t.Errorf("the test failed in its network namespace: %v", err)
