@@ -102,6 +102,8 @@ type Leader interface {
 	Rollout(service string) (service.RolloutStatus, bool)
 	// Move returns the live status of the move between a service's sources, if the leader has judged that version.
 	Move(service string, version uint64) (rollout.MoveDecision, bool)
+	// TemplateRollout returns the latest rollout of a Kubernetes Deployment behind a service, or zero.
+	TemplateRollout(service string) rollout.TemplateDecision
 	// RetireGateway removes a gateway and commits writes in the same transaction.
 	RetireGateway(ctx context.Context, name string, writes ...store.Write) error
 	// RetireHost removes a host and commits writes in the same transaction.

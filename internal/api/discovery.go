@@ -13,6 +13,7 @@ import (
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
@@ -50,6 +51,8 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListIn
 	out.Guards = wire.MapSlice(a.Discovery.FractionGuards(name), fractionGuardProto)
 	out.Traffic = wire.MapSlice(a.Discovery.Traffic(name), revisionTrafficProto)
 	out.Routes = wire.MapSlice(a.Discovery.Routes(name), routeHealthProto)
+	t := a.Leader.TemplateRollout(name)
+	out.TemplateRollout = workloadpb.RolloutProto(service.RolloutStatus{Rollout: t.Rollout, Serving: t.Share, WatchLeft: t.WatchLeft})
 	out.SourceTraffic, err = a.lists.Status(ctx, name)
 	return out, records.IgnoreCorrupt(err)
 }

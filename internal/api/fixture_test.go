@@ -158,6 +158,10 @@ func (w *fixture) Epoch() view.Epoch                   { return view.Epoch{Incar
 func (w *fixture) RetryAt(string) time.Time            { return w.retryAt }
 func (w *fixture) ScalingReasons(string) []alert.Alert { return nil }
 
+func (w *fixture) TemplateRollout(string) rollout.TemplateDecision {
+	return rollout.TemplateDecision{}
+}
+
 func (w *fixture) Move(string, uint64) (rollout.MoveDecision, bool) {
 	return rollout.MoveDecision{}, false
 }

@@ -54,6 +54,7 @@ func (cmd *instancesCmd) Run(c *invocation, cl *client) error {
 			c.out.line("")
 		}
 		printHealth(c.out, m.GetHealth())
+		printRollout(c.out, m.GetTemplateRollout())
 		printFractionGuards(c.out, cmd.Name, m.GetGuards())
 	})
 }

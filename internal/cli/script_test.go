@@ -394,6 +394,10 @@ func (p *fakeServer) AwaitSources(string) {}
 
 func (p *fakeServer) SourceHealth(string) map[string]policy.SourceHealth { return nil }
 
+func (p *fakeServer) TemplateRollout(string) rollout.TemplateDecision {
+	return rollout.TemplateDecision{}
+}
+
 func (p *fakeServer) Move(string, uint64) (rollout.MoveDecision, bool) {
 	return rollout.MoveDecision{}, false
 }

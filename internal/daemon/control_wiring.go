@@ -225,6 +225,7 @@ func (c *controlRole) wireComponents() {
 	deploy.Backlog, deploy.BusyWorkers, deploy.BusyInstances = c.queues.Backlog, c.queues.Holders, c.discovery.BusyInstances
 	c.deploy = controller.New(c.elector, deploy)
 	moves := &controller.Moves{Controller: c.deploy, Analyzer: c.discovery}
+	templates := &controller.Templates{Controller: c.deploy, Analyzer: c.discovery, Source: sources}
 	c.jobs = jobcontroller.New(c.elector, jobcontroller.Config{
 		Queues: c.queues, Hosts: deploy.Hosts, HostStates: c.hosts.CachedLister().States, Placer: c.deploy,
 		Logger: c.p.log.With("component", "jobs"), Metrics: c.p.ops.Registry(),
@@ -235,7 +236,7 @@ func (c *controlRole) wireComponents() {
 	})
 	leaderStatus := statusReader{
 		Elector: c.elector, Controller: c.deploy, Moves: moves, Store: c.rawStore, Discovery: c.discovery, Sources: sources, Sinks: sinkManager,
-		Components: &c.components, ClockRefusals: &c.clockRefusals, GatewayStates: c.gateways.States,
+		Components: &c.components, ClockRefusals: &c.clockRefusals, GatewayStates: c.gateways.States, Templates: templates,
 		InPreview: func(workload string) bool { return c.api.Previews.HasWorkload(workload) },
 	}
 	alerts := alerting.New(alerting.Config{
@@ -286,7 +287,7 @@ func (c *controlRole) wireComponents() {
 	c.components = leader.Components{Metrics: c.p.ops.Registry(), Log: c.p.log}
 	c.components.Add(
 		restoring, c.deploy, c.queues, c.api.Queues, c.jobs, c.auditLog.Sealer, regionSignal, evacuations, c.peering, sinkManager,
-		c.discovery, leader.Func(c.runDiscovery), moves, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
+		c.discovery, leader.Func(c.runDiscovery), moves, templates, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.DefaultAccess.MTLS, c.api.Overrides,
 		artifact.NewGarbageCollector(c.api.Artifacts, c.api.ReleaseUploads, c.p.ops.Registry(), c.p.log), certificates,
 		restoredVolumes, backupSchedules, c.requests, c.api.Timeline, c.api.Previews,

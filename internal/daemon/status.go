@@ -27,6 +27,7 @@ type statusReader struct {
 	*leader.Elector
 	*controller.Controller
 	*controller.Moves
+	*controller.Templates
 	Store         store.Store
 	Discovery     *engine.Engine
 	Sources       *orchestrator.Manager

@@ -29,6 +29,9 @@ func (r statusReader) Observe(only string) (out []alerting.Alert, ok bool) {
 	for name, alerts := range r.MoveAlerts() {
 		add(name, alerts...)
 	}
+	for name, alerts := range r.TemplateAlerts() {
+		add(name, alerts...)
+	}
 	for name, alerts := range r.Discovery.OverrideAlerts() {
 		add(name, alerts...)
 	}

@@ -125,7 +125,6 @@ func (d *Dispatcher) setViewLocked(v *view.Service) {
 	rt.views[v.Name] = v
 	r := routeOf(v)
 	s := rt.applyRouteLocked(t, r)
-	s.hasSources = len(r.Splits) > 1 && r.Splits[1].Percent != 0 // those for tags and sessions come last
 	if handover {
 		s.restartWait = s.firstByteTimeout()
 	} else if restarts {
@@ -210,6 +209,7 @@ func routeOf(v *view.Service) routing.Route {
 			}
 		}
 	}
+	markTemplateTrial(r.Splits, v)
 	return r
 }
 

@@ -90,6 +90,7 @@ func newService(r routing.Route, splits []routing.Split, v *view.Service) *servi
 		splits: splits, limits: r.Limits, chooser: dispatch.NewSplitChooser(splits), route: r,
 		hasSources: slices.ContainsFunc(splits, func(s routing.Split) bool { return routing.SourceOfGroup(s.Group) != "" }),
 	}
+	s.hasSources = s.hasSources || dividesByRevision(splits)
 	if v != nil && !r.Deleted {
 		s.aliases = v.Aliases
 	}

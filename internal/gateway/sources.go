@@ -26,6 +26,8 @@ func effectiveRoute(r routing.Route, v *view.Service) routing.Route {
 	case v == nil: // a deployed revision may be one that was rolled back, so it cannot stand in for the rest
 		sources = []routing.Split{viewSplit(r.Service, 100)}
 		sources[0].Hold = len(deployed) > 0
+	case len(deployed) == 0 && triesTemplate(v):
+		sources = routeOf(v).Splits
 	case isPooled(r, v):
 		sources = []routing.Split{viewSplit(r.Service, 100)}
 	default:

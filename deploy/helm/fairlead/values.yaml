@@ -38,6 +38,9 @@ source:
   name: local
   # The namespaces in which Services are discovered. Empty means all.
   namespaces: []
+  # Lets the control plane patch the Deployments in those namespaces. It pauses and undoes the rollouts of those that have
+  # the annotation fairlead.dev/auto-rollback=true.
+  autoRollback: false
 
 # More manifests for `fairlead apply`, such as sources, sinks and identity bindings.
 manifests: []
@@ -174,6 +177,8 @@ runtime:
   # A PersistentVolumeClaim for the runtime's state. With one, a replaced runtime can start during a
   # control-plane outage.
   existingClaim: ""
+  # Runs a second pod, which takes over if the first one's node fails. It excludes existingClaim.
+  standby: false
   # The nodes' ports on which the proxies accept mutual TLS for its pods. No other server may use them.
   portRange: 20000-29999
   # Labels the objects that the runtime owns. The default follows from the release's name and namespace.

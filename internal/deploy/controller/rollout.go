@@ -36,8 +36,8 @@ type Analyzer interface {
 // rolloutObserver implements rollout.Observer for one leadership term.
 type rolloutObserver struct {
 	Analyzer
-	*gateReader             // nil for moves, which have no gates
-	cache       *storeCache // nil for moves, whose callers are not judged
+	*gateReader             // nil for moves and templates, which have no gates
+	cache       *storeCache // nil for moves and templates, which are not of deployed services
 	watchPeriod time.Duration
 
 	mu     sync.Mutex

@@ -25,6 +25,9 @@ func (o *rolloutObserver) callersBefore(name string) (before map[string]canary.S
 // SameOwner implements [rollout.Observer]. Services without an owner share one, unless different scoped users deploy them.
 func (o *rolloutObserver) SameOwner(a, b string) bool {
 	sc := o.cache
+	if sc == nil {
+		return false
+	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	if !sc.snapshotLocked(a).Deployed() || !sc.snapshotLocked(b).Deployed() {

@@ -30,10 +30,7 @@ func (r *release) evidence(stage judge.Stage) judge.Evidence {
 		HasOlder: r.hasOlderBaseline(), HasNewer: r.hasNewerBaseline(),
 	}
 	e.Instances, e.Outage = r.instances(), r.outage.Outage
-	e.Conviction, e.AllGatewaysCounted = r.conviction()
-	if e.Conviction.Revision == "" {
-		e.Conviction, e.Accusation = CallersFinding(r.observer, r.service, r.Revision, r.Baseline)
-	}
+	r.addConvictions(&e, r.cs.Gateways)
 	return e
 }
 
@@ -47,22 +44,30 @@ func (r *release) baselineState() judge.BaselineState {
 	return judge.Available
 }
 
-// conviction returns a gateway's conviction of the revision against its current baseline, with the counts of all
+// addConvictions adds what gateways or, failing that, the proxies of callers hold against the release.
+func (p *progress) addConvictions(e *judge.Evidence, gateways []service.KnownGateway) {
+	e.Conviction, e.AllGatewaysCounted = gatewayConviction(gateways, p.service, p.Revision, p.Baseline)
+	if e.Conviction.Revision == "" {
+		e.Conviction, e.Accusation = CallersFinding(p.observer, p.service, p.Revision, p.Baseline)
+	}
+}
+
+// gatewayConviction returns a gateway's conviction of a service's revision against a baseline, with the counts of all
 // gateways that have one. unanimous is set if no gateway lacks one.
-func (r *release) conviction() (found routing.Conviction, unanimous bool) {
+func gatewayConviction(gateways []service.KnownGateway, name, revision, baseline string) (found routing.Conviction, unanimous bool) {
 	convicting := 0
-	for _, g := range r.cs.Gateways {
+	for _, g := range gateways {
 		if g.State == nil || !g.State.Connected {
 			continue
 		}
-		if c := g.State.Convictions[r.service]; c.Revision == r.Revision && c.Baseline == r.Baseline {
+		if c := g.State.Convictions[name]; c.Revision == revision && c.Baseline == baseline {
 			c.Rescued += found.Rescued
 			c.Unrescued += found.Unrescued
 			found = c
 			convicting++
 		}
 	}
-	return found, convicting > 0 && convicting == len(r.cs.Gateways)
+	return found, convicting > 0 && convicting == len(gateways)
 }
 
 // gates returns the strategy's gates, with their readings in the current step or watch.

@@ -28,7 +28,7 @@ func (s *serviceState) viewRoute(name string) (_ routing.Route, ok bool) {
 	}
 	r := routing.Route{Service: name}
 	if !s.sources.Weighted {
-		allowed := slices.DeleteFunc(slices.Clone(s.revisions), func(revision string) bool {
+		allowed := slices.DeleteFunc(s.usableRevisions(), func(revision string) bool {
 			_, listed := s.sources.Get(registry.GroupOf(revision))
 			return s.sources.Declared() && !listed
 		})
@@ -45,7 +45,7 @@ func (s *serviceState) viewRoute(name string) (_ routing.Route, ok bool) {
 			if source.Percent == 0 && source.Tag == "" {
 				continue // like a revision without traffic, it is not listed
 			}
-			allowed := slices.DeleteFunc(slices.Clone(s.revisions), func(revision string) bool { return registry.GroupOf(revision) != source.Name })
+			allowed := slices.DeleteFunc(s.usableRevisions(), func(revision string) bool { return registry.GroupOf(revision) != source.Name })
 			r.Splits = append(r.Splits, routing.Split{Revision: source.Name, Group: routing.SourceGroup(source.Name), Allowed: allowed, Tag: source.Tag})
 			weights = append(weights, float64(percent*100))
 			continue

@@ -113,7 +113,7 @@ func (s *serviceState) analyze(revision string, g canary.Group, c canary.Counts,
 	if counted {
 		add = (*canary.Monitor).AddBreakdown
 	}
-	if s.routed && (s.traffic[revision] != nil || s.hasRevision(revision)) {
+	if s.comparesRevisions() && (s.traffic[revision] != nil || s.hasRevision(revision)) {
 		add(&s.monitor, revision, g, c)
 	}
 	if source := s.analyzedAs[revision]; source != "" {

@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
+	"github.com/fairlead-platform/fairlead/internal/schema/podtemplate"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/view"
@@ -36,6 +37,7 @@ type serviceState struct {
 	emptyTicks      int               // consecutive ticks in which it should have had an endpoint in rotation, but had none
 	populated       bool              // at the last tick, it had instances or was meant to
 	unconfirmed     bool              // the source of some ephemeral instances cannot be read
+	template        podtemplate.Trial
 	declared        SourceSettings
 	avoided         map[string]avoidance // by instance ID
 	traffic         serviceTraffic
@@ -95,6 +97,7 @@ func (sh *shard) applyAttributes(name string) {
 	if origin := sh.services.get(name).declared.origin; !a.Deployed && !sh.inputs.declared.Sources[name].Declared() && (origin != "" || a.Rules == "") {
 		a.Claimant = cmp.Or(origin, view.OtherClaimant)
 	}
+	a.TemplateTrial = sh.services.get(name).publishedTrial()
 	a.Ports = slices.Clone(a.Ports)
 	for i, p := range a.Ports {
 		if a.Ports[i].Protocol = cmp.Or(p.Protocol, view.HTTP); i == 0 {

@@ -10,7 +10,7 @@ data:
     kind: Source
     metadata: {name: {{ quote .Values.source.name }}}
     spec:
-      kubernetes: {namespaces: {{ toJson .Values.source.namespaces }}}
+      kubernetes: {namespaces: {{ toJson .Values.source.namespaces }}, clusterDomain: {{ quote .Values.clusterDomain }}}
     {{- if and .Values.runtime.enabled .Values.runtime.default }}
     ---
     apiVersion: fairlead.dev/v1

@@ -31,6 +31,14 @@ rules:
 - apiGroups: [apps]
   resources: [deployments, statefulsets]
   verbs: [list]
+{{- if .Values.source.autoRollback }}
+- apiGroups: [apps]
+  resources: [deployments]
+  verbs: [patch]
+- apiGroups: [apps]
+  resources: [replicasets]
+  verbs: [list]
+{{- end }}
 {{- range .Values.source.namespaces | default (list "") }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -38,6 +38,7 @@ func TestProvider_RealCluster(t *testing.T) {
 		{"250 pods in three slices", testManySlices},
 		{"credentials", testCredentials},
 		{"namespaces", testNamespaces},
+		{"steering", testSteering},
 		{"outages", testOutages},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(t, c.With(t)) })
@@ -73,7 +74,12 @@ func (r *recorder) await(t *testing.T, description string, cond func() bool) {
 
 func (r *recorder) awaitInstances(t *testing.T, service string, want ...orchestrator.Instance) {
 	t.Helper()
-	r.await(t, fmt.Sprint(want), func() bool { return slices.Equal(r.Registered()[service], want) })
+	r.await(t, fmt.Sprint(want), func() bool {
+		return slices.EqualFunc(r.Registered()[service], want, func(got, want orchestrator.Instance) bool {
+			want.Ports = got.Ports // it has the cluster IP, which the API server chooses
+			return got == want && got.Ports.Decode().Service.Name == service+".default.svc.cluster.local"
+		})
+	})
 }
 
 func (r *recorder) awaitCount(t *testing.T, service string, n int) {

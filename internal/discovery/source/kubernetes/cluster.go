@@ -20,12 +20,16 @@ import (
 type cluster struct {
 	reporter     orchestrator.Reporter
 	nameTemplate string
+	domain       string // empty means defaultClusterDomain
 	selections   orchestrator.Selections
 
 	services map[types.NamespacedName]*service
 	awaited  map[types.NamespacedName]*service // those of services that are deleted; see replacementWait
 	slices   map[types.NamespacedName]*slice
 	pods     map[types.UID]*pod // nil before the first listing
+
+	deployments        map[types.NamespacedName]*deployment
+	changedDeployments map[types.NamespacedName]bool // since the last report
 
 	slicesOf   map[types.NamespacedName][]*slice // by Service
 	annotated  map[string][]*service             // by Fairlead service, oldest first
@@ -50,7 +54,8 @@ func newCluster(r orchestrator.Reporter) *cluster {
 	return &cluster{
 		reporter: r, services: map[types.NamespacedName]*service{}, annotated: map[string][]*service{},
 		groupsOf: map[types.UID][]*group{}, groups: map[string]*group{}, dirty: map[string]bool{},
-		awaited: map[types.NamespacedName]*service{},
+		awaited: map[types.NamespacedName]*service{}, deployments: map[types.NamespacedName]*deployment{},
+		changedDeployments: map[types.NamespacedName]bool{},
 	}
 }
 
@@ -87,9 +92,11 @@ func (c *cluster) replace(listing []change) {
 	first := c.pods == nil
 	c.slices, c.slicesOf, c.pods = map[types.NamespacedName]*slice{}, map[types.NamespacedName][]*slice{}, map[types.UID]*pod{}
 	c.listed = map[types.NamespacedName]bool{}
+	c.forgetDeploymentPods()
 	for _, apply := range listing {
 		apply(c)
 	}
+	c.settleDeployments()
 	for key := range c.services {
 		if !c.listed[key] && c.awaited[key] == nil { // any service can cause a listing, so it must not end the wait
 			c.watchService(key, nil)
@@ -179,6 +186,7 @@ func namespaceOf(in orchestrator.Instance) string {
 
 // flush reports the services that changes have affected.
 func (c *cluster) flush() {
+	c.settleDeployments()
 	for name := range c.dirty {
 		existed := c.groups[name] != nil
 		if s, exists := c.build(name); exists {
@@ -295,7 +303,7 @@ func (c *cluster) setPod(uid types.UID, p *pod) {
 	if old == p || old != nil && p != nil && old.equal(p) {
 		return
 	}
-	if p == nil {
+	if c.trackDeployment(uid, old, p); p == nil {
 		delete(c.pods, uid)
 	} else {
 		c.pods[uid] = p
@@ -355,6 +363,7 @@ func (c *cluster) build(name string) (result orchestrator.Service, exists bool) 
 	slices.SortFunc(result.Instances, func(a, b orchestrator.Instance) int {
 		return cmp.Or(strings.Compare(a.Key, b.Key), strings.Compare(a.Group, b.Group))
 	})
+	result.Templates = c.templatesOf(g.feeds)
 	result.Unmatched = c.unmatched(g.feeds, result.Instances)
 	return result, true
 }

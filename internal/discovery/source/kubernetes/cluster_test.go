@@ -409,7 +409,7 @@ func parseObject(line string) runtime.Object {
 	case "service":
 		s := &corev1.Service{ObjectMeta: meta, Spec: corev1.ServiceSpec{PublishNotReadyAddresses: has("publishUnready")}}
 		s.UID, s.CreationTimestamp = types.UID(namespace+"."+name), metav1.Unix(int64(100-number("age")), 0)
-		s.Annotations = map[string]string{}
+		s.Annotations, s.Spec.ClusterIP = map[string]string{}, options["clusterIP"]
 		for option, annotation := range map[string]string{"name": serviceAnnotation, "port": portAnnotation} {
 			if has(option) {
 				s.Annotations[annotation] = options[option]
@@ -457,6 +457,10 @@ func parseObject(line string) runtime.Object {
 	p.Labels = map[string]string{"app": options["app"], "pod-template-hash": cmp.Or(options["revision"], "v1")}
 	p.Spec.Containers = []corev1.Container{{Name: "app", Ports: []corev1.ContainerPort{{ContainerPort: 8080}}}, {Name: "sidecar"}}
 	p.Status.ContainerStatuses = []corev1.ContainerStatus{{Name: "app", RestartCount: number("restarts")}, {Name: "sidecar", RestartCount: number("sidecarRestarts")}}
+	if has("deployment") {
+		p.CreationTimestamp = metav1.Unix(int64(100-number("age")), 0)
+		p.OwnerReferences = []metav1.OwnerReference{{Kind: "ReplicaSet", Name: options["deployment"] + "-" + options["revision"], Controller: new(true)}}
+	}
 	if !has("unready") {
 		p.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}}
 	}

@@ -131,9 +131,10 @@ func (c *cluster) members(f *feed, further map[string]string, previous []member,
 		if i < 0 || sl.family != s.family && !anyFamily {
 			continue
 		}
-		protocol, ports := orchestrator.ProtocolOf(cmp.Or(appProtocol, sl.ports[i].appProtocol), f.port), sl.furtherPorts(further, previous)
+		protocol := orchestrator.ProtocolOf(cmp.Or(appProtocol, sl.ports[i].appProtocol), f.port)
+		metadata := sl.metadata(further, c.serviceAddress(f, sl, further), previous)
 		for _, e := range sl.endpoints {
-			members = append(members, member{e, sl.ports[i].number, protocol, ports(e)})
+			members = append(members, member{e, sl.ports[i].number, protocol, metadata(e)})
 			listed[e.pod] = true
 		}
 	}
@@ -149,17 +150,17 @@ func (c *cluster) members(f *feed, further map[string]string, previous []member,
 	return members
 }
 
-// furtherPorts returns a function that gives the further ports of each of the slice's endpoints. names is a
+// metadata returns a function that gives the further ports and the Service of each of the slice's endpoints. names is a
 // result of [service.furtherPorts]. An endpoint keeps its previous number for a port that the slice lacks.
-func (sl *slice) furtherPorts(names map[string]string, previous []member) func(endpoint) view.EncodedMetadata {
+func (sl *slice) metadata(names map[string]string, k view.KubernetesService, previous []member) func(endpoint) view.EncodedMetadata {
 	numbers := map[string]int{}
 	for declared, name := range names {
-		if i := slices.IndexFunc(sl.ports, func(p slicePort) bool { return p.name == name }); i >= 0 {
-			numbers[declared] = int(sl.ports[i].number)
+		if number := sl.portNumber(name); number != 0 {
+			numbers[declared] = int(number)
 		}
 	}
 	if len(numbers) == len(names) {
-		encoded := view.Metadata{Ports: numbers}.Encode()
+		encoded := view.Metadata{Ports: numbers, Service: k}.Encode()
 		return func(endpoint) view.EncodedMetadata { return encoded }
 	}
 	return func(e endpoint) view.EncodedMetadata {
@@ -169,7 +170,7 @@ func (sl *slice) furtherPorts(names map[string]string, previous []member) func(e
 		}
 		maps.DeleteFunc(ports, func(name string, _ int) bool { _, declared := names[name]; return !declared })
 		maps.Copy(ports, numbers)
-		return view.Metadata{Ports: ports}.Encode()
+		return view.Metadata{Ports: ports, Service: k}.Encode()
 	}
 }
 
@@ -241,6 +242,9 @@ func (c *cluster) instance(f *feed, m member) (orchestrator.Instance, bool) {
 	}
 	in.Key = string(m.pod) + "/" + strconv.Itoa(int(p.restartsOf(m.port))) + "/" + strconv.Itoa(int(m.port))
 	in.Workload, in.Name, in.Revision, in.Ephemeral = string(m.pod), p.name, p.revision.Value(), true
+	if key := c.deploymentOfMember(f, m); key.Name != "" {
+		in.Deployment = key.String()
+	}
 	// The pod changes before its slice does.
 	in.Ready = in.Ready && (p.ready || s.publishUnready)
 	in.Terminating = in.Terminating || p.terminating

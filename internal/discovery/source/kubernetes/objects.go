@@ -57,10 +57,11 @@ type service struct {
 	key             types.NamespacedName
 	uid             types.UID
 	created         time.Time
-	deleted         time.Time // set while a deleted Service awaits its replacement
-	name            string    // the Fairlead service that it is annotated with; empty if there is no valid one
-	port            string    // the value of portAnnotation
-	problem         error     // why an annotation is invalid
+	deleted         time.Time  // set while a deleted Service awaits its replacement
+	name            string     // the Fairlead service that it is annotated with; empty if there is no valid one
+	port            string     // the value of portAnnotation
+	problem         error      // why an annotation is invalid
+	clusterIP       netip.Addr // the primary one; invalid if the Service is headless
 	ports           []servicePort
 	family          discoveryv1.AddressType
 	selector        string // in the form of pod.labels
@@ -84,6 +85,7 @@ func trimService(o *corev1.Service) *service {
 		family: discoveryv1.AddressTypeIPv4, selector: labels.Set(o.Spec.Selector).String(), publishUnready: o.Spec.PublishNotReadyAddresses,
 		port: o.Annotations[portAnnotation], externalName: o.Spec.Type == corev1.ServiceTypeExternalName,
 	}
+	s.clusterIP, _ = netip.ParseAddr(o.Spec.ClusterIP)
 	s.name, s.annotated = o.Annotations[serviceAnnotation]
 	for _, p := range o.Spec.Ports {
 		if cmp.Or(p.Protocol, corev1.ProtocolTCP) == corev1.ProtocolTCP {
@@ -271,6 +273,8 @@ type pod struct {
 	name               string     // NAMESPACE/NAME
 	ip                 netip.Addr // the primary one; invalid until it is assigned
 	labels, revision   unique.Handle[string]
+	deployment         unique.Handle[types.NamespacedName] // its value is zero if there is none
+	created            time.Time
 	restarts           int32          // of all containers
 	portRestarts       []portRestarts // set if the containers' counts differ from restarts
 	ready, terminating bool
@@ -288,6 +292,8 @@ func trimPod(o *corev1.Pod) *pod {
 		name:        o.Namespace + "/" + o.Name,
 		labels:      unique.Make(labels.Set(o.Labels).String()),
 		revision:    unique.Make(cmp.Or(o.Labels["pod-template-hash"], o.Labels["controller-revision-hash"], o.Labels["rollouts-pod-template-hash"])),
+		deployment:  unique.Make(deploymentOf(o)),
+		created:     o.CreationTimestamp.Time,
 		terminating: o.DeletionTimestamp != nil,
 		ready: slices.ContainsFunc(o.Status.Conditions, func(c corev1.PodCondition) bool {
 			return c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
@@ -322,5 +328,7 @@ func (p *pod) restartsOf(port uint16) int32 {
 func (p *pod) hasLost(ip netip.Addr) bool { return p.ip.BitLen() == ip.BitLen() && p.ip != ip }
 
 func (p *pod) equal(q *pod) bool {
-	return p.ip == q.ip && p.labels == q.labels && p.restarts == q.restarts && p.ready == q.ready && p.terminating == q.terminating
+	sameIdentity := p.ip == q.ip && p.labels == q.labels && p.deployment == q.deployment
+	sameState := p.restarts == q.restarts && p.ready == q.ready && p.terminating == q.terminating
+	return sameIdentity && sameState
 }

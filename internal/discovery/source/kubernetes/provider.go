@@ -13,10 +13,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/client-go/rest"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -42,8 +44,10 @@ type provider struct {
 	loadConfig   func() (*rest.Config, error)
 	namespaces   []string
 	nameTemplate string
+	domain       string
 	location     string
 	log          *slog.Logger
+	client       atomic.Pointer[rest.RESTClient] // that of the latest listing
 
 	mu         sync.Mutex // guards the next fields and the contents of state; acquired before the reporter's lock
 	selections orchestrator.Selections
@@ -80,11 +84,15 @@ func New(spec *pb.KubernetesSource, log *slog.Logger) (orchestrator.Provider, er
 		loadConfig:   func() (*rest.Config, error) { return kubeconfig.Load(spec) },
 		namespaces:   slices.Compact(slices.Sorted(slices.Values(spec.GetNamespaces()))),
 		nameTemplate: spec.GetNameTemplate(),
+		domain:       spec.GetClusterDomain(),
 		log:          log,
 	}
 	if _, err := expandName(p.nameTemplate, "a", "b"); err != nil || p.nameTemplate != "" && !strings.Contains(p.nameTemplate, "{name}") {
 		return nil, errcode.New(errcode.Invalid, "use {name}, with {namespace}, lower-case letters, digits and single dashes, such as {name}-{namespace}",
 			"invalid name template %q", p.nameTemplate)
+	}
+	if p.domain != "" && len(validation.IsDNS1123Subdomain(p.domain)) > 0 {
+		return nil, errcode.New(errcode.Invalid, "use the kubelet's clusterDomain, such as "+defaultClusterDomain, "invalid cluster domain %q", p.domain)
 	}
 	for _, namespace := range p.namespaces {
 		if !naming.IsDNSLabel(namespace) {
@@ -113,7 +121,7 @@ func (p *provider) MaxLag() time.Duration { return pingInterval + kubeconfig.Req
 func (p *provider) Run(ctx context.Context, r orchestrator.Reporter) {
 	p.mu.Lock()
 	p.state = newCluster(r)
-	p.state.nameTemplate = p.nameTemplate
+	p.state.nameTemplate, p.state.domain = p.nameTemplate, p.domain
 	p.state.setSelections(p.selections)
 	p.mu.Unlock()
 	backoff := retry.Backoff{Initial: 200 * time.Millisecond, Max: maxRetryDelay}
@@ -156,6 +164,7 @@ func (p *provider) listAndWatch(ctx context.Context, r orchestrator.Reporter, he
 		return remote.Errorf(remote.Misconfigured, remedyConfig, "%w", err)
 	}
 	defer disconnect()
+	p.client.Store(streams[0].Client)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fairlead-platform/fairlead/internal/base/kubeconfig"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/client-go/rest"
@@ -46,8 +45,7 @@ func (c *cluster) emptyServices() map[string][]*service {
 func findScaledToZero(ctx context.Context, client *rest.RESTClient, namespace string, services []*service) change {
 	var workloads []workload
 	for _, resource := range []string{"deployments", "statefulsets"} {
-		body, err := client.Get().AbsPath("/apis/apps/v1/namespaces", namespace, resource).Param("resourceVersion", "0").
-			SetHeader("Accept", "application/json").Timeout(kubeconfig.RequestTimeout).MaxRetries(0).DoRaw(ctx)
+		body, err := appsRequest(client.Get(), namespace, resource).Param("resourceVersion", "0").DoRaw(ctx)
 		var list struct{ Items []workload }
 		if err == nil && json.Unmarshal(body, &list) == nil {
 			workloads = append(workloads, list.Items...)

@@ -50,12 +50,14 @@ type Leader interface {
 type Manager struct {
 	cfg  Config
 	term atomic.Pointer[term] // nil unless this replica leads
+
+	rolloutChanged chan struct{}
 }
 
 // New returns a Manager that is idle until discovery runs its [Manager.Source].
 func New(cfg Config) *Manager {
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
-	return &Manager{cfg: cfg}
+	return &Manager{cfg: cfg, rolloutChanged: make(chan struct{}, 1)}
 }
 
 // Source returns the source of all orchestrators' instances for a leadership term.
@@ -71,6 +73,7 @@ func (termSource) Traits() source.Traits { return source.Traits{} }
 
 func (s termSource) Run(ctx context.Context, sink source.Sink) {
 	t := newTerm(ctx, s.manager.cfg, s.leader, sink)
+	t.rolloutChanged = s.manager.rolloutChanged
 	s.manager.term.Store(t)
 	defer s.manager.term.CompareAndSwap(t, nil)
 	sink.Start(t.refresh)

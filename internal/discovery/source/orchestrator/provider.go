@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/schema/podtemplate"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/view"
 )
@@ -82,6 +83,8 @@ type Service struct {
 	Stopped []string
 	// ScaledToZero is set if the orchestrator is known to have been asked to run no instances.
 	ScaledToZero bool
+	// Templates has the pod templates of each [Instance.Deployment], oldest first, with their hashes as revisions.
+	Templates map[string][]podtemplate.Template
 }
 
 // SelectionProblem is a fault in what one of a service's sources selects in one namespace.
@@ -101,7 +104,7 @@ type Instance struct {
 	// Namespace is empty if the orchestrator has none.
 	Namespace string
 	// Group is the name of the source for which a [Selector] reports the instance, and Ports has its further
-	// ports. Other providers set neither.
+	// ports and its Kubernetes Service. Other providers set neither.
 	Group string
 	Ports view.EncodedMetadata
 	// HostPorts is set if the instance's ports are mapped to others of its host. It has those as Ports, by the
@@ -113,6 +116,8 @@ type Instance struct {
 	Zone     string
 	Revision string        // such as a pod template hash or a task definition; may be empty
 	Protocol view.Protocol // empty if the orchestrator declares none; see ProtocolOf
+	// Deployment is the NAMESPACE/NAME of a pod's Deployment, if its rollouts can be judged.
+	Deployment string
 	// FollowReadiness is set if the service is declared to have standbys, which are not ready.
 	FollowReadiness bool
 	// Ephemeral is set if Address passes to other workloads when the instance stops, as that of a pod does.

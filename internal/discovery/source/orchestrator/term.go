@@ -26,6 +26,8 @@ type term struct {
 	wake    chan struct{} // signals a service name that may need a claim
 	running sync.WaitGroup
 
+	rolloutChanged chan struct{} // see [Manager.RolloutChanged]
+
 	storeMu  sync.Mutex // held while writing claims; guards throttle
 	throttle logthrottle.Throttle
 	selectMu sync.Mutex // orders the calls to Selector.Select; acquired before mu

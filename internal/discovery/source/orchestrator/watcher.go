@@ -185,6 +185,9 @@ func (r *reporter) Delete(name string)                  { r.update(name, Service
 func (r *reporter) update(name string, service Service, declared bool) {
 	r.locked(func(w *watcher) {
 		if w.listed && r.isValidName(name) {
+			if changesRollout(w.scope(name).report, service) {
+				notify.Signal(r.term.rolloutChanged)
+			}
 			w.scope(name).set(service, declared)
 			r.term.publish(w, w.scope(name))
 		}
