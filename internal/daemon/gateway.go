@@ -101,7 +101,7 @@ func openGateway(p *process, cfg enroll.Config, o options.Gateway, onDrained fun
 	session, guard := newSessionID(), rpcauth.Guard{Socket: rpcauth.SocketGatewayHost, Revoked: revoked, PeerAt: g.keys.DataPlanePeerAt}
 	g.gateway, err = gateway.New(gateway.Config{
 		Name: cfg.Name, Session: session, Public: o.Listen, HostListen: o.HostListen, Dir: dir, Tables: routes, Views: views,
-		Listeners: listeners, AllowTCPPort: o.Listeners.AllowTCPPort,
+		Dedicated: o.Dedicated, Listeners: listeners, AllowTCPPort: o.Listeners.AllowTCPPort,
 		Regions: crossregion.Config{State: &g.federation, Credential: g.keys},
 		MTLS:    identity.ServiceClient{Credential: g.keys, Revoked: revoked},
 		HostTLS: g.keys.ServerTLS(identity.ServerOptions{}), Revoked: revoked, PeerAt: g.keys.DataPlanePeerAt,

@@ -105,6 +105,8 @@ type Config struct {
 	// ReconnectPeriod is the part of Drain, at most half of it, during which responses tell HTTP/1 clients
 	// to reconnect before their idle connections are closed.
 	ReconnectPeriod time.Duration
+	// Dedicated, if set, limits the gateway to the routes whose rules.Set.Gateway is this name.
+	Dedicated string
 	// Zone is the gateway's zone. If set, instances in it are preferred unless the service's policy
 	// disables this.
 	Zone string

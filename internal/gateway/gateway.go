@@ -83,6 +83,7 @@ func New(cfg Config) (*Gateway, error) {
 		metrics: newMetrics(cfg.Metrics), router: newRequestRouter(cfg.Views, cfg.Zone), stopping: make(chan struct{}),
 		traceLimit: rate.NewLimiter(rate.Limit(cfg.TraceLimit), cfg.TraceLimit), tcpPorts: tcpPorts{byService: map[string]*tcpPort{}},
 	}
+	g.router.index.dedicate(cfg.Dedicated)
 	g.regions, g.passwords, g.rejectStalled = crossregion.New(cfg.Regions), newPasswordChecker(), make(chan struct{})
 	g.buffers = spool.NewStore(cfg.Dir, gatewayBuffers)
 	g.router.handshaker, g.router.start, g.router.setFailover = cfg.MTLS, g.start, g.regions.SetFailover

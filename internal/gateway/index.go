@@ -105,6 +105,12 @@ func newRouteIndex() *routeIndex {
 	}
 }
 
+// dedicate makes an empty index serve only the routes that name a dedicated gateway, and the services' built-in names.
+func (ix *routeIndex) dedicate(name string) {
+	ix.rules.dedicated = name
+	ix.public.builtInOnly = name != ""
+}
+
 // update adds or replaces the changed services and removes the dropped ones, in one step. It also
 // replaces the rules, unless tables is nil.
 func (ix *routeIndex) update(changed []*service, dropped []string, tables *ruleTables) {
@@ -175,7 +181,8 @@ func (ix *routeIndex) knownHosts(r *http.Request, limit int) (first []string, to
 
 // hostIndex maps the host names of one kind of listener to services.
 type hostIndex struct {
-	limit routing.Visibility // routes that are more restricted are omitted
+	limit       routing.Visibility // routes that are more restricted are omitted
+	builtInOnly bool               // the services' own host names are omitted
 	// claims lists the services that ask for each name. The first one serves it.
 	claims    map[string][]claim
 	wildcards map[string][]claim // keyed by the domain that follows "*."
@@ -242,6 +249,9 @@ func (ix *hostIndex) add(s *service) {
 	}
 	for host, kind := range s.claims {
 		if kind == aliasName && ix.limit == routing.Public {
+			continue
+		}
+		if kind == declaredName && ix.builtInOnly {
 			continue
 		}
 		ix.edit(host, func(claims []claim) []claim {

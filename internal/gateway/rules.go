@@ -21,6 +21,7 @@ import (
 
 // ruleTables holds all of a gateway's routing rules. It is immutable.
 type ruleTables struct {
+	dedicated string // see Config.Dedicated
 	// sets is keyed by the name in the route table. That of a service stands for its host names with a path.
 	sets       map[string]*rules.Set
 	byListener map[rules.Listener]*rules.Table
@@ -56,6 +57,9 @@ func pathSets(r routing.Route) map[string]*rules.Set {
 
 // with returns the tables after some entries of the route table have changed, or nil if they are the same.
 func (t *ruleTables) with(previous *routing.Table, changed []routing.Route, dropped []string) *ruleTables {
+	if next := t.withActions(changed, dropped); next != nil {
+		return next
+	}
 	var sets map[string]*rules.Set
 	replace := func(r routing.Route) {
 		old, _ := previous.Route(r.Service)
@@ -83,28 +87,65 @@ func (t *ruleTables) with(previous *routing.Table, changed []routing.Route, drop
 	if sets == nil {
 		return nil
 	}
-	next := newRuleTables(sets)
+	next := newRuleTables(sets, t.dedicated)
 	next.protections = t.protections.next(sets)
 	return next
+}
+
+// withActions is a fast form of with for the steps of a canary, which change what one route does but not which
+// requests it gets. It returns nil for any other change.
+func (t *ruleTables) withActions(changed []routing.Route, dropped []string) *ruleTables {
+	if len(changed) != 1 || len(dropped) > 0 {
+		return nil
+	}
+	old, set := t.sets[changed[0].Service], ruleSetOf(changed[0])
+	if old == nil || set == nil {
+		return nil
+	}
+	if !old.SelectsLike(set) || !slices.Equal(old.References(), set.References()) || t.protectsAny(old.References()) {
+		return nil
+	}
+	next := *t
+	next.sets, next.byListener = maps.Clone(t.sets), maps.Clone(t.byListener)
+	next.sets[set.Name] = set
+	for _, l := range t.listenersOf(set) {
+		next.byListener[l] = t.byListener[l].Replace(old, set)
+	}
+	return &next
+}
+
+func (t *ruleTables) protectsAny(services []string) bool {
+	return slices.ContainsFunc(services, func(name string) bool { return t.guards[name] != nil })
+}
+
+// listenersOf returns the listeners on which this gateway applies a set.
+func (t *ruleTables) listenersOf(s *rules.Set) []rules.Listener {
+	if s.Gateway != t.dedicated {
+		return nil
+	}
+	return s.Listeners
 }
 
 func hasPaths(r routing.Route) bool {
 	return slices.ContainsFunc(r.Hosts, func(name string) bool { return strings.Contains(name, "/") })
 }
 
-func newRuleTables(sets map[string]*rules.Set) *ruleTables {
-	t := &ruleTables{sets: sets, byListener: map[rules.Listener]*rules.Table{}, publicHosts: map[string]string{}}
+// newRuleTables takes the guards from all sets, because a service's protection holds on every gateway.
+func newRuleTables(sets map[string]*rules.Set, dedicated string) *ruleTables {
+	t := &ruleTables{dedicated: dedicated, sets: sets, byListener: map[rules.Listener]*rules.Table{}, publicHosts: map[string]string{}}
 	var public []*rules.Set
 	members := map[rules.Listener][]*rules.Set{}
 	for _, name := range slices.Sorted(maps.Keys(sets)) {
 		s := sets[name]
-		for _, l := range s.Listeners {
+		for _, l := range t.listenersOf(s) {
 			members[l] = append(members[l], s)
 		}
 		if !slices.Contains(s.Listeners, rules.HTTP) && !slices.Contains(s.Listeners, rules.HTTPS) {
 			continue
 		}
-		public = append(public, s)
+		if public = append(public, s); s.Gateway != dedicated {
+			continue
+		}
 		owner := s.Name
 		if i := slices.IndexFunc(s.Rules, func(r rules.Rule) bool { return len(r.Backends) > 0 }); i >= 0 {
 			owner = s.Rules[i].Backends[0].Service

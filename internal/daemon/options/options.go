@@ -241,6 +241,7 @@ type Gateway struct {
 	HostListen string `placeholder:"ADDR" default:"127.0.0.1:7702" help:"Listen address for connections from hosts. Every host must be able to reach it."`
 	Ops        string `placeholder:"ADDR" default:"127.0.0.1:7703" help:"Listen address for /healthz, /readyz and /metrics."`
 	Zone       string `env:"FAIRLEAD_ZONE" placeholder:"ZONE" help:"Zone of the gateway. If set, instances in the same zone are preferred."`
+	Dedicated  string `placeholder:"NAME" help:"Serve only the routes with this dedicatedGateway, and no service's own host names. The pods of a Kubernetes Gateway have it."`
 
 	Advertise netip.Addr    `placeholder:"IP" help:"IP address at which clients reach --listen and --internal-listen. Set it behind NAT."`
 	Drain     time.Duration `default:"30s" help:"How long shutdown waits for in-flight requests."`

@@ -36,6 +36,7 @@ type RouteSpec interface {
 	GetParentRefs() []*pb.RouteParent
 	GetHostnames() []string
 	GetProtection() *pb.RouteProtection
+	GetDedicatedGateway() string
 }
 
 // Route is a compiled HTTPRoute or GRPCRoute. Its set must not be used if it has problems.
@@ -74,6 +75,9 @@ func CompileRoute(name string, spec RouteSpec) *Route {
 		c.Refuse("metadata.name", "use lower-case letters, digits, hyphens and dots")
 	}
 	c.attach(spec.GetParentRefs(), spec.GetHostnames())
+	if c.Set.Gateway = spec.GetDedicatedGateway(); c.Set.Gateway != "" && !naming.IsDNSLabel(c.Set.Gateway) {
+		c.Refuse("spec.dedicatedGateway", "use up to 63 lower-case letters, digits and hyphens")
+	}
 	defaults := c.protection("spec.protection", spec.GetProtection(), protection{})
 	switch spec := spec.(type) {
 	case *pb.HTTPRouteSpec:
@@ -225,6 +229,10 @@ func (c *Route) addRule(path string, m commonRule, r rules.Rule, defaults protec
 	}
 	r.Backends = make([]rules.Backend, 0, len(m.GetBackendRefs())) // the references point into it
 	for path, b := range elements(path+".backendRefs", m.GetBackendRefs()) {
+		if b.GetUnresolved() {
+			r.Unresolved += c.weight(path, b)
+			continue
+		}
 		r.Backends = append(r.Backends, c.backend(path, b))
 		added := &r.Backends[len(r.Backends)-1]
 		c.References = append(c.References, RouteReference{Path: path, Service: added.Service, Port: int(b.GetPort()), Backend: added})
@@ -255,11 +263,15 @@ func (c *Route) backend(path string, m *pb.RouteBackend) rules.Backend {
 	b := c.destination(path, m)
 	var filtered rules.Rule
 	c.filters(path+".filters", m.GetFilters(), &filtered, backendFilters)
-	b.Weight, b.Edits = 1, filtered.Edits
-	if m.Weight != nil {
-		b.Weight = c.number(path+".weight", m.GetWeight(), 0, rules.MaxWeight)
-	}
+	b.Weight, b.Edits = c.weight(path, m), filtered.Edits
 	return b
+}
+
+func (c *Route) weight(path string, m *pb.RouteBackend) int {
+	if m.Weight == nil {
+		return 1
+	}
+	return c.number(path+".weight", m.GetWeight(), 0, rules.MaxWeight)
 }
 
 func (c *Route) number(path string, n, least, most int32) int {
