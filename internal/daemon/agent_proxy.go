@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -39,6 +40,7 @@ type machineConfig struct {
 	// Node is set if the callers are pods. PodDir then holds what the old and new pod of an update do not share.
 	Node, PodDir string
 	InboundPorts [2]int // see [proxy.MachineConfig]
+	Source       string `json:",omitempty"` // see [proxy.MachineConfig]
 }
 
 // agentViewsDir returns the cache of the `fairlead agent` that has a data directory.
@@ -77,6 +79,7 @@ func (a *agentRole) startProxy(ctx context.Context, network netip.Prefix) error 
 	}
 	if cfg.Machine.Node != "" {
 		cfg.Machine.PodDir, _ = filepath.Abs(a.p.Data)
+		_, cfg.Machine.Source, _ = strings.Cut(a.opts.Attest.Method, "kubernetes:")
 	}
 	if !network.IsValid() {
 		if conn, err := listen.DialUnix(ctx, cfg.path(fileAgentControl)); err == nil {
@@ -148,7 +151,7 @@ func (a *hostAgent) serveMachine(ctx context.Context, shared *agent.Agent, serve
 	c, p := a.cfg.Machine, a.host.Proxy
 	cfg := proxy.MachineConfig{
 		Network: c.Network, NamesDir: a.cfg.path("names"), Workloads: c.Workloads, Credential: a.cfg, NewReporter: shared.NewReporter,
-		Revoked: a.host.Revoked, ViewsDir: a.cfg.path("workloads"), OpenAgent: a.openAgentAs, InboundPorts: c.InboundPorts,
+		Revoked: a.host.Revoked, ViewsDir: a.cfg.path("workloads"), OpenAgent: a.openAgentAs, InboundPorts: c.InboundPorts, Source: c.Source,
 	}
 	if _, err := os.Stat(proxy.KubeletPodsDir); err == nil && c.Node != "" { // it serves a runtime's pods
 		if cfg.Revoked, err = loadRevocations(a.cfg.path("")); err != nil {

@@ -43,6 +43,8 @@ type CallerConfig struct {
 	Preview bool
 	// KubernetesDomain is NAMESPACE.svc.DOMAIN for a pod that searches that domain, and otherwise empty.
 	KubernetesDomain string
+	// KubernetesSource is the Source of that pod's cluster.
+	KubernetesSource string
 	// MTLS presents the workload's certificate. If it is nil, calls to instances with mutual TLS fail.
 	MTLS upstream.Handshaker
 	// Report sends the workload's outcomes, at most once a second. It must not block.

@@ -45,6 +45,7 @@ type MachineConfig struct {
 	// Workloads is as in [agent.Config]. With Pods, callers are identified by their addresses instead.
 	Workloads map[uint32]string
 	Pods      *Pods
+	Source    string // of the pods' cluster
 	// Credential is the agent's. Instances accept it if their policy allows any of the agent's workloads, so
 	// only the Machine keeps the others out.
 	Credential  credential.Source
@@ -250,6 +251,7 @@ func (m *Machine) caller(id callerID, from netip.AddrPort, err error) *machineCa
 		}}
 		if m.cfg.Pods != nil {
 			cfg.KubernetesDomain = m.cfg.Pods.table.Load().Domains[from.Addr().Unmap()]
+			cfg.KubernetesSource = m.cfg.Source
 		}
 		if !id.Anonymous || m.cfg.Workloads == nil { // otherwise it could be a user who is not allowed
 			cfg.MTLS = identity.ServiceClient{Credential: m.cfg.Credential, Revoked: m.cfg.Revoked}

@@ -140,13 +140,14 @@ func (c *Caller) respond(q *dns.Msg, transport string) *dns.Msg {
 	case dns.CountLabel(name) == 1 && isAddress: // other types are for top-level domains
 		return c.answerLabel(q, c.qualify(strings.TrimSuffix(name, ".")), transport)
 	}
+	if service := c.serviceWithAlias(c.meshAlias(name)); service != "" {
+		return c.answer(q, service)
+	}
 	r := c.forward(q, transport, forwardTimeout)
 	// An alias applies only where no outside name exists, so that a service cannot capture other traffic.
-	if d := c.p.directory.Load(); d != nil && r.Rcode == dns.RcodeNameError {
-		for _, e := range d.Directory {
-			if slices.Contains(e.Aliases, strings.TrimSuffix(name, ".")) {
-				return c.answer(q, e.Name)
-			}
+	if r.Rcode == dns.RcodeNameError {
+		if service := c.serviceWithAlias(strings.TrimSuffix(name, ".")); service != "" {
+			return c.answer(q, service)
 		}
 	}
 	return r
@@ -165,6 +166,29 @@ func (c *Caller) answerLabel(q *dns.Msg, name, transport string) *dns.Msg {
 	}
 	c.countMissing(q.Question[0], name)
 	return reply(q, dns.RcodeNameError)
+}
+
+// serviceWithAlias returns "" if there is none.
+func (c *Caller) serviceWithAlias(alias string) string {
+	if d := c.p.directory.Load(); d != nil && alias != "" {
+		for _, e := range d.Directory {
+			if slices.Contains(e.Aliases, alias) {
+				return e.Name
+			}
+		}
+	}
+	return ""
+}
+
+// meshAlias returns the [naming.MeshAlias] for the full name of a Service in a pod's own cluster, and otherwise "".
+func (c *Caller) meshAlias(name string) string {
+	_, serviceDomain, isPod := strings.Cut(c.cfg.KubernetesDomain, ".")
+	qualified, inCluster := strings.CutSuffix(name, "."+dns.Fqdn(serviceDomain))
+	if !isPod || !inCluster {
+		return ""
+	}
+	service, namespace, _ := strings.Cut(qualified, ".")
+	return naming.MeshAlias(c.cfg.KubernetesSource, namespace, service)
 }
 
 // maxMissingNames limits the unknown names in one report.
