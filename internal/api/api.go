@@ -300,6 +300,7 @@ type API struct {
 // deps is what the handlers share: the configuration, and the components that [New] builds from it.
 type deps struct {
 	Config
+	registry   *resource.Registry
 	authorizer authorizer
 	auditor    Auditor
 	state      *state.Reader
@@ -402,7 +403,8 @@ func New(c Config) *API {
 		deps:           d,
 	}
 	d.writer.EnsureQueue, d.writer.IsShared = a.Queues.Ensure, d.isShared
-	a.resources = &resourceAPI{deps: d, registry: a.Kinds, services: &serviceAPI{deps: d}}
+	d.registry = a.Kinds
+	a.resources = &resourceAPI{deps: d, services: &serviceAPI{deps: d}}
 	meter := &timelineMeter{deps: d}
 	a.Timeline, d.timeline.Measure = meter, meter.measure
 	a.identity = &identityAPI{enrollment: d.enrollment}
@@ -424,7 +426,8 @@ func New(c Config) *API {
 // interceptors. The caller must wrap it in an rpcauth.Limiter and an rpcauth.Guard.
 func (a *API) Handler(features ...leader.RPCServer) http.Handler {
 	d, mux := a.deps, http.NewServeMux()
-	opts := []connect.HandlerOption{newGate(d.auditor).options(), connect.WithInterceptors(d.auditor, interceptor{d}, d.authorizer)}
+	owners := connect.UnaryInterceptorFunc(a.resources.ownerInterceptor)
+	opts := []connect.HandlerOption{newGate(d.auditor).options(), connect.WithInterceptors(d.auditor, interceptor{d}, d.authorizer, owners)}
 	mux.Handle(fairleadv1connect.NewServiceAPIServiceHandler(a.resources.services, opts...))
 	mux.Handle(fairleadv1connect.NewResourceServiceHandler(a.resources, opts...))
 	mux.Handle(fairleadv1connect.NewJobAPIServiceHandler(&jobAPI{d}, opts...))

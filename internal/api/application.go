@@ -44,7 +44,7 @@ func (a *applicationAPI) RollbackApplication(ctx context.Context, req *pb.Rollba
 				return err
 			}
 		}
-		out.Workloads = nil
+		out.Workloads, b.rollsBack = nil, true
 		for _, u := range plan {
 			result, err := b.undo(u)
 			if out.Workloads = append(out.Workloads, result); err != nil {

@@ -90,7 +90,7 @@ func hostUses(ctx context.Context, db *table.DB) ([]hostUse, error) {
 	for _, r := range sets {
 		lost, _ := rules.Decode(r.Value.Lost) // gateways still apply it
 		for _, s := range append(lost, &r.Value) {
-			for j := 0; r.Err == nil && j < len(s.Hosts) && len(s.Listeners) > 0; j++ {
+			for j := 0; r.Err == nil && j < len(s.Hosts) && onSharedGateways(s); j++ {
 				u := routeUse(s, s.Hosts[j])
 				u.version = r.Version
 				uses = append(uses, u)
@@ -99,6 +99,9 @@ func hostUses(ctx context.Context, db *table.DB) ([]hostUse, error) {
 	}
 	return uses, cmp.Or(err, policiesErr, setsErr)
 }
+
+// onSharedGateways reports whether a set competes with services and other teams' routes for its host names.
+func onSharedGateways(s *rules.Set) bool { return len(s.Listeners) > 0 && s.Gateway == "" }
 
 // hostUses is like the function of that name, but includes the reserved names.
 func (p *permissions) hostUses(ctx context.Context) ([]hostUse, error) {
@@ -303,15 +306,21 @@ func (p *permissions) checkRoute(ctx context.Context, route *workloadpb.Route, o
 			return err
 		}
 	}
-	if len(s.Listeners) == 0 {
+	if cmp.Or(s.Gateway, old.Gateway) != "" && !p.deploysAnything() { // it would bypass the Gateway's allowedRoutes
+		return fmt.Errorf("spec.dedicatedGateway: %w", p.denied(rbac.DeployServices, "for every service"))
+	}
+	if !onSharedGateways(s) {
 		return nil
 	} else if len(s.Hosts) == 0 && !(same && len(old.Listeners) > 0) && !p.deploysAnything() {
 		return fmt.Errorf("spec.hostnames: %w", p.denied(rbac.DeployServices, "for every host name"))
 	}
+	if p.deploysAnything() && onSharedGateways(old) && slices.Equal(old.Hosts, s.Hosts) { // reading every host name is slow
+		return nil
+	}
 	uses, err := p.hostUses(ctx)
 	for i := 0; i < len(hostnames) && err == nil; i++ {
 		u := routeUse(s, strings.TrimSuffix(strings.ToLower(hostnames[i]), "."))
-		if len(old.Listeners) == 0 || !slices.Contains(old.Hosts, u.host) {
+		if !onSharedGateways(old) || !slices.Contains(old.Hosts, u.host) {
 			err = cmp.Or(p.checkNewHost(ctx, u, uses), p.checkHeldAddress(ctx, u, uses))
 		} else if !same && !old.Covers(s) {
 			err = p.checkHeldAddress(ctx, u, uses)

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/internal/store"
@@ -16,7 +17,7 @@ import (
 
 // checkClosedSites refuses a batch that gives such a service a host name about which no route says anything.
 func (b *batch) checkClosedSites() error {
-	if len(b.names.hosts) == 0 {
+	if len(b.names.hosts) == 0 || !hasRestrictedRoutes(b.Store.Snapshot()) {
 		return nil
 	}
 	stored := b.Store.At(b.ctx, b.Store.Snapshot())
@@ -51,11 +52,21 @@ func (b *batch) checkClosedSites() error {
 func (b *batch) gatewayRules(ctx context.Context) (sets []*rules.Set, _ error) {
 	docs, _, err := b.Store.List(ctx, store.Query{Kind: rules.Kind.Name})
 	for _, doc := range docs {
-		if s, err := rules.Kind.Decode(doc.Body); err == nil && len(s.Listeners) > 0 {
+		if s, err := rules.Kind.Decode(doc.Body); err == nil && onSharedGateways(&s) {
 			sets = append(sets, &s)
 		}
 	}
 	return sets, err
+}
+
+// hasRestrictedRoutes is much cheaper than gatewayRules, because the tables have decoded the sets.
+func hasRestrictedRoutes(s *table.Snapshot) bool {
+	for row := range table.All(s, rules.Kind, "") {
+		if slices.ContainsFunc(row.Value.Rules, func(r rules.Rule) bool { return r.Protection != nil }) {
+			return true
+		}
+	}
+	return false
 }
 
 // publicHosts returns a service's host names without their paths. One whose records are unreadable has none.

@@ -27,7 +27,6 @@ const maxPageSize = 500
 // resourceAPI implements ResourceService.
 type resourceAPI struct {
 	*deps
-	registry *resource.Registry
 	services *serviceAPI
 }
 
@@ -144,6 +143,9 @@ func (a *resourceAPI) DeleteResource(ctx context.Context, req *pb.DeleteResource
 func (a *resourceAPI) ApplyResources(ctx context.Context, req *pb.ApplyResourcesRequest) (out *pb.ApplyResourcesResponse, err error) {
 	if req.GetPrune() && req.GetSet() == "" {
 		return nil, errcode.New(errcode.Invalid, "name the set with --set", "only a set of manifests can be pruned")
+	}
+	if err := checkSetName(ctx, req.GetSet()); err != nil {
+		return nil, err
 	}
 	if len(req.GetJobs()) > 0 {
 		if err := a.Jobs.Sync(ctx, 0); err != nil { // a standby must change nothing

@@ -52,6 +52,8 @@ type batch struct {
 	dryRun bool
 	user   *permissions
 	names  hostNameWatch
+	// rollsBack marks an incident command, which may change what a cluster owns.
+	rollsBack bool
 
 	audited   []context.Context // one for each change, with its record
 	ends      []func(error)
@@ -136,6 +138,9 @@ func (b *batch) change(subject, procedure string, request proto.Message, describ
 	rule, _ := rpcauth.RuleFor(procedure)
 	commits, before := b.Store.Staged(b.ctx), b.desiredState(request)
 	err := b.user.authorize(b.ctx, rule, request)
+	if err == nil && !b.rollsBack {
+		err = b.checkOwner(b.ctx, request)
+	}
 	if err == nil {
 		err = stage()
 	}
@@ -450,6 +455,9 @@ func (b *batch) checkVolumesKept(req *pb.DeployRequest) error {
 func (b *batch) join(kind, name, set string, created bool) error {
 	var tx records.Tx
 	current, version, _, err := records.Get(b.ctx, b.Store, resource.KindMember, kind+"/"+name)
+	if _, owned := b.clusterOwner(b.ctx, current); owned && !created { // declaring a secret without its values does not take it over
+		return nil
+	}
 	if next := resource.NextSet(current, set, created); next != current {
 		tx.Essential = true
 		records.Put(&tx, resource.KindMember, kind+"/"+name, version, next)

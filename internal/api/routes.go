@@ -17,6 +17,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/control/ownership"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
+	"github.com/fairlead-platform/fairlead/internal/control/table"
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
@@ -345,8 +346,14 @@ func (d *deps) checkOtherRoutes(ctx context.Context, s, old *rules.Set) (notes a
 	if len(s.Services) == 0 && maps.Equal(namedBackends(s), namedBackends(old)) { // reading every route is slow
 		return nil, nil
 	}
-	all, err := records.List(ctx, d.Store, rules.Kind, "")
-	all = append(slices.DeleteFunc(all, func(other rules.Set) bool { return other.Name == s.Name }), *s)
+	rows, err := table.Latest(ctx, d.Store, rules.Kind)
+	all := make([]*rules.Set, 0, len(rows)+1)
+	for _, row := range rows {
+		if row.Err == nil && row.Name != s.Name {
+			all = append(all, &row.Value)
+		}
+	}
+	all = append(all, s)
 	names, catchesAll := map[string]map[string]bool{}, map[string]bool{} // by service
 	for _, set := range all {
 		for i, r := range set.Rules {

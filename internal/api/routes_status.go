@@ -107,7 +107,7 @@ func shadowedRules(snapshot *table.Snapshot, s *rules.Set) func(func(int, string
 	}
 	for row := range table.All(snapshot, rules.Kind, "") {
 		o := &row.Value
-		atGateways := intersect(o.Listeners, s.Listeners) && sameHost(o.Hosts, s.Hosts)
+		atGateways := o.Gateway == s.Gateway && intersect(o.Listeners, s.Listeners) && sameHost(o.Hosts, s.Hosts)
 		atCallers := intersect(o.Services, s.Services) && sameHost(o.CallerHosts(), s.CallerHosts())
 		if (atGateways || atCallers) && (o.Created < s.Created || o.Created == s.Created && o.Name < s.Name) {
 			for i := range o.Rules {
