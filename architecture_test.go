@@ -48,7 +48,10 @@ var allowed = map[string]string{
 	"external":  framework + " stream deploy discovery",
 	"backup":    framework + " stream deploy discovery access region migrate",
 	"api":       framework + " stream deploy discovery access region external migrate backup",
-	"daemon":    framework + " stream deploy discovery access region external migrate backup api console gateway agent relay prober host",
+	"daemon":    framework + " stream deploy discovery access region external migrate backup api kubecontrol console gateway agent relay prober host",
+
+	// A client of the API, inside the leader.
+	"kubecontrol": framework + " stream deploy discovery access",
 
 	"cli": "base schema bucket stream agent host prober/netprobe console migrate backup/backupfile backup/backupset backup/restic daemon/options " +
 		"deploy/manifest deploy/compose deploy/exposure deploy/image deploy/sourcedir " + deployRecords,

@@ -56,6 +56,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/lease"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/orchestrator"
 	"github.com/fairlead-platform/fairlead/internal/discovery/source/static"
+	"github.com/fairlead-platform/fairlead/internal/kubecontrol"
 	"github.com/fairlead-platform/fairlead/internal/migrate"
 	"github.com/fairlead-platform/fairlead/internal/region/evacuation"
 	"github.com/fairlead-platform/fairlead/internal/region/peering"
@@ -282,6 +283,10 @@ func (c *controlRole) wireComponents() {
 	backupSchedules, restoredVolumes := c.wireBackups(backups)
 	certificates := enrollment.NewACMEStore(c.store, c.keyring)
 	c.api.Previews.LatestBackup, c.api.Previews.DeleteCertificate = backupSchedules.LatestBackup, certificates.DeleteCertificate
+	clusters := &kubecontrol.Manager{
+		Sources: orchestrator.Records{Store: c.db, Keyring: c.keyring}, API: c.api.Handler(), Inventory: c.api,
+		TrustDomain: c.ca.TrustDomain(), Log: c.p.log.With("component", "kubernetes"),
+	}
 
 	// The leader starts these in order. Evacuations, peers and sinks must precede discovery's first views.
 	c.components = leader.Components{Metrics: c.p.ops.Registry(), Log: c.p.log}
@@ -290,7 +295,7 @@ func (c *controlRole) wireComponents() {
 		c.discovery, leader.Func(c.runDiscovery), moves, templates, sources, c.views, tracker, alerts, c.newRebuildDrills(), c.peerDiff, c.rotation,
 		c.api.Enrollment, c.api.Attestation, c.api.Users, c.api.Users.Authenticator, c.api.DefaultAccess, c.api.DefaultAccess.MTLS, c.api.Overrides,
 		artifact.NewGarbageCollector(c.api.Artifacts, c.api.ReleaseUploads, c.p.ops.Registry(), c.p.log), certificates,
-		restoredVolumes, backupSchedules, c.requests, c.api.Timeline, c.api.Previews,
+		restoredVolumes, backupSchedules, c.requests, c.api.Timeline, c.api.Previews, clusters,
 		standby.ClaimServer{Elector: c.elector}, c.elector,
 	)
 	c.leaderProxy = standby.NewProxy(standby.Config{

@@ -42,6 +42,13 @@ source:
   # the annotation fairlead.dev/auto-rollback=true.
   autoRollback: false
 
+# Lets the cluster configure Fairlead with Gateway API and custom resources; see docs/reference/controller.md.
+# The control plane may then read any Secret. Enable it in only one release of a cluster.
+controller:
+  enabled: false
+  # The GatewayClass to create. Each of its Gateways gets pods and a Service with the values under gateway.
+  gatewayClass: fairlead
+
 # More manifests for `fairlead apply`, such as sources, sinks and identity bindings.
 manifests: []
 # - apiVersion: fairlead.dev/v1

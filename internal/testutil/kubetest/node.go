@@ -45,7 +45,7 @@ var nodeScript []byte
 // cluster DNS. The test shares the node's network, so it can reach pod addresses and cluster IPs.
 type Node struct {
 	*Cluster
-	// Registry stands in for Docker Hub: an image that is pushed as "shop/web:1" runs under that name.
+	// Registry stands in for Docker Hub and registry.k8s.io: an image that is pushed as "shop/web:1" runs under that name.
 	Registry *imagetest.Registry
 
 	scheduler *process
@@ -148,6 +148,7 @@ restrict_oom_score_adj = true
 cni = {bin_dir = %q, conf_dir = %q}
 registry.mirrors."docker.io".endpoint = ["http://%s"]
 registry.mirrors.%q.endpoint = ["http://%[3]s"]
+registry.mirrors."registry.k8s.io".endpoint = ["http://%[3]s"]
 `, cniDir, filepath.Join(n.dir, "cni"), n.Registry.Address, RegistryAddress))
 	writeJSON("kube-proxy.json", Object{
 		"apiVersion": "kubeproxy.config.k8s.io/v1alpha1", "kind": "KubeProxyConfiguration",

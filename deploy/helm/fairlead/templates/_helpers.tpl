@@ -84,6 +84,7 @@ annotations:
 {{- define "fairlead.podSpec" -}}
 {{- $ := first . -}}
 {{- $component := last . -}}
+{{- $label := index . 1 -}}
 {{- $values := get $.Values $component -}}
 {{- if hasKey $.Values.podSecurityContext "fsGroup" }}{{ fail "remove podSecurityContext.fsGroup: it makes private keys accessible to the group, and Fairlead refuses such keys" }}{{ end -}}
 {{- $role := eq $component "proxy" | ternary "agent" $component -}}
@@ -114,7 +115,7 @@ topologySpreadConstraints:
   whenUnsatisfiable: ScheduleAnyway
   labelSelector:
     matchLabels:
-      {{- include "fairlead.selector" (list $ $component) | nindent 6 }}
+      {{- include "fairlead.selector" (list $ $label) | nindent 6 }}
 {{- end }}
 {{- end }}
 volumes:

@@ -10,7 +10,12 @@ data:
     kind: Source
     metadata: {name: {{ quote .Values.source.name }}}
     spec:
-      kubernetes: {namespaces: {{ toJson .Values.source.namespaces }}, clusterDomain: {{ quote .Values.clusterDomain }}}
+      kubernetes:
+        namespaces: {{ toJson .Values.source.namespaces }}
+        clusterDomain: {{ quote .Values.clusterDomain }}
+        {{- if .Values.controller.enabled }}
+        controller: {namespace: {{ quote .Release.Namespace }}, gatewayTemplate: {{ $name }}-gateway-template, administer: true}
+        {{- end }}
     {{- if and .Values.runtime.enabled .Values.runtime.default }}
     ---
     apiVersion: fairlead.dev/v1

@@ -99,6 +99,9 @@ func New(spec *pb.KubernetesSource, log *slog.Logger) (orchestrator.Provider, er
 			return nil, errcode.New(errcode.Invalid, "list the namespaces with: kubectl get namespaces", "invalid namespace %q", namespace)
 		}
 	}
+	if err := checkController(spec); err != nil {
+		return nil, err
+	}
 	if len(p.namespaces) == 0 {
 		p.namespaces = []string{metav1.NamespaceAll}
 	}
@@ -111,6 +114,18 @@ func New(spec *pb.KubernetesSource, log *slog.Logger) (orchestrator.Provider, er
 	}
 	p.location = fmt.Sprintf("%q", append([]string{cfg.Host, cfg.CAFile, string(cfg.CAData), p.nameTemplate}, p.namespaces...))
 	return p, nil
+}
+
+func checkController(spec *pb.KubernetesSource) error {
+	switch c := spec.GetController(); {
+	case c == nil:
+	case len(spec.GetNamespaces()) > 0:
+		return errcode.New(errcode.Invalid, "remove one of them", "a source with a controller reads the whole cluster, and cannot list namespaces")
+	case !naming.IsDNSLabel(c.GetNamespace()) || !naming.IsDNSLabel(c.GetGatewayTemplate()):
+		return errcode.New(errcode.Invalid, "install the Helm chart with controller.enabled, which prints both",
+			"a controller needs the chart's namespace, and the name of its gatewayTemplate")
+	}
+	return nil
 }
 
 // Location implements [orchestrator.Located]. It includes the CA, because tunnels to several clusters can share an address.
