@@ -129,7 +129,7 @@ lint: ## gofumpt, go vet, staticcheck (bench too), buf lint, buf breaking
 	@bad=$$($(TOOL) gofumpt -l $$(git ls-files '*.go' | grep -v '\.pb\.go$$' | grep -v connect/)); \
 	  if [ -n "$$bad" ]; then echo "not gofumpt'ed (run: make format):"; echo "$$bad"; exit 1; fi
 	go vet -tags $(ALL_TAGS) ./...
-	go vet -tags slow ./e2e && go vet -tags slow,privileged ./e2e
+	go vet -tags slow ./e2e && go vet -tags slow,privileged ./e2e && go vet -tags $(ALL_TAGS),conformance ./e2e
 	$(TOOL) staticcheck -tags $(ALL_TAGS) ./...
 	cd bench && go vet $(BENCH_PKGS) && go tool -modfile=../tools/go.mod staticcheck $(BENCH_PKGS)
 	$(TOOL) buf lint
@@ -148,12 +148,13 @@ format: ## format Go files with gofumpt
 	$(TOOL) gofumpt -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$' | grep -v connect/)
 
 .PHONY: generate
-generate: ## generate code from api/*.proto and the template, and the references of commands and conditions
+generate: ## generate code from api/*.proto and the template, the CRDs, and the references of commands and conditions
 	$(TOOL) buf generate
 	go run ./scripts/templatecodec
 	go run ./cmd/fairlead reference > docs/reference/cli.md
 	go run ./cmd/fairlead get schema > docs/reference/service.schema.json
 	go run ./scripts/conditions
+	go run ./scripts/crds > deploy/helm/fairlead/files/crds.yaml
 
 .PHONY: docs
 docs: ## build the documentation site in site/, and check its links; SERVE=1 serves it on 127.0.0.1:8000
@@ -186,9 +187,9 @@ scenarios: ## run random operations and faults against a whole region (needs roo
 	  -seed $(or $(SEED),0) -duration $(or $(DURATION),10m) -shorten $(or $(SHORTEN),15m) -plan '$(abspath $(PLAN))'
 
 .PHONY: conformance
-conformance: build ## run the route cases of Gateway API's conformance suite against the gateway and Envoy
-	@scripts/deps.sh conformance
-	go test -C e2e/testdata/conformance -count=1 -timeout 45m $(TESTFLAGS)
+conformance: ## run Gateway API's conformance suite against the Helm chart on a local node (needs root; RUN=regexp selects cases)
+	@scripts/deps.sh smoke
+	FAIRLEAD_TEST_CASES='$(value RUN)' go test -C e2e -vet=off -tags $(ALL_TAGS),conformance -count=1 -timeout 90m -v -run '^TestGatewayAPI_Conformance$$' $(TESTFLAGS)
 
 .PHONY: soak
 soak: ## deploy repeatedly under load while killing each role in turn (needs root; SOAK=1000x200ms,100x3s); a short form runs in make test-all

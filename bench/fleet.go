@@ -23,6 +23,7 @@ type fleet struct {
 }
 
 type fleetGateway struct {
+	dedicated string
 	*process
 	name, address, hostListen string // clients connect to address, and hosts to hostListen
 	ops                       string // empty for any port
@@ -100,6 +101,9 @@ func (f *fleet) startControl(ctx context.Context) (err error) {
 // startGateway starts g, creating a join token on its first start.
 func (f *fleet) startGateway(ctx context.Context, g *fleetGateway) error {
 	args := []string{"--name", g.name, "--control", f.api, "--listen", g.address, "--host-listen", g.hostListen, "--ops", cmp.Or(g.ops, "127.0.0.1:0")}
+	if g.dedicated != "" {
+		args = append(args, "--dedicated", g.dedicated)
+	}
 	if g.process == nil {
 		token, err := f.runCLI(ctx, "token", "create", "--role", "gateway")
 		if err != nil {

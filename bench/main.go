@@ -59,6 +59,7 @@ var benchmarks = []benchmark{
 	{"wake", "first request to a service that is scaled to zero", benchWake},
 	{"routes", "one route change among 50 and among 5,000", benchRoutes},
 	{"rules", "gateway throughput with 1,000 routing rules, and a change among 5,000", benchRules},
+	{"kuberoutes", "an edit of one HTTPRoute among 5,000 in Kubernetes", benchKubeRoutes},
 	{"routehealth", "one failing route on two of six instances, compared with Envoy and HAProxy", benchRouteHealth},
 	{"heal", "recovery from a corrupt route table", benchRouteRepair},
 	{"crashpoints", "crash-point test throughput", benchCrashpoints},

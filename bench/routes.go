@@ -37,7 +37,7 @@ type routesBench struct {
 func benchRoutes(ctx context.Context, b *bench) (*section, error) {
 	backend := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer backend.Close()
-	r, err := b.startRoutesBench(ctx, backend.Listener.Addr().String())
+	r, err := b.startRoutesBench(ctx, backend.Listener.Addr().String(), "")
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +65,8 @@ func benchRoutes(ctx context.Context, b *bench) (*section, error) {
 		samples, creation.Seconds())}}, nil
 }
 
-func (b *bench) startRoutesBench(ctx context.Context, backend string) (*routesBench, error) {
+// startRoutesBench gives the gateway the flag --dedicated, unless that is empty.
+func (b *bench) startRoutesBench(ctx context.Context, backend, dedicated string) (*routesBench, error) {
 	program, err := b.buildFairlead(ctx)
 	if err != nil {
 		return nil, err
@@ -76,7 +77,7 @@ func (b *bench) startRoutesBench(ctx context.Context, backend string) (*routesBe
 	}
 	f := &fleet{
 		cluster:  &cluster{program: program, api: free[0], ops: free[1], gateway: free[2]},
-		gateways: []*fleetGateway{{name: "gw1", address: free[2], hostListen: free[3], ops: free[4]}},
+		gateways: []*fleetGateway{{name: "gw1", address: free[2], hostListen: free[3], ops: free[4], dedicated: dedicated}},
 	}
 	if f.data, err = os.MkdirTemp(b.dir, "data"); err != nil {
 		return nil, err

@@ -35,7 +35,7 @@ func benchRules(ctx context.Context, b *bench) (*section, error) {
 		return nil, err
 	}
 	cleanup.add(backend.kill)
-	r, err := b.startRoutesBench(ctx, address)
+	r, err := b.startRoutesBench(ctx, address, "")
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func (r *routesBench) measureRuleChanges(ctx context.Context, b *bench, t *table
 		clients.Go(func() {
 			for ; !done.Load(); time.Sleep(2 * time.Millisecond) {
 				sent.Add(1)
-				if _, err := r.ruleVersion(ctx, fmt.Sprintf("/r%d/1", i)); err != nil {
+				if _, err := r.ruleVersion(ctx, httpHost, fmt.Sprintf("/r%d/1", i)); err != nil {
 					failed.Add(1)
 				}
 			}
@@ -137,7 +137,7 @@ func (r *routesBench) measureRuleChanges(ctx context.Context, b *bench, t *table
 		name := fmt.Sprint("r", version%4)
 		call.Go(func() error { return r.applyRules(ctx, name, perRoute, version) })
 		for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-			if got, _ := r.ruleVersion(ctx, "/"+name+"/0"); got == fmt.Sprint(version) {
+			if got, _ := r.ruleVersion(ctx, httpHost, "/"+name+"/0"); got == fmt.Sprint(version) {
 				break
 			}
 		}
@@ -156,12 +156,12 @@ func (r *routesBench) measureRuleChanges(ctx context.Context, b *bench, t *table
 
 var ruleTransport = &http.Transport{MaxIdleConnsPerHost: 8}
 
-func (r *routesBench) ruleVersion(ctx context.Context, path string) (string, error) {
+func (r *routesBench) ruleVersion(ctx context.Context, host, path string) (string, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+r.gateway+path, nil)
 	if err != nil {
 		return "", err
 	}
-	req.Host = httpHost
+	req.Host = host
 	resp, err := ruleTransport.RoundTrip(req)
 	if err != nil {
 		return "", err

@@ -2,7 +2,7 @@
 # Installs the programs that a test tier or the benchmarks need, unless they are on PATH. Programs that
 # do not come from Debian go into a cache directory, which the Makefile adds to PATH. Without root, apt
 # or micromamba, it prints instructions instead.
-# Usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|newest|release|docs|lint
+# Usage: scripts/deps.sh integration|smoke|all|scenarios|bench|region|faults|upgrade|newest|release|docs|lint
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,14 +23,13 @@ case "${1:-}" in
   bench) need=(restic chromium node npm gcc postgres sqlite3 wrk h2load haproxy caddy traefik consul nomad dnsperf coredns envoy busybox weed h2spec curl python3 "${kubernetes[@]}" "${containers[@]}") ;;
   region) need=("${integration[@]}" chromium npm) ;;
   scenarios) need=(postgres unshare runc docker-registry busybox "${kubernetes[@]}") ;;
-  conformance) need=(python3 unshare ip) ;;
   faults) need=(postgres weed) ;;
   upgrade) need=(postgres python3 strace) ;;
   newest) need=("${containers[@]}" docker-registry busybox ip consul-prometheus) ;;
   release) need=(zip jq) ;;
   docs) need=(python3) ;;
   lint) need=(actionlint shellcheck node npm) ;;
-  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|conformance|bench|region|faults|upgrade|newest|release|docs|lint" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh integration|smoke|all|scenarios|bench|region|faults|upgrade|newest|release|docs|lint" >&2; exit 2 ;;
 esac
 
 [[ $1 != all && $1 != bench ]] || need+=(buildah skopeo umoci mmdebstrap docker-registry)
