@@ -172,6 +172,11 @@ func clusterResources[S proto.Message](s *table.Snapshot, k kind.Of[resource.Rec
 	return out
 }
 
+// ServiceSettings returns a service's settings without their status, which describes every route that names the service.
+func (a *API) ServiceSettings(ctx context.Context, name string) (*pb.Resource, error) {
+	return a.Kinds.Kind(apikind.For(&pb.ServiceSettings{})).Get(a.deps.Store.Cached(ctx), name, false)
+}
+
 // ServiceOwner returns the object that has created a service, or the zero value.
 func (a *API) ServiceOwner(ctx context.Context, name string) (kubeowner.Object, error) {
 	set, _, err := a.resources.setOf(a.deps.Store.Cached(ctx), configured{kind: "Service", name: name})

@@ -32,8 +32,8 @@ func (d *derivedServices) ensure(ctx context.Context, s gatewayapi.DerivedServic
 	name := s.Resource.GetName()
 	_, err, _ := d.changes.Do(name, func() (any, error) {
 		ctx := d.api.asCluster(ctx, s.Owner)
-		stored, err := d.api.get(ctx, "Service", name)
-		if err != nil || stored.GetSet() == s.Owner.Set() && sameSpec(stored, s.Resource) {
+		stored, err := d.api.inventory.ServiceSettings(ctx, name)
+		if err = ignoreNotFound(err); err != nil || stored.GetSet() == s.Owner.Set() && sameSpec(stored, s.Resource) {
 			return nil, err
 		}
 		// The checks that force skips protect an earlier port, which the Kubernetes Service no longer has.

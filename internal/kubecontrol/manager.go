@@ -24,6 +24,8 @@ import (
 type Inventory interface {
 	// ClusterRoutes returns the routes of a kind whose names have a prefix, and that a cluster owns.
 	ClusterRoutes(s *table.Snapshot, k *apikind.Kind, prefix string) []*pb.Resource
+	// ServiceSettings returns a service's settings without their status, or an errcode.NotFound error.
+	ServiceSettings(ctx context.Context, name string) (*pb.Resource, error)
 	// ServiceOwner returns the object that has created a service, or the zero value.
 	ServiceOwner(ctx context.Context, name string) (kubeowner.Object, error)
 	// ClusterMembers returns the owners of everything else that a cluster has created, by KIND/NAME.
