@@ -189,6 +189,12 @@ func newHandler() http.Handler {
 		}
 	})
 	mux.HandleFunc("/sleep", handleSleep)
+	mux.HandleFunc("/spin", func(w http.ResponseWriter, _ *http.Request) { // one client costs a tenth of a core
+		for start := time.Now(); time.Since(start) < 5*time.Millisecond; {
+		}
+		time.Sleep(45 * time.Millisecond)
+		fmt.Fprintln(w, os.Getenv("FAIRLEAD_REVISION"), "spun")
+	})
 	mux.HandleFunc("/needs", handleNeeds)
 	mux.HandleFunc("POST /execute", handleExecute)
 	mux.HandleFunc("/zeros", handleZeros)

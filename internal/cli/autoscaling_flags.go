@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"time"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
@@ -14,6 +15,8 @@ type autoscalingFlags struct {
 	MinInstances      *int `placeholder:"N" help:"Scale with demand, down to N instances. With 0, an idle service sleeps until its next request. Default: 0."`
 	MaxInstances      *int `placeholder:"N" help:"Scale with demand, up to N instances. Default: 100."`
 	TargetConcurrency *int `placeholder:"N" help:"Concurrent requests per instance that autoscaling aims for. Default: 70% of --concurrency."`
+	TargetRPS         *int `name:"target-rps" placeholder:"N" help:"Scale by request rate instead, to N requests a second per instance."`
+	TargetCPU         *int `name:"target-cpu" placeholder:"PERCENT" help:"Scale by CPU instead, to this percentage of each instance's CPU request, or else of its limit, or else of one core."`
 
 	IdleTimeout *time.Duration `placeholder:"DURATION" help:"How long the last instance runs without demand if --min-instances is 0. Default: 5m."`
 
@@ -31,6 +34,10 @@ func (f autoscalingFlags) check(fixed *int32) error {
 		return errcode.New(errcode.Invalid, "set --max-instances to 1 or more", "invalid maximum instance count %d", *f.MaxInstances)
 	case f.TargetConcurrency != nil && *f.TargetConcurrency < 1:
 		return errcode.New(errcode.Invalid, "set --target-concurrency to 1 or more", "invalid target concurrency %d", *f.TargetConcurrency)
+	case f.TargetRPS != nil && *f.TargetRPS < 1:
+		return errcode.New(errcode.Invalid, "set --target-rps to 1 or more", "invalid target request rate %d", *f.TargetRPS)
+	case f.TargetCPU != nil && *f.TargetCPU < 1:
+		return errcode.New(errcode.Invalid, "set --target-cpu to 1 or more", "invalid target CPU %d", *f.TargetCPU)
 	case f.TargetBacklog != nil && *f.TargetBacklog < 1:
 		return errcode.New(errcode.Invalid, "set --target-backlog to 1 or more", "invalid target backlog %d", *f.TargetBacklog)
 	case f.IdleTimeout != nil && *f.IdleTimeout <= 0:
@@ -54,7 +61,12 @@ func (f autoscalingFlags) apply(base *fairleadv1.Service) *fairleadv1.Autoscalin
 		a.Max = max(service.DefaultMaxInstances, a.Min)
 	}
 	setIfGiven(&a.Max, f.MaxInstances)
+	if cmp.Or(f.TargetConcurrency, f.TargetRPS, f.TargetCPU) != nil { // a target also selects the metric
+		a.TargetConcurrency, a.TargetRPS, a.TargetCPUPercent = 0, 0, 0
+	}
 	setIfGiven(&a.TargetConcurrency, f.TargetConcurrency)
+	setIfGiven(&a.TargetRPS, f.TargetRPS)
+	setIfGiven(&a.TargetCPUPercent, f.TargetCPU)
 	setIfGiven(&a.TargetBacklog, f.TargetBacklog)
 	setIfGiven(&a.IdleTimeout, f.IdleTimeout)
 	return workloadpb.AutoscalingProto(a)

@@ -224,6 +224,7 @@ func (c *controlRole) wireComponents() {
 	})
 	c.queues = taskqueue.New(c.elector, taskqueue.Config{Store: deploy.Store, Logger: c.p.log.With("component", "queues"), Metrics: c.p.ops.Registry()})
 	deploy.Backlog, deploy.BusyWorkers, deploy.BusyInstances = c.queues.Backlog, c.queues.Holders, c.discovery.BusyInstances
+	deploy.RequestRate, deploy.InstanceCPU = c.discovery.RequestRate, c.hosts.InstanceCPU
 	c.deploy = controller.New(c.elector, deploy)
 	moves := &controller.Moves{Controller: c.deploy, Analyzer: c.discovery}
 	templates := &controller.Templates{Controller: c.deploy, Analyzer: c.discovery, Source: sources}

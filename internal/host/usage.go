@@ -95,8 +95,20 @@ func newUsageReport(samples map[*instance]usageSample) *usageReport {
 	return r
 }
 
+// measuredElsewhere is an instance whose processes are on another machine, which measures them.
+type measuredElsewhere interface {
+	Usage() (milliCPU, memoryBytes int64, ok bool)
+}
+
 // next returns the sample that follows s. It is zero if the instance has no processes.
 func (s usageSample) next(inst *instance) usageSample {
+	if remote, isRemote := inst.proc.(measuredElsewhere); isRemote {
+		milliCPU, memoryBytes, ok := remote.Usage()
+		if !ok {
+			return usageSample{}
+		}
+		return usageSample{usage: &pb.ResourceUsage{MilliCpu: milliCPU, MemoryBytes: memoryBytes}}
+	}
 	pids, cpuTime := inst.proc.Processes()
 	if len(pids) == 0 {
 		return usageSample{}

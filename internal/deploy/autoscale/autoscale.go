@@ -27,6 +27,7 @@ const (
 // Spec holds the scaling settings of one revision.
 type Spec struct {
 	Min, Max int
+	Metric   Metric
 	// Target is the demand that one instance should handle. It must be positive.
 	Target float64
 	// ScaleDownDelay is the time for which demand must stay low before an instance is removed.
@@ -52,7 +53,7 @@ func (s Spec) Capacity(n int) float64 { return s.Target * float64(max(n, 1)) }
 // Clamp returns n limited to the range from Min to Max.
 func (s Spec) Clamp(n int) int { return min(max(n, s.Min), s.Max) }
 
-// Sample is one measurement of concurrent requests or unfinished tasks.
+// Sample is one measurement of a [Metric].
 type Sample struct {
 	// At is the time of the measurement on a monotonic clock.
 	At     time.Duration
@@ -64,6 +65,9 @@ type Sample struct {
 	Incomplete bool
 	// Starting is set while no instance serves yet. Demand then measures the wait, not the work.
 	Starting bool
+	// Occupied is the number of instances that the requests in flight fill. It keeps instances running, but does not add
+	// any. Request rate and CPU both fall while requests wait for a slow dependency.
+	Occupied int
 }
 
 // Reason identifies what determines an instance count.
@@ -78,6 +82,7 @@ const (
 	AtMaximum        Reason = "AtMaximum"        // demand needs more than Spec.Max
 	ScaleDownDelayed Reason = "ScaleDownDelayed" // more instances were needed recently
 	ReportsMissing   Reason = "ReportsMissing"   // the count is kept because demand is not fully known
+	InstancesBusy    Reason = "InstancesBusy"    // fewer instances could not hold the requests in flight
 )
 
 // Decision is an instance count and the numbers behind it.
@@ -137,7 +142,8 @@ func (s *Scaler) Decide(spec Spec, current int, sample Sample) Decision {
 	}
 	s.count = current
 	presumed := min(spec.Instances(d.Demand+sample.Unconfirmed), current)
-	s.recordPeak(now, min(max(d.Needed, presumed), spec.Max))
+	occupied := min(sample.Occupied, current)
+	s.recordPeak(now, min(max(d.Needed, presumed, occupied), spec.Max))
 	held, wait := s.highestPeak(spec, now)
 
 	d.Count = spec.Clamp(max(d.Needed, min(held, current)))
@@ -151,6 +157,8 @@ func (s *Scaler) Decide(spec Spec, current int, sample Sample) Decision {
 		d.Reason = AtMinimum
 	case sample.Incomplete || presumed >= d.Count:
 		d.Reason = ReportsMissing
+	case occupied >= d.Count:
+		d.Reason = InstancesBusy
 	default:
 		d.Reason, d.Wait = ScaleDownDelayed, wait
 	}

@@ -85,13 +85,11 @@ func (a *autoscaler) decide(s *service.Snapshot, rev service.Revision, demand se
 	}
 	st := scalingStatus{
 		service: s.Service, revision: rev.Name, settings: s.EffectiveDesired().Autoscaling, queue: rev.Template.Queue,
-		spec: s.Scaling().ScalingSpec(rev), current: s.Scaling().InstanceCount(rev), missing: demand.Missing, asleep: s.Catalog.Value.Sleep.Asleep(),
+		spec: s.Scaling().ScalingSpec(rev), current: s.Scaling().InstanceCount(rev), asleep: s.Catalog.Value.Sleep.Asleep(),
 	}
-	st.Decision = state.scaler.Decide(st.spec, st.current, autoscale.Sample{
-		At: time.Since(a.cluster.termStart), Demand: demand.ByRevision[rev.Name],
-		Unconfirmed: demand.Unconfirmed[rev.Name], Incomplete: len(demand.Missing) > 0,
-		Starting: demand.ByRevision[rev.Name] > st.spec.Capacity(st.current) && rev.In(cluster()).AwaitsFirstInstance(),
-	})
+	sample, missing := a.measure(&st, rev, demand, cluster)
+	sample.At = time.Since(a.cluster.termStart)
+	st.Decision, st.missing = state.scaler.Decide(st.spec, st.current, sample), missing
 	if st.Count != st.current {
 		st.applyLimits(s, rev, cluster())
 	}

@@ -47,17 +47,26 @@ func (st *scalingStatus) direction() string {
 	return "down"
 }
 
+// unit says what the demand counts.
+func (st *scalingStatus) unit() string {
+	switch st.spec.Metric {
+	case autoscale.Backlog:
+		return "unfinished tasks in queue " + st.queue
+	case autoscale.RequestRate:
+		return "requests a second"
+	case autoscale.CPU:
+		return "millicores of CPU"
+	}
+	return "concurrent requests"
+}
+
 // describe explains the count.
 func (st *scalingStatus) describe() alert.Alert {
 	if st.asleep && st.Needed == 0 {
 		return alert.New(service.ReasonAsleep, "{revision} is scaled to 0 (range {range}) until the next request.", st.revision, st.settings)
 	}
-	unit := "concurrent requests"
-	if st.queue != "" {
-		unit = "unfinished tasks in queue " + st.queue
-	}
 	a := alert.New(alert.Reason(st.Reason), "{revision} is scaled to {count} (range {range}). "+
-		"Demand is {demand} "+unit+", which needs {needed} at {target} per instance.",
+		"Demand is {demand} "+st.unit()+", which needs {needed} at {target} per instance.",
 		st.revision, st.Count, st.settings, strconv.FormatFloat(float64(int64(st.Demand*10))/10, 'f', -1, 64), st.Needed, st.spec.Target)
 	switch st.Reason {
 	case autoscale.Burst:
@@ -75,9 +84,11 @@ func (st *scalingStatus) describe() alert.Alert {
 	case autoscale.ReportsMissing:
 		missing := st.missing
 		if len(missing) == 0 {
-			missing = []string{"clients that had requests in flight"}
+			missing = []string{silentClients}
 		}
 		return a.Append(" Not scaling down, because reports are missing from {missing}.", missing)
+	case autoscale.InstancesBusy:
+		return a.Append(" Not scaling down, because fewer instances could not hold the requests in flight.")
 	case reasonNoCapacity:
 		return a.Append(" Scaling up is blocked: {error}. Add a host, or scale another workload down.", st.shortage)
 	case reasonInstancesCrashing:
@@ -130,7 +141,7 @@ func (c *Controller) scalingAlerts(name string) (out condition.Alerts) {
 // newScalingCollector exports the autoscaler's latest decisions.
 func (c *Controller) newScalingCollector() prometheus.Collector {
 	m := &telemetry.Collector{Prefix: "fairlead_control_autoscaler_"}
-	demand := m.Desc("demand", "Concurrent requests or unfinished tasks on which the instance count is based.", "service", "revision")
+	demand := m.Desc("demand", "The demand on which the instance count is based, in the unit of its target.", "service", "revision")
 	needed := m.Desc("needed_instances", "Instances that the demand requires, ignoring the minimum and maximum.", "service", "revision")
 	count := m.Desc("instances", "The instance count that the autoscaler has chosen.", "service", "revision")
 	m.Scrape = func(out telemetry.Samples) {

@@ -3,6 +3,7 @@ package controller_test
 import (
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -25,6 +26,8 @@ type scalingFixture struct {
 	demand int
 	cut    bool     // no reports arrive
 	busy   []string // instance IDs
+
+	milliCPU atomic.Int64
 }
 
 var oneToTwenty = service.Autoscaling{Min: 1, Max: 20, TargetConcurrency: 10}
@@ -48,6 +51,7 @@ func withAutoscaling(t *testing.T, edit func(*service.Desired), f func(r *scalin
 func (r *scalingFixture) startLeader() {
 	r.leader = r.start(options{warm: 10 * time.Minute, edit: func(c *controller.Config) {
 		c.Requests, c.Backlog, c.BusyInstances, c.BusyWorkers = r, r.backlog, r.busyIDs, r.busyIDs
+		c.RequestRate, c.InstanceCPU = r.rate, r.cpu
 	}})
 }
 

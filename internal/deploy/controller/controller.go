@@ -51,6 +51,10 @@ type Config struct {
 	// Backlog returns the number of unfinished tasks in a queue, by which worker pools scale. It must not
 	// block. ok is false if the number is unknown.
 	Backlog func(queue string) (unfinished int, ok bool)
+	// RequestRate returns the requests a second that a revision has lately answered, and InstanceCPU the thousandths of a
+	// core that an instance uses, if that is known. Only services that scale by them need them. Neither may block.
+	RequestRate func(service, revision string) float64
+	InstanceCPU func(host, id string) (milliCPU int64, ok bool)
 	// BusyInstances returns the IDs of a service's instances that have requests in flight, and BusyWorkers
 	// those that hold a lease from a queue. A scale-down stops them last. Neither may block.
 	BusyInstances func(service string) []string

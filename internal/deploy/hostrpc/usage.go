@@ -18,7 +18,7 @@ const (
 	maxMemoryBytes = 1 << 46
 )
 
-// hostUsage is a host's latest measurement. Only the API reads it, so it is no part of [fleet.HostState].
+// hostUsage is a host's latest measurement. Only the API and the autoscaler read it, so it is no part of [fleet.HostState].
 type hostUsage struct {
 	at        time.Time
 	listing   *listing        // when it arrived
@@ -84,6 +84,12 @@ func (s *Server) InstanceUsage(host, id string) *pb.ResourceUsage {
 		return nil
 	}
 	return &pb.ResourceUsage{MilliCpu: all[i].milliCPU, MemoryBytes: all[i].memoryBytes}
+}
+
+// InstanceCPU is like [Server.InstanceUsage] for the CPU alone.
+func (s *Server) InstanceCPU(host, id string) (milliCPU int64, ok bool) {
+	u := s.InstanceUsage(host, id)
+	return u.GetMilliCpu(), u != nil
 }
 
 // WorkloadUsage sums [Server.InstanceUsage] for the named service, pool or job, or for each if the name is empty.

@@ -139,6 +139,8 @@ func Fields(s *fairleadv1.Service) [][2]string {
 	return slices.Concat(programFields(t), secretFields(t.Secrets), volumeFields(t.Volumes), [][2]string{
 		{"instances", cmp.Or(emptyIf(a.String(), !a.Enabled()), fmt.Sprint(s.GetInstances()))},
 		{"target concurrency", textIfSet(a.TargetConcurrency)},
+		{"target requests a second", textIfSet(a.TargetRPS)},
+		{"target CPU percent", textIfSet(a.TargetCPUPercent)},
 		{"target backlog", textIfSet(a.TargetBacklog)},
 		{"idle timeout", textIfSet(a.IdleTimeout)},
 		{"host names", strings.Join(s.GetHostNames(), " ")},

@@ -8,18 +8,20 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/userfile"
+	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 // scalingAnnotations collects the annotations that set autoscaling. They are not stored as
 // annotations, because `fairlead scale` could then contradict them.
 type scalingAnnotations struct {
-	paths               []string // of those that turn autoscaling on
-	settings            service.Autoscaling
-	target, utilization float64
-	targetPath          string
-	otherMetric         bool // target is not a number of concurrent requests
-	manual              bool // Cloud Run's manual scaling mode
+	paths                       []string // of those that turn autoscaling on
+	settings                    service.Autoscaling
+	target, utilization         float64
+	targetPath, utilizationPath string
+	metric                      autoscale.Metric // empty if none is named
+	hpa                         bool             // the class is that of Kubernetes' own autoscaler
+	manual                      bool             // Cloud Run's manual scaling mode
 }
 
 // scales returns a rule for an annotation that turns autoscaling on.
@@ -51,7 +53,7 @@ func (c converter) scalingTarget(at, value string) {
 }
 
 func (c converter) targetUtilization(at, value string) {
-	c.scaling.utilization = c.positiveNumber(at, value, 100)
+	c.scaling.utilization, c.scaling.utilizationPath = c.positiveNumber(at, value, 100), at
 }
 
 func (c converter) retentionPeriod(at, value string) {
@@ -63,16 +65,23 @@ func (c converter) retentionPeriod(at, value string) {
 }
 
 func (c converter) scalingMetric(at, value string) bool {
-	if value != "concurrency" {
-		c.scaling.otherMetric = true
-		c.add(NoEffect, at, "has no effect: services scale only by concurrent requests")
+	switch c.scaling.metric = autoscale.Metric(value); c.scaling.metric {
+	case autoscale.Concurrency:
+	case autoscale.RequestRate, autoscale.CPU:
+		c.scaling.paths = append(c.scaling.paths, at)
+	default:
+		c.add(NoEffect, at, "has no effect: services scale only by concurrency, rps or cpu")
 	}
 	return false
 }
 
 func (c converter) scalingClass(at, value string) bool {
-	if value != "kpa.autoscaling.knative.dev" {
-		c.add(NoEffect, at, "has no effect: services scale only by concurrent requests")
+	switch value {
+	case "kpa.autoscaling.knative.dev":
+	case "hpa.autoscaling.knative.dev":
+		c.scaling.hpa, c.scaling.paths = true, append(c.scaling.paths, at)
+	default:
+		c.add(NoEffect, at, "has no effect: Fairlead uses its own autoscaler")
 	}
 	return false
 }
@@ -132,13 +141,40 @@ func (c converter) autoscaling() {
 	}
 	a := in.settings
 	a.Max = cmp.Or(a.Max, max(service.DefaultMaxInstances, a.Min))
-	if in.otherMetric && in.targetPath != "" {
-		c.add(NoEffect, in.targetPath, "has no effect, because the metric is not concurrency")
-	} else if in.target > 0 || in.utilization > 0 {
-		target := cmp.Or(in.target, float64(c.t.MaxConcurrency())) * cmp.Or(in.utilization, 100) / 100
-		a.TargetConcurrency = max(int(math.Round(target)), 1)
+	if in.hpa { // that class scales by CPU unless it is told otherwise, and never to zero
+		a.Min, in.metric = max(a.Min, 1), cmp.Or(in.metric, autoscale.CPU)
 	}
+	c.setTarget(&a, in)
 	c.out.Autoscaling = a
+}
+
+// The targets that Knative uses if a manifest names only the metric.
+const (
+	defaultTargetRPS        = 200
+	defaultTargetCPUPercent = 80
+)
+
+// setTarget gives a the target for the manifest's metric.
+func (c converter) setTarget(a *service.Autoscaling, in *scalingAnnotations) {
+	utilized := func(target float64) int { return max(int(math.Round(target*cmp.Or(in.utilization, 100)/100)), 1) }
+	switch cmp.Or(in.metric, autoscale.Concurrency) {
+	case autoscale.Concurrency:
+		if in.target > 0 || in.utilization > 0 {
+			a.TargetConcurrency = utilized(cmp.Or(in.target, float64(c.t.MaxConcurrency())))
+		}
+	case autoscale.RequestRate:
+		a.TargetRPS = utilized(cmp.Or(in.target, defaultTargetRPS))
+	case autoscale.CPU:
+		// Knative's manual calls this target millicores, but Knative passes it to Kubernetes as a percentage of the request.
+		a.TargetCPUPercent = int(math.Ceil(cmp.Or(in.target, defaultTargetCPUPercent)))
+		if in.utilizationPath != "" {
+			c.add(NoEffect, in.utilizationPath, "has no effect, because the target for cpu is a percentage itself")
+		}
+	default:
+		if in.targetPath != "" {
+			c.add(NoEffect, in.targetPath, "has no effect, because the metric is not concurrency, rps or cpu")
+		}
+	}
 }
 
 // withScalingAnnotations returns annotations plus those that express a.
@@ -146,8 +182,13 @@ func withScalingAnnotations(annotations map[string]string, a service.Autoscaling
 	out := map[string]string{}
 	maps.Copy(out, annotations)
 	out[autoscaling+"min-scale"], out[autoscaling+"max-scale"] = strconv.Itoa(a.Min), strconv.Itoa(a.Max)
-	if a.TargetConcurrency != 0 {
+	switch {
+	case a.TargetConcurrency != 0:
 		out[autoscaling+"target"] = strconv.Itoa(a.TargetConcurrency)
+	case a.TargetRPS != 0:
+		out[autoscaling+"metric"], out[autoscaling+"target"] = string(autoscale.RequestRate), strconv.Itoa(a.TargetRPS)
+	case a.TargetCPUPercent != 0:
+		out[autoscaling+"metric"], out[autoscaling+"target"] = string(autoscale.CPU), strconv.Itoa(a.TargetCPUPercent)
 	}
 	if a.IdleTimeout != 0 {
 		out[autoscaling+"scale-to-zero-pod-retention-period"] = FormatDuration(a.IdleTimeout)

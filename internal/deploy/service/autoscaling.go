@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/autoscale"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+	"github.com/fairlead-platform/fairlead/view"
 )
 
 // Defaults and limits of [Autoscaling].
@@ -17,6 +19,8 @@ const (
 	DefaultIdleTimeout   = 5 * time.Minute
 	minIdleTimeout       = time.Second
 	maxTargetBacklog     = 1_000_000
+	maxTargetRPS         = 1_000_000
+	maxTargetCPUPercent  = 10_000 // an instance may use many times its request
 )
 
 // Autoscaling lets the instance count follow demand. The zero value means that the count is fixed at
@@ -28,6 +32,10 @@ type Autoscaling struct {
 	// TargetConcurrency is the number of concurrent requests per instance that a service aims for.
 	// Zero means [DefaultTargetPercent] of the concurrency limit.
 	TargetConcurrency int `json:"targetConcurrency,omitempty"`
+	// TargetRPS, if set, makes a service aim for that many requests a second per instance instead.
+	TargetRPS int `json:"targetRPS,omitempty"`
+	// TargetCPUPercent, if set, makes it aim for that use of CPU instead; see [Autoscaling.TargetMilliCPU].
+	TargetCPUPercent int `json:"targetCPUPercent,omitempty"`
 	// TargetBacklog is the number of unfinished tasks per instance that a worker pool aims for. Zero
 	// means [DefaultTargetBacklog].
 	TargetBacklog int `json:"targetBacklog,omitempty"`
@@ -59,6 +67,24 @@ func (a Autoscaling) EffectiveTargetConcurrency(t workload.Template) int {
 	return min(cmp.Or(a.TargetConcurrency, max(limit*DefaultTargetPercent/100, 1)), limit)
 }
 
+// TargetMilliCPU returns TargetCPUPercent of the CPU that an instance of t requests, or else of its limit, or else of one core.
+func (a Autoscaling) TargetMilliCPU(t workload.Template) float64 {
+	return float64(cmp.Or(t.Reserved().MilliCPU, t.Resources.MilliCPU, 1000)*int64(a.TargetCPUPercent)) / 100
+}
+
+// target returns what instances of t scale by, and how much of that each should have.
+func (a Autoscaling) target(t workload.Template) (autoscale.Metric, float64) {
+	switch {
+	case !t.HasPort():
+		return autoscale.Backlog, float64(a.EffectiveTargetBacklog())
+	case a.TargetRPS != 0:
+		return autoscale.RequestRate, float64(a.TargetRPS)
+	case a.TargetCPUPercent != 0:
+		return autoscale.CPU, a.TargetMilliCPU(t)
+	}
+	return autoscale.Concurrency, float64(a.EffectiveTargetConcurrency(t))
+}
+
 // String returns the range, as in "0-20".
 func (a Autoscaling) String() string { return fmt.Sprintf("%d-%d", a.Min, a.Max) }
 
@@ -85,6 +111,24 @@ func (a Autoscaling) validate(t workload.Template) error {
 		return naming.Invalidf("use --target-backlog", "a pool receives no requests, so it cannot have a target concurrency")
 	case !t.HasPort() && t.Queue == "":
 		return naming.Invalidf("deploy it with --queue, or give it a fixed count", "a pool without a queue has no backlog to scale by")
+	}
+	return a.validateMetric(t)
+}
+
+func (a Autoscaling) validateMetric(t workload.Template) error {
+	switch {
+	case a.TargetRPS == 0 && a.TargetCPUPercent == 0:
+		return nil
+	case a.TargetRPS < 0 || a.TargetRPS > maxTargetRPS:
+		return naming.Invalidf("", "invalid target request rate %d: must be between 1 and %d", a.TargetRPS, maxTargetRPS)
+	case a.TargetCPUPercent < 0 || a.TargetCPUPercent > maxTargetCPUPercent:
+		return naming.Invalidf("", "invalid target CPU %d: must be between 1 and %d percent", a.TargetCPUPercent, maxTargetCPUPercent)
+	case !t.HasPort():
+		return naming.Invalidf("use --target-backlog", "a pool scales by its queue, so it cannot have a target request rate or CPU")
+	case a.TargetConcurrency != 0, a.TargetRPS != 0 && a.TargetCPUPercent != 0:
+		return naming.Invalidf("give one of --target-concurrency, --target-rps and --target-cpu", "a service scales by only one metric")
+	case a.TargetRPS != 0 && t.EffectiveProtocol() == view.TCP:
+		return naming.Invalidf("use --target-concurrency or --target-cpu", "a tcp service has no requests, so it cannot have a target request rate")
 	}
 	return nil
 }

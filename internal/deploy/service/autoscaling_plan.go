@@ -45,11 +45,12 @@ func percentOfCount(n, percent int) int { return (n*percent + 99) / 100 }
 // is divided by share. A service keeps one slot per revision, which sleeps if a.Min is zero.
 func (a Autoscaling) spec(t workload.Template, percent int) autoscale.Spec {
 	spec := autoscale.Spec{
-		Min: percentOfCount(a.Min, percent), Max: a.Max, Target: float64(a.EffectiveTargetBacklog()),
+		Min: percentOfCount(a.Min, percent), Max: a.Max,
 		ScaleDownDelay: min(autoscale.ScaleDownDelay, a.EffectiveIdleTimeout()), IdleTimeout: a.EffectiveIdleTimeout(),
 	}
+	spec.Metric, spec.Target = a.target(t)
 	if t.HasPort() {
-		spec.Min, spec.Target = max(spec.Min, 1), float64(a.EffectiveTargetConcurrency(t))
+		spec.Min = max(spec.Min, 1)
 		spec.SettleTime = autoscale.SettleTime
 	}
 	return spec
@@ -107,7 +108,8 @@ func (s Scaling) StartingCount(d Desired, r Revision, percent int, cs *ClusterSt
 	isServing := func(i fleet.Instance) bool {
 		return i.State == fleet.InstanceLive && s.Catalog.Value.Serves(i.Revision)
 	}
-	if slices.ContainsFunc(cs.InstancesOf(s.Service), isServing) {
+	countsDemand := spec.Metric == autoscale.Concurrency || spec.Metric == autoscale.Backlog
+	if countsDemand && slices.ContainsFunc(cs.InstancesOf(s.Service), isServing) {
 		n = max(n, spec.Instances(cs.Demand(s.Snapshot).Total()*float64(percent)/100))
 	}
 	return spec.Clamp(n)

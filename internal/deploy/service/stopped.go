@@ -96,6 +96,12 @@ func (d Desired) StartCommand() string {
 	if a.TargetConcurrency != 0 {
 		command += fmt.Sprint(" --target-concurrency ", a.TargetConcurrency)
 	}
+	if a.TargetRPS != 0 {
+		command += fmt.Sprint(" --target-rps ", a.TargetRPS)
+	}
+	if a.TargetCPUPercent != 0 {
+		command += fmt.Sprint(" --target-cpu ", a.TargetCPUPercent)
+	}
 	if a.TargetBacklog != 0 {
 		command += fmt.Sprint(" --target-backlog ", a.TargetBacklog)
 	}

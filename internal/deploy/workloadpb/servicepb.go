@@ -12,6 +12,7 @@ func AutoscalingProto(a service.Autoscaling) *pb.Autoscaling {
 	return wire.OmitEmpty(&pb.Autoscaling{
 		MinInstances: wire.ClampInt32(a.Min), MaxInstances: wire.ClampInt32(a.Max),
 		TargetConcurrency: wire.ClampInt32(a.TargetConcurrency), TargetBacklog: wire.ClampInt32(a.TargetBacklog),
+		TargetRps: wire.ClampInt32(a.TargetRPS), TargetCpuPercent: wire.ClampInt32(a.TargetCPUPercent),
 		IdleTimeout: wire.DurationProto(a.IdleTimeout),
 	})
 }
@@ -22,6 +23,7 @@ func AutoscalingFromProto(p *pb.Autoscaling) service.Autoscaling {
 	return service.Autoscaling{
 		Min: int(p.GetMinInstances()), Max: int(p.GetMaxInstances()),
 		TargetConcurrency: int(p.GetTargetConcurrency()), TargetBacklog: int(p.GetTargetBacklog()),
+		TargetRPS: int(p.GetTargetRps()), TargetCPUPercent: int(p.GetTargetCpuPercent()),
 		IdleTimeout: p.GetIdleTimeout().AsDuration(),
 	}
 }

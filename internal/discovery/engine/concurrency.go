@@ -141,3 +141,13 @@ func (t *concurrencyTable) prune(now time.Time) {
 		}
 	}
 }
+
+// RequestRate returns the requests a second that a revision has answered in the last few seconds.
+func (e *Engine) RequestRate(service, revision string) float64 {
+	for _, t := range e.summaryOf(service).traffic {
+		if t.Revision == revision {
+			return t.RecentRequests
+		}
+	}
+	return 0
+}

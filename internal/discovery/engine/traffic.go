@@ -13,6 +13,9 @@ import (
 // trafficWindowTicks is the period over which traffic is averaged.
 const trafficWindowTicks = 30
 
+// recentTicks is the period of [RevisionTraffic.RecentRequests].
+const recentTicks = 5
+
 // Unattributed errors are reported once both thresholds are reached.
 const (
 	minUnattributedErrorFraction = 0.05
@@ -25,6 +28,8 @@ type RevisionTraffic struct {
 	Revision string // empty for a service without revisions
 	// Requests, Errors and ClientErrors (4xx responses) are per second.
 	Requests, Errors, ClientErrors float64
+	// RecentRequests is like Requests, for only the last few seconds.
+	RecentRequests float64
 	// InFlight is the number of concurrent requests. It is measured both by the durations of ended
 	// requests and by [Engine.Concurrency], which includes queued and unfinished ones. The larger counts.
 	InFlight float64
@@ -103,6 +108,7 @@ func (s serviceTraffic) means(ticks uint64) (out []RevisionTraffic) {
 		if sum := s[revision].sum(ticks, trafficWindowTicks); sum != (trafficCounts{}) {
 			out = append(out, RevisionTraffic{
 				Revision: revision, Requests: sum.requests / n, Errors: sum.errors / n, ClientErrors: sum.clientErrors / n,
+				RecentRequests:       s[revision].sum(ticks, recentTicks).requests / float64(min(ticks, recentTicks)),
 				InFlight:             max(sum.busySeconds, sum.concurrency) / n,
 				UnattributedRequests: sum.unattributedRequests / n, UnattributedErrors: sum.unattributedErrors / n,
 			})

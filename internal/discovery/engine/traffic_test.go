@@ -28,7 +28,7 @@ func TestTraffic_LoadsAreCountedButEjectNothing(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		synctest.Wait()
-		want := []RevisionTraffic{{Revision: "s-00001", Requests: 210, Errors: 200, ClientErrors: 4, InFlight: 6.5, UnattributedRequests: 200, UnattributedErrors: 200}}
+		want := []RevisionTraffic{{Revision: "s-00001", Requests: 210, RecentRequests: 210, Errors: 200, ClientErrors: 4, InFlight: 6.5, UnattributedRequests: 200, UnattributedErrors: 200}}
 		if d := cmp.Diff(want, l.Traffic("s")); d != "" {
 			t.Errorf("traffic (-want +got): %s", d)
 		}

@@ -194,6 +194,7 @@ func (d *Driver) Load(ctx context.Context, stored map[string]workload.Template) 
 		return nil, ctx.Err()
 	}
 	d.workers.Go(d.ping)
+	d.workers.Go(d.followUsage)
 	return records, nil
 }
 

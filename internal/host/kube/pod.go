@@ -47,6 +47,7 @@ type Pod struct {
 	attached            driver.Command // see prepareAttached
 	log                 logs.Mirror
 	logDone             atomic.Bool
+	usage               atomic.Pointer[podUsage]
 	toleratedDials      atomic.Int64 // see maxSilentDials
 
 	// Only Wait uses these. secret and spec are nil once they have been created.

@@ -119,6 +119,7 @@ rules:
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete, list]}
 - {apiGroups: [""], resources: [secrets], verbs: [create, delete, get, list, patch]}
 - {apiGroups: [""], resources: [events], verbs: [list]}
+- {apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list]}
 - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [create, delete, list, patch]}
 {{- if and $values.standby (eq . (first $namespaces)) }}
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create, get, update]}
