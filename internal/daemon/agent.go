@@ -181,14 +181,7 @@ func (a *agentRole) openOutputs(role identity.Role) (err error) {
 	}
 	xdsConfig := xds.Config{Authenticate: a.agent.Authenticate, Zone: a.opts.Zone, MaxStreamsPerIdentity: maxStreamsPerWorkload}
 	if role == identity.Agent && len(a.opts.XDS) > 0 {
-		own := a.credential()
-		dial := grpc.WithTransportCredentials(credentials.NewTLS(credential.ClientTLS(own, time.Now, string(identity.Control))))
-		a.certs = &agent.Certificates{
-			Dir: filepath.Join(a.dir, "workloads"), Agent: own, Log: a.p.log,
-			Sign: func(workload string) credential.SignFunc {
-				return credential.IssueWorkloadVia(workload, a.opts.Control, dial)
-			},
-		}
+		a.certs = newWorkloadCertificates(filepath.Join(a.dir, "workloads"), a.credential(), a.opts.Control, a.p.log)
 		xdsConfig.Certificate = a.certs.Get
 	}
 	a.outputs, err = openOutputs(a.p, a.agent.NewHub(), outputsConfig{
@@ -382,4 +375,11 @@ func (Roles) Agent(ctx context.Context, o options.Agent) (err error) {
 	releaseStartupMemory()
 	<-ctx.Done()
 	return nil
+}
+
+// newWorkloadCertificates returns a cache of the certificates that an agent, whose credential is own, gets for its workloads.
+func newWorkloadCertificates(dir string, own credential.Source, servers []string, log *slog.Logger) *agent.Certificates {
+	dial := grpc.WithTransportCredentials(credentials.NewTLS(credential.ClientTLS(own, time.Now, string(identity.Control))))
+	sign := func(workload string) credential.SignFunc { return credential.IssueWorkloadVia(workload, servers, dial) }
+	return &agent.Certificates{Dir: dir, Agent: own, Sign: sign, Log: log}
 }

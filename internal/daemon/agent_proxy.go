@@ -153,6 +153,8 @@ func (a *hostAgent) serveMachine(ctx context.Context, shared *agent.Agent, serve
 		Network: c.Network, NamesDir: a.cfg.path("names"), Workloads: c.Workloads, Credential: a.cfg, NewReporter: shared.NewReporter,
 		Revoked: a.host.Revoked, ViewsDir: a.cfg.path("workloads"), OpenAgent: a.openAgentAs, InboundPorts: c.InboundPorts, Source: c.Source,
 	}
+	cfg.Certificates = newWorkloadCertificates(a.cfg.path("certificates"), a.cfg, a.cfg.Servers, a.log)
+	new(taskGroup).start(ctx, cfg.Certificates.Run)
 	if _, err := os.Stat(proxy.KubeletPodsDir); err == nil && c.Node != "" { // it serves a runtime's pods
 		if cfg.Revoked, err = loadRevocations(a.cfg.path("")); err != nil {
 			return err

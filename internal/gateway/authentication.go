@@ -117,7 +117,7 @@ func (x *exchange) refuseUndecided(text string) bool {
 func (x *exchange) askAuthService(r *http.Request, client netip.Addr) bool {
 	auth := x.protection.ForwardAuth
 	if auth.Service == "" {
-		return x.refuseUndecided("cannot authenticate the request: the route's authentication service was deleted")
+		return x.refuseUndecided("cannot authenticate the request: its authentication service was deleted")
 	}
 	answer, problem := x.callAuthService(r, client)
 	switch {
@@ -178,6 +178,9 @@ func (x *exchange) callAuthService(request *http.Request, client netip.Addr) (_ 
 	r := &http.Request{
 		Method: http.MethodGet, URL: u, Host: host, Header: h, Body: http.NoBody, RemoteAddr: x.r.RemoteAddr,
 		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
+	}
+	if svc.refusalOf(r, x.g.asCaller()) != nil {
+		return nil, "its paths do not allow gateways"
 	}
 	answer := &authAnswer{header: http.Header{}}
 	sub := x.g.newExchange(answer, r.WithContext(ctx), nil, selection{target: target{svc: svc}})

@@ -182,9 +182,9 @@ func (x *exchange) route(ix *routeIndex) bool {
 	if x.crossing != nil {
 		return x.crossing.routeGuest(ix)
 	}
-	to := ix.followSession(x.r, ix.selectTarget(x.r))
+	to := x.g.withPaths(ix.followSession(x.r, ix.selectTarget(x.r)), x.r)
 	x.svc, x.entry.Tag, x.decision = to.svc, to.tag, to.decision
-	x.mirroring.mirrors = to.mirrors
+	x.mirroring.mirrors = x.g.withoutRestrictedMirrors(to, x.r)
 	switch {
 	case !x.admit(x.r, to):
 	case x.svc != nil:

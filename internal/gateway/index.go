@@ -54,12 +54,14 @@ type service struct {
 	memory     *rescue.Memory
 	requests   *requests.Recorder
 	copies     *copyBudget
+	paths      servicePaths
 	// restartWait, which only a Dispatcher sets, is how long a request waits for an instance if there is none.
 	restartWait time.Duration
 }
 
 // inherit takes over the state that outlasts a route from the service that s replaces, which may be nil.
 func (s *service) inherit(previous *service) {
+	s.paths = cmp.Or(previous, s).paths.next(s.name, s.route.Paths)
 	if previous == nil {
 		s.memory, s.requests, s.copies = new(rescue.Memory), new(requests.Recorder), new(copyBudget)
 		return

@@ -38,7 +38,7 @@ func (x *exchange) describeClient() crossregion.Client {
 		return crossregion.Client{Internal: x.svc.route.TCP.Internal}
 	}
 	if x.fromGateway {
-		return crossregion.Client{Caller: string(identity.Gateway) + "/" + x.g.cfg.Name}
+		return crossregion.Client{Caller: x.g.asCaller().String()}
 	}
 	if caller, ok := x.r.Context().Value(callerKey{}).(string); ok {
 		return crossregion.Client{Caller: caller}
@@ -68,16 +68,15 @@ func (rt *requestRouter) mayReach(svc *service, client crossregion.Client) bool 
 // protectGuest enforces this region's protection on a peer's request. If that refuses it, protectGuest responds
 // and returns false.
 func (x *exchange) protectGuest(ix *routeIndex, client crossregion.Client) bool {
-	if x.r == nil || client.Caller != "" { // routes protect neither TCP connections nor calls with an identity
+	if x.r == nil { // a TCP connection has no paths
 		return true
 	}
 	r := clientRequest(x.r, client)
-	to := ix.selectTarget(r)
-	if !to.forwards(r, x.svc.name, x.r.URL) {
-		if r.URL = x.r.URL; client.Internal {
-			return true
-		}
-		to = ix.selectByBuiltInName(r, x.svc)
+	var to selection
+	if client.Caller == "" {
+		to = x.g.withPaths(ix.selectForGuest(r, x.r.URL, x.svc, client.Internal), r)
+	} else if to.decision = x.svc.refusalOf(x.r, authz.ParseCaller(client.Caller)); to.decision == nil {
+		return true // protection does not apply to calls with an identity
 	}
 	if to.svc == nil {
 		x.decision = to.decision
@@ -85,6 +84,18 @@ func (x *exchange) protectGuest(ix *routeIndex, client crossregion.Client) bool 
 		return false
 	}
 	return x.admit(r, to)
+}
+
+// selectForGuest returns the protection that routes give r, which a peer has forwarded to svc with the path of
+// forwarded. If they would not have done that, it gives r that path.
+func (ix *routeIndex) selectForGuest(r *http.Request, forwarded *url.URL, svc *service, internal bool) selection {
+	if to := ix.selectTarget(r); to.forwards(r, svc.name, forwarded) {
+		return to
+	}
+	if r.URL = forwarded; internal {
+		return selection{target: target{svc: svc}}
+	}
+	return ix.selectByBuiltInName(r, svc)
 }
 
 // clientRequest returns a forwarded request as its client sent it, but to a listener of this gateway.

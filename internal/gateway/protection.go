@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
@@ -22,6 +23,17 @@ type protection struct {
 	maxClients int
 	passwords  map[string]*password // by hash
 	hashes     []string             // of Users, sorted
+}
+
+// isOfPaths reports whether p belongs to a service's paths, and not to a route.
+func (p *protection) isOfPaths() bool { return strings.HasPrefix(p.route, pathsPrefix) }
+
+// owner names the service or route that has p.
+func (p *protection) owner() string {
+	if service, ok := strings.CutPrefix(p.route, pathsPrefix); ok {
+		return "service " + service
+	}
+	return "route " + p.route
 }
 
 // protections holds the protection of all rules. It is immutable.
@@ -125,7 +137,11 @@ func (x *exchange) admit(r *http.Request, to selection) bool {
 	if x.bodyLimit != nil && x.r.ContentLength > x.bodyLimit.MaxBodyBytes {
 		return x.refuseBody()
 	}
-	if i := slices.IndexFunc(list, func(p applied) bool { return p.only&rules.Password != 0 }); i >= 0 {
+	for _, ofPaths := range []bool{true, false} { // neither a route's users nor those of the service replace the other's
+		i := slices.IndexFunc(list, func(p applied) bool { return p.only&rules.Password != 0 && p.isOfPaths() == ofPaths })
+		if i < 0 {
+			continue
+		}
 		if x.protection = list[i].protection; !x.checkPassword(r, clientKey(client)) {
 			return false
 		}
@@ -153,10 +169,10 @@ func clientKey(client netip.Addr) netip.Addr {
 	return client
 }
 
-// refuse fails the request on behalf of its protection, and returns false. text follows the route's name.
+// refuse fails the request on behalf of its protection, and returns false. text follows the name of its owner.
 func (x *exchange) refuse(status int, code, text string) bool {
 	x.result.refused = true
-	x.fail(status, code, "route "+x.protection.route+" "+text)
+	x.fail(status, code, x.protection.owner()+" "+text)
 	return false
 }
 

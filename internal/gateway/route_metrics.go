@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"maps"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -56,7 +57,12 @@ func (m *ruleMetrics) add(k ruleSeries) {
 // prune removes the series of the rules that ix no longer has.
 func (m *ruleMetrics) prune(ix *routeIndex) {
 	ix.mu.RLock()
-	sets := ix.rules.sets
+	sets := slices.Collect(maps.Values(ix.rules.sets))
+	for _, s := range ix.services {
+		if s.paths.table != nil {
+			sets = append(sets, s.paths.table.Set)
+		}
+	}
 	ix.mu.RUnlock()
 	live := map[ruleKey]bool{}
 	for _, s := range sets {

@@ -128,6 +128,10 @@ func (s *workloadServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		WriteError(w, r, http.StatusForbidden, "denied", "service "+service+" does not exist or does not allow this caller")
 		return
 	}
+	if d := svc.refusalOf(r, authz.ParseCaller(callerOf(*r.TLS))); d != nil {
+		WriteError(w, r, d.Status, d.Reason, d.Explain())
+		return
+	}
 	r = withCaller(r, *r.TLS)
 	r.TLS = nil // the application used http, which X-Forwarded-Proto must say
 	s.g.proxy(w, r, nil, selection{target: target{svc, tag}})

@@ -110,7 +110,7 @@ func (b *testbed) publish(services ...view.Service) {
 		b.views.Deliver(&v, viewdiff.Adds, nil)
 	}
 	for _, v := range b.services {
-		e := view.DirectoryEntry{Name: v.Name, Aliases: v.Aliases, Callers: v.Callers, Application: v.Application, Claimant: v.Claimant}
+		e := view.DirectoryEntry{Name: v.Name, Aliases: v.Aliases, Callers: v.Callers, CallerPaths: v.CallerPaths, Application: v.Application, Claimant: v.Claimant}
 		for _, tag := range v.Tags {
 			e.Tags = append(e.Tags, tag.Name)
 		}

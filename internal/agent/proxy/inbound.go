@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -40,6 +41,7 @@ type inbound struct {
 	revoked    *identity.RevocationList
 	// choose, if set, returns the inbound that handles a connection from its TLS hello on; see [nodePort].
 	choose func(serverName string) *inbound
+	paths  atomic.Pointer[decodedPaths] // see callerPaths
 
 	mu   sync.Mutex
 	open inboundConns
@@ -53,6 +55,8 @@ type inboundConn struct {
 	client  identity.Peer
 	port    int // zero for the main port
 	backend net.Conn
+	// limited is set if the client's requests are read, and each is checked against the service's paths.
+	limited bool
 }
 
 // maxHandshakes limits an instance's unauthenticated connections. A further one replaces the oldest, so that
@@ -149,9 +153,10 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 				return err
 			}
 			c.client = peer
-			if !in.allows(c) {
+			if !in.allowsCaller(peer.Caller()) {
 				in.p.awaitService(ctx, in.service)
 			}
+			c.limited = c.port == 0 && in.isLimited(peer.Caller())
 			stopWatching = in.revoked.OnRevoke(peer, func() { splice.Reset(socket) })
 			if slices.ContainsFunc(peer.RevocableIDs(), in.revoked.Contains) || !in.allows(c) {
 				result = "denied"
@@ -197,14 +202,20 @@ func (in *inbound) terminate(socket *net.TCPConn) {
 		delete(in.open, socket)
 		finish()
 	}
-	if c.client.ID.Role != identity.Prober {
+	switch {
+	case c.client.ID.Role == identity.Prober:
+		go func() {
+			defer closed()
+			serveProbes(conn, c.backend)
+		}()
+	case c.limited:
+		go func() {
+			defer closed()
+			in.serveLimited(conn, c.backend, c.client.Caller())
+		}()
+	default:
 		splice.Start(conn, c.backend, closed)
-		return
 	}
-	go func() {
-		defer closed()
-		serveProbes(conn, c.backend)
-	}()
 }
 
 // connect connects to the port that a client has asked for.
@@ -248,9 +259,13 @@ func lingerAndClose(socket *net.TCPConn) {
 
 // allows reports whether a connection's client may use its port.
 func (in *inbound) allows(c *inboundConn) bool {
-	allowed := in.allowsCaller(c.client.Caller())
-	if !allowed || c.port == 0 {
-		return allowed
+	switch caller := c.client.Caller(); {
+	case !in.allowsCaller(caller):
+		return false
+	case !c.limited && in.isLimited(caller): // nothing would check its requests
+		return false
+	case c.port == 0:
+		return true
 	}
 	e, _ := in.p.describe(in.service)
 	return in.further.allows(c.client, c.port, e.Callers)
@@ -260,10 +275,10 @@ func (in *inbound) allows(c *inboundConn) bool {
 // accepted if the policy lists any of them. That agent's proxy refuses the others.
 func (in *inbound) allowsCaller(client authz.Caller) bool {
 	e, known := in.p.describe(in.service)
-	switch identity.Role(client.Role) {
-	case identity.Gateway, identity.Prober, identity.Control, identity.Operator:
+	switch role := identity.Role(client.Role); {
+	case isPlatform(client):
 		return true
-	case identity.Host, identity.Relay: // they may see every service, but have no reason to call one
+	case role == identity.Host, role == identity.Relay: // they may see every service, but have no reason to call one
 		return false
 	}
 	return known && authz.Check(client, in.service, e.Callers) == nil

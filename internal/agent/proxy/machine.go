@@ -48,9 +48,11 @@ type MachineConfig struct {
 	Source    string // of the pods' cluster
 	// Credential is the agent's. Instances accept it if their policy allows any of the agent's workloads, so
 	// only the Machine keeps the others out.
-	Credential  credential.Source
-	NewReporter func(authz.Caller) func(*pb.ReportOutcomesRequest)
-	Revoked     *identity.RevocationList
+	Credential credential.Source
+	// Certificates has those of the workloads, for the services that limit callers by path.
+	Certificates *agent.Certificates
+	NewReporter  func(authz.Caller) func(*pb.ReportOutcomesRequest)
+	Revoked      *identity.RevocationList
 	// OpenAgent returns an agent that has a workload's identity, and caches its views in a directory in ViewsDir.
 	OpenAgent func(workload, dir string, own credential.Source) (*agent.Agent, error)
 	ViewsDir  string
@@ -254,7 +256,7 @@ func (m *Machine) caller(id callerID, from netip.AddrPort, err error) *machineCa
 			cfg.KubernetesSource = m.cfg.Source
 		}
 		if !id.Anonymous || m.cfg.Workloads == nil { // otherwise it could be a user who is not allowed
-			cfg.MTLS = identity.ServiceClient{Credential: m.cfg.Credential, Revoked: m.cfg.Revoked}
+			cfg.MTLS = m.newWorkloadClient(id.Workload)
 		}
 		ctx, stop := context.WithCancel(m.ctx)
 		if id.group != nil {

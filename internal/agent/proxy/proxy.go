@@ -145,7 +145,7 @@ func (p *Proxy) describe(service string) (e view.DirectoryEntry, exists bool) {
 	if v == nil || v.Deleted || service == view.DirectoryName || !exists && d != nil && v.Epoch == d.Epoch {
 		return e, exists
 	}
-	e = view.DirectoryEntry{Name: service, Callers: v.Callers, Application: v.Application, Claimant: v.Claimant}
+	e = view.DirectoryEntry{Name: service, Callers: v.Callers, CallerPaths: v.CallerPaths, Application: v.Application, Claimant: v.Claimant}
 	for _, tag := range v.Tags {
 		e.Tags = append(e.Tags, tag.Name)
 	}
@@ -172,7 +172,7 @@ func (p *Proxy) StopAssigning() { p.addresses.freeze() }
 
 type metrics struct {
 	calls, lookups, inbound, retries, limited *prometheus.CounterVec
-	copies, unidentified                      *prometheus.CounterVec
+	copies, unidentified, refused             *prometheus.CounterVec
 	connections, unserved                     *prometheus.GaugeVec
 	latency                                   *prometheus.HistogramVec
 }
@@ -191,6 +191,8 @@ func newMetrics(r prometheus.Registerer) metrics {
 		lookups: counter("fairlead_proxy_lookups_total", "DNS queries. The result is service, unknown, forwarded or failed.", "result"),
 		inbound: counter("fairlead_proxy_inbound_total",
 			"Mutual TLS connections to instances. The result is ok, denied, unreachable or handshake.", "service", "result"),
+		refused: counter("fairlead_proxy_refused_total",
+			"Requests that a service's paths refused in front of an instance. The reason is denied or ambiguous-path.", "service", "reason"),
 		retries: counter("fairlead_proxy_retries_total", "Attempts that failed and were retried."),
 		copies:  counter("fairlead_proxy_mirrored_total", "Copies of requests for a route's mirrors. The result is sent or dropped.", "service", "result"),
 		limited: counter("fairlead_proxy_limited_total", "Connections that were reset because the workload had too many.", "caller"),

@@ -84,6 +84,9 @@ func (s State) GatewayListeners() routing.GatewayListeners {
 // the gateways' listeners that serve it. A change in the service also triggers RoutesChanged.
 func (s State) ViewAttributes(service string, a view.Attributes, gateways routing.GatewayListeners) view.Attributes {
 	snapshot := s.cache.snapshot(service)
+	if a.CallerPaths != "" && !s.cache.accessOf(snapshot).EnforcesCallerPaths(snapshot) {
+		a.Callers, a.CallerPaths, a.CallersOnAllPaths = a.CallersOnAllPaths, "", nil
+	}
 	if a.Rules = s.cache.attachedRules(service); !snapshot.Deployed() {
 		return a
 	}

@@ -122,12 +122,12 @@ func (sl *sleeper) send(ctx context.Context, s *service.Snapshot, cs *service.Cl
 // activators returns the gateway listeners that stand in for a service's instances. Plaintext ones are
 // preferred where they are safe, because every kind of client can use them. Of those, internal ones are
 // preferred, because public ones may expect a load balancer in front of them. A public one would also treat
-// internal callers as outsiders if a rule protects the service.
+// internal callers as outsiders if a rule protects the service, and either kind would if its own paths are restricted.
 func (sc *storeCache) activators(s *service.Snapshot, a exposure.Access, gateways routing.GatewayListeners) []string {
 	switch {
 	case !a.Routed:
 		return nil
-	case a.Visibility == routing.Hidden || s.UsesMTLS():
+	case a.Visibility == routing.Hidden || s.UsesMTLS() || len(a.Paths) > 0:
 	case len(gateways.Internal) > 0:
 		return gateways.Internal
 	case len(gateways.Public) > 0 && a.Visibility == routing.Public && !sc.isGuarded(s.Service, a.HostNames):

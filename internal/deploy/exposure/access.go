@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -39,6 +40,8 @@ type Access struct {
 	Callers    []string
 	Restricted bool
 	Exposed    bool
+	// Paths restricts parts of the service.
+	Paths rules.Paths
 	// Opening is set while the service is cluster-local only because the deploy that makes it public is unfinished.
 	Opening bool
 	// Held is set while the region's [policy.Hold] closes a public service. See [Access.InEffect].
@@ -69,12 +72,12 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 	}
 	a := Access{
 		Service: s.Service, Visibility: routing.Hidden, Exposed: e.Exists(), HasOtherSources: others,
-		Callers: p.Value.AllowedCallers, Restricted: authz.Restricts(p.Value.AllowedCallers),
+		Callers: p.Value.AllowedCallers, Restricted: authz.Restricts(p.Value.AllowedCallers), Paths: p.Value.Paths,
 		HostNames: append([]string{naming.LocalHost(s.Service)}, hosts...),
 	}
 	wantsPublic := s.Desired.Exists() && !s.Desired.Value.ClusterLocal && !e.Value.ClusterLocal
 	a.Opening = wantsPublic && s.ClusterLocal()
-	corrupt := e.corrupt || p.corrupt && !e.Exists()
+	corrupt := e.corrupt || p.corrupt // the policy may have had protected paths
 	notExposed := !s.Deployed() && !e.Value.External && !(others && e.Exists()) || ix.ListsSources(s.Service) && !e.Exists()
 	a.Routed = !s.IsPool() && !corrupt && !notExposed
 	switch {
@@ -85,7 +88,7 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		if a.Reason, a.ServicePort = ReasonTCP, cmp.Or(t.ServicePort, t.Container.Port); len(p.Value.Ports) > 0 {
 			a.ServicePort = p.Value.Ports[0].Number
 		}
-		if e.Value.TCPPort != 0 {
+		if e.Value.TCPPort != 0 && len(a.Paths) == 0 { // nothing could enforce them
 			a.TCP = routing.TCPPort{Number: e.Value.TCPPort, Internal: clusterLocal}
 		}
 	case corrupt:
@@ -105,6 +108,22 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 	}
 	a.Held = ix.hold.Closes(s.Service) && a.IsPublic()
 	return a
+}
+
+// EnforcesCallerPaths reports whether every instance that gets a service's calls is behind a proxy that knows their
+// callers, and can read them.
+func (a Access) EnforcesCallerPaths(s *service.Snapshot) bool {
+	if !s.Deployed() || a.HasOtherSources {
+		return false
+	}
+	for _, split := range s.Routes.Value.Current.Splits {
+		for _, revision := range split.Allowed {
+			if t := s.Revision(revision).Value.Template; !t.MTLS || t.EffectiveProtocol() == view.TCP {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // IsPublic reports whether the service is meant to be served on the gateways' public listeners, or on a public TCP port.
@@ -161,6 +180,9 @@ func (a Access) Summary() string {
 	}
 	if a.Restricted {
 		text += "; callers: " + strings.Join(a.Callers, ", ")
+	}
+	if len(a.Paths) > 0 {
+		text += "; some paths are restricted"
 	}
 	return text
 }

@@ -1,6 +1,7 @@
 package exposure
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz"
@@ -8,6 +9,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/view"
 )
 
@@ -40,6 +42,7 @@ func TestAccess(t *testing.T) {
 		"restricted and local":   {requested, restricted, "", routing.Hidden, ReasonCallerRestricted},
 		"restricted and exposed": {public, restricted, "{}", routing.Public, ReasonExposed},
 		"corrupt policy":         {public, "{", "", routing.Hidden, ReasonCorrupt},
+		"corrupt and exposed":    {public, "{", "{}", routing.Hidden, ReasonCorrupt},
 		"corrupt exposure":       {public, "", "{", routing.Hidden, ReasonCorrupt},
 		"deployed tcp":           {tcp, "", "{}", routing.Hidden, ReasonTCP},
 		"external":               {external, "", "", routing.Hidden, ReasonNotExposed},
@@ -100,6 +103,35 @@ func TestAccess_TCPPort(t *testing.T) {
 		ix.Put(policy.Kind.Name, "db", 1, []byte(`{"allowedCallers": ["caller/a"]}`))
 		if r, _ := ix.Route(&s, routing.Route{Service: "db"}, true); r.TCP != c.want || r.Visibility != routing.Hidden {
 			t.Errorf("%s: port %+v and visibility %v, want %+v and hidden", name, r.TCP, r.Visibility, c.want)
+		}
+	}
+}
+
+func TestPaths_FailClosedWhereNothingSeesThem(t *testing.T) {
+	routed := func(templates ...workload.Template) *service.Snapshot {
+		s := &service.Snapshot{Service: "web", Desired: service.Doc[service.Desired]{Version: 1}}
+		for i, template := range templates {
+			name := fmt.Sprint("web-", i)
+			s.Revisions = append(s.Revisions, service.Doc[service.Revision]{Version: 1, Value: service.Revision{Name: name, Template: template}})
+			s.Routes.Value.Current.Splits = append(s.Routes.Value.Current.Splits, routing.Split{Revision: name, Allowed: []string{name}})
+		}
+		return s
+	}
+	secure, plain, tcp := workload.Template{MTLS: true}, workload.Template{}, workload.Template{MTLS: true, Protocol: view.TCP}
+	ix := NewIndex()
+	ix.Put(policy.Kind.Name, "web", 1, []byte(`{"paths": [{"path": "/admin", "callers": ["service/ops"]}]}`))
+	ix.Put(policy.KindExposure.Name, "web", 1, []byte(`{"tcpPort": 5432}`))
+	for name, tc := range map[string]struct {
+		snapshot *service.Snapshot
+		enforces bool
+	}{
+		"mutual TLS":           {routed(secure, secure), true},
+		"a plaintext revision": {routed(secure, plain), false},
+		"tcp":                  {routed(tcp), false},
+		"not deployed":         {&service.Snapshot{Service: "web"}, false},
+	} {
+		if a := ix.Access(tc.snapshot); a.EnforcesCallerPaths(tc.snapshot) != tc.enforces || a.TCP.Number != 0 {
+			t.Errorf("%s: got %+v", name, a)
 		}
 	}
 }

@@ -136,11 +136,12 @@ func (ix *Index) Route(s *service.Snapshot, deployed routing.Route, routed bool)
 	if !e.Value.External && !(access.HasOtherSources && e.Exists()) {
 		if live {
 			deployed.Visibility, deployed.TCP = max(deployed.Visibility, access.Visibility), access.TCP
+			deployed.Paths = access.Paths.Encode()
 		}
 		return deployed, routed
 	}
 	r := routing.Route{
-		Service: s.Service, Sequence: e.Version, Visibility: access.Visibility, TCP: access.TCP,
+		Service: s.Service, Sequence: e.Version, Visibility: access.Visibility, TCP: access.TCP, Paths: access.Paths.Encode(),
 		Hosts: append([]string{naming.LocalHost(s.Service)}, e.Value.HostNames...),
 		// As in the service's view, the only request group is named after the service.
 		Splits:          []routing.Split{{Percent: 100, Group: s.Service, Allowed: []string{routing.AnyRevision}}},

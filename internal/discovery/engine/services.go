@@ -88,8 +88,7 @@ func (sh *shard) applySettings(name string) {
 
 // applyAttributes passes the settings to publish in a service's view to the evaluator.
 func (sh *shard) applyAttributes(name string) {
-	a := sh.inputs.policy(name).Attributes()
-	a.Callers = sh.inputs.mode.Publish(a.Callers)
+	a := sh.inputs.policy(name).Published(sh.inputs.mode)
 	c := sh.inputs.baseContract(name)
 	a.Slow, a.FailureCodes = c.Latency.Published(), c.FailureCodes.Published()
 	a.Protocol, a.Unconfirmed = sh.protocol(name), sh.services.get(name).unconfirmed

@@ -69,5 +69,6 @@ func directoryEntry(v *view.Service) view.DirectoryEntry {
 	slices.Sort(tags)
 	return view.DirectoryEntry{
 		Name: v.Name, Aliases: v.Aliases, Tags: slices.Compact(tags), Callers: v.Callers, Application: v.Application, Claimant: v.Claimant,
+		CallerPaths: v.CallerPaths, CallersOnAllPaths: v.CallersOnAllPaths,
 	}
 }

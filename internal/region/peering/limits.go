@@ -127,8 +127,8 @@ func viewSize(v *view.Service) int {
 		add(p.Revision, string(p.Protocol), string(p.Unrecognized))
 	}
 	for _, d := range v.Directory {
-		add(slices.Concat(d.Aliases, d.Tags, d.Callers, []string{d.Name, d.Application, d.Claimant, string(d.Unrecognized)})...)
+		add(slices.Concat(d.Aliases, d.Tags, d.Callers, d.CallersOnAllPaths, []string{d.Name, d.CallerPaths, d.Application, d.Claimant, string(d.Unrecognized)})...)
 	}
-	add(slices.Concat(v.Callers, v.Aliases, v.ConsulTags, []string{v.Application, v.Claimant})...)
+	add(slices.Concat(v.Callers, v.CallersOnAllPaths, v.Aliases, v.ConsulTags, []string{v.CallerPaths, v.Application, v.Claimant})...)
 	return size
 }

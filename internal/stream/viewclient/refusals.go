@@ -49,6 +49,7 @@ func (t *serviceTable) trusted(x *serviceState, v *view.Service) *view.Service {
 		if x.withheld == nil {
 			x.withheld = &view.Service{Name: v.Name, Version: v.Version, Epoch: v.Epoch, Empty: true}
 			x.withheld.Callers, x.withheld.Protocol, x.withheld.Ports = v.Callers, v.Protocol, v.Ports
+			x.withheld.CallerPaths = v.CallerPaths
 		}
 		return x.withheld
 	}
