@@ -128,6 +128,13 @@ func TestAgentProxy_ServesAMachine(t *testing.T) {
 	m.await(batchUser, "curl -sS -w '%{http_code}' http://vault", "403")
 	m.await(strangerUser, "curl -s http://api || echo refused", "refused")
 	a.waitFor("--workload NAME=" + strangerUser)
+
+	t.Log("a service that limits callers by path tells the workloads apart")
+	f.must("deploy", "ledger", "--mtls", "--", testapp)
+	f.must("set", "ledger", "paths=[{path: /admin, callers: [agent/m1/shop]}]")
+	m.await(batchUser, "curl -sS -w '%{http_code}' http://ledger/admin", "403")
+	m.await(batchUser, "curl -sS http://ledger", "ledger-00001")
+	m.await(shopUser, "curl -sS http://ledger/admin", "ledger-00001")
 	m.await(shopUser, "curl -sS http://missing", "Could not resolve")
 	eventually(t, "explain shows both callers", func() bool {
 		m.as(shopUser, "curl http://vault")

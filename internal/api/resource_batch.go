@@ -212,7 +212,11 @@ func (b *batch) applyResource(r *pb.Resource, o resource.Options) (*pb.ResourceR
 }
 
 func (b *batch) deleteResource(req *pb.DeleteResourceRequest) (*pb.ResourceResult, error) {
-	o := resource.Options{Version: req.Version, Force: req.GetForce(), Orphan: req.GetOrphan()}
+	return b.deleteWith(req, resource.Options{})
+}
+
+func (b *batch) deleteWith(req *pb.DeleteResourceRequest, o resource.Options) (*pb.ResourceResult, error) {
+	o.Version, o.Force, o.Orphan = req.Version, req.GetForce(), req.GetOrphan()
 	return b.changeResource(req.GetKind(), req.GetName(), fairleadv1connect.ResourceServiceDeleteResourceProcedure, req, o,
 		func(k resource.Kind, name string, o resource.Options) (*pb.ResourceResult, error) {
 			result, err := k.Delete(b.ctx, name, o)
@@ -597,7 +601,7 @@ func (b *batch) pruneOne(r *pb.ResourceResult, force bool) (hasData bool, err er
 			return err
 		})
 	}
-	result, err := b.deleteResource(&pb.DeleteResourceRequest{Kind: r.Kind, Name: r.Name, Force: force})
+	result, err := b.deleteWith(&pb.DeleteResourceRequest{Kind: r.Kind, Name: r.Name, Force: force}, resource.Options{Lifted: liftedByDeletion})
 	r.Action, r.Notes = result.GetAction(), result.GetNotes()
 	return false, err
 }

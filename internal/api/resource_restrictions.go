@@ -4,19 +4,21 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/internal/base/authz"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
 	"github.com/fairlead-platform/fairlead/internal/schema/rules"
 )
 
-// This file lists the restrictions on access that each kind of resource can have. An exact apply must not end them unasked.
+// This file finds the restrictions on access that a change ends. Neither an exact apply nor a prune may end them unasked.
+// A field declares that it is one with the option restriction.
 
 // liftedRestrictions implements [resource.Options.Lifted].
 func liftedRestrictions(before, after proto.Message) []string {
 	var l lifted
-	switch old := before.(type) {
+	l.compareFields(before.ProtoReflect(), after.ProtoReflect())
+	switch old := before.(type) { // these have fields that restrict only together with others
 	case *pb.ServiceSettings:
 		l.compareServices(old, after.(*pb.ServiceSettings))
 	case *pb.HTTPRouteSpec:
@@ -27,17 +29,18 @@ func liftedRestrictions(before, after proto.Message) []string {
 		l.compareGrants(old.GetGrants(), after.(*pb.UserSpec).GetGrants())
 	case *pb.OIDCGroupSpec:
 		l.compareGrants(old.GetGrants(), after.(*pb.OIDCGroupSpec).GetGrants())
-	case *pb.QueueSettings:
-		l.compare("the list of publishers", len(old.GetPublishers()) > 0, len(after.(*pb.QueueSettings).GetPublishers()) > 0)
-	case *pb.SourceSpec:
-		next := after.(*pb.SourceSpec)
-		l.compare("the list of namespaces", len(old.GetKubernetes().GetNamespaces()) > 0, len(next.GetKubernetes().GetNamespaces()) > 0)
-	case *pb.DefaultAccessSpec:
-		next := after.(*pb.DefaultAccessSpec)
-		l.compare("default deny", authz.Mode(old.GetMode()) == authz.Deny, authz.Mode(next.GetMode()) == authz.Deny)
-		l.compare("mutual TLS", old.GetMtls(), next.GetMtls())
 	}
 	return l
+}
+
+// liftedByDeletion is liftedRestrictions for a route, whose services outlive it. Any other kind that can be pruned takes what
+// it restricts with it.
+func liftedByDeletion(before, empty proto.Message) []string {
+	switch before.(type) {
+	case *pb.HTTPRouteSpec, *pb.GRPCRouteSpec:
+		return liftedRestrictions(before, empty)
+	}
+	return nil
 }
 
 // lifted holds the names of the restrictions that a change ends.
@@ -49,10 +52,39 @@ func (l *lifted) compare(name string, before, after bool) {
 	}
 }
 
+// compareFields compares the fields whose restriction has a name, also in the messages that old contains outside lists.
+func (l *lifted) compareFields(old, next protoreflect.Message) {
+	fields := old.Descriptor().Fields()
+	for i := range fields.Len() {
+		f := fields.Get(i)
+		r := proto.GetExtension(f.Options(), pb.E_Restriction).(*pb.Restriction)
+		switch {
+		case !old.Has(f):
+		case r.GetName() != "":
+			l.compare(r.GetName(), restricts(old, f, r), restricts(next, f, r))
+		case f.Message() != nil && f.Cardinality() != protoreflect.Repeated:
+			l.compareFields(old.Get(f).Message(), next.Get(f).Message())
+		}
+	}
+}
+
+// restricts reports whether a field of m is set, and has none of its open values.
+func restricts(m protoreflect.Message, f protoreflect.FieldDescriptor, r *pb.Restriction) bool {
+	isOpen := func(v protoreflect.Value) bool { return slices.Contains(r.GetOpenValues(), v.String()) }
+	if !f.IsList() {
+		return m.Has(f) && !isOpen(m.Get(f))
+	}
+	list := m.Get(f).List()
+	for i := range list.Len() {
+		if isOpen(list.Get(i)) {
+			return false
+		}
+	}
+	return list.Len() > 0
+}
+
 func (l *lifted) compareServices(old, next *pb.ServiceSettings) {
-	l.compare("the list of allowed callers", authz.Restricts(old.GetPolicy().GetAllowedCallers()), authz.Restricts(next.GetPolicy().GetAllowedCallers()))
-	l.compare("mutual TLS", old.GetPolicy().GetMtls(), next.GetPolicy().GetMtls())
-	l.compare("the cluster-local exposure", old.GetExposure().GetClusterLocal(), next.GetExposure().GetClusterLocal())
+	l.compare("the restriction of a path", true, !dropsPathRestriction(old, next))
 
 	listsAgents := func(s *pb.ServiceSource) bool { return len(s.GetRegistered().GetAgents()) > 0 }
 	if slices.ContainsFunc(old.GetSources(), listsAgents) {
@@ -72,12 +104,12 @@ func compiledSet[S workloadpb.RouteSpec](spec S) *rules.Set {
 }
 
 func (l *lifted) compareRoutes(old, next *rules.Set) {
-	restricts := slices.ContainsFunc(old.Rules, func(r rules.Rule) bool { return r.Protection.Restricts() })
-	l.compare("an allow list or authentication", restricts, !rules.DropsAccessControl(old, next))
+	protected := slices.ContainsFunc(old.Rules, func(r rules.Rule) bool { return r.Protection.Restricts() })
+	l.compare("an allow list or authentication", protected, !rules.DropsAccessControl(old, next))
 
 	// A service is still served at a host name, or on a listener, that its route no longer covers.
 	coversHosts := len(next.Hosts) == 0 || len(old.Hosts) > 0 && containsAll(next.Hosts, old.Hosts)
-	l.compare("the protection of a host name or listener", restricts, coversHosts && containsAll(next.Listeners, old.Listeners))
+	l.compare("the protection of a host name or listener", protected, coversHosts && containsAll(next.Listeners, old.Listeners))
 
 	inMaintenance := func(r rules.Rule) bool { return r.Protection != nil && r.Protection.Maintenance != "" }
 	l.compare("maintenance", slices.ContainsFunc(old.Rules, inMaintenance), slices.ContainsFunc(next.Rules, inMaintenance))

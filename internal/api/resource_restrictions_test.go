@@ -30,6 +30,7 @@ func TestExact_EndsOnlyItsOwnRestrictionsUnasked(t *testing.T) {
 		"publishers":  {"queue", ``, `"publishers": ["web"]`},
 		"callers":     {"service", static, static + `, "policy": {"allowedCallers": ["service/web"]}`},
 		"any caller":  {"service", `"policy": {"allowedCallers": ["*"]}`, `"policy": {"allowedCallers": ["service/web"]}`},
+		"paths":       {"service", static, static + `, "paths": [{"path": "/admin", ` + password + `}]`},
 		"exposure":    {"service", static + `, "exposure": {}`, static + `, "exposure": {"clusterLocal": true}`},
 		"agents":      {"service", `"sources": [{"name": "a", "registered": {}}]`, `"sources": [{"name": "a", "registered": {"agents": ["m1"]}}]`},
 		"scope":       {"user", `"grants": [{"role": "deployer"}]`, `"grants": [{"role": "deployer", "services": ["web"]}]`},
@@ -63,6 +64,39 @@ func TestExact_EndsOnlyItsOwnRestrictionsUnasked(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+func TestPrune_EndsOnlyItsOwnProtectionUnasked(t *testing.T) {
+	t.Parallel()
+	const own, command = `"merge": true, "set": "own"`, `"merge": false`
+	const protection = `, "protection": {"allowFrom": ["10.0.0.0/8"]}`
+	for name, tc := range map[string]struct {
+		kind, added, writer string
+		asks                bool
+	}{
+		"its own protection":   {"httpRoute", protection, own, false},
+		"a command's":          {"httpRoute", protection, command, true},
+		"a command's for gRPC": {"grpcRoute", protection, command, true},
+		"another change":       {"httpRoute", `, "parentRefs": [{"name": "fairlead"}]`, command, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newResourceFixture(t)
+			with := func(added string) string {
+				return resources(fmt.Sprintf(`{"name": "site", %q: {%s, %s%s}}`, tc.kind, onHost("a.example"), toBackend("web"), added))
+			}
+			w.mustApply(deploys("web", `"instances": 1`), with(""), own)
+			w.mustApply(with(tc.added), tc.writer)
+			prune := own + `, "prune": true, "keep": ["Workload/web"]`
+			if tc.asks {
+				w.mustApply(with(""), own) // it keeps the command's field
+				w.expectRefusal(resource.ReasonRestrictionRemoved, prune)
+				prune += `, "force": true`
+			}
+			if got := w.mustApply(prune); !strings.HasSuffix(got, "site deleted") {
+				t.Errorf("the prune reports %q", got)
+			}
+		})
 	}
 }
 

@@ -198,8 +198,10 @@ func refuseRoute(reason string, problems []workloadpb.FieldProblem) error {
 // maxPasswordCost limits the time that a gateway spends on one guess to about a second.
 const maxPasswordCost = 14
 
+const bcryptPattern = `\$2[aby]\$\d\d\$[./A-Za-z0-9]{53}`
+
 var (
-	bcryptHash = regexp.MustCompile(`^\$2[aby]\$\d\d\$[./A-Za-z0-9]{53}$`)
+	bcryptHash = regexp.MustCompile("^" + bcryptPattern + "$")
 	otherHash  = regexp.MustCompile(`^(\$(1|2.?|5|6|apr1|argon2\w*)\$|\{SHA\})`) // it would become the password
 )
 
@@ -399,7 +401,7 @@ func (d *deps) checkNotRouted(ctx context.Context, name string) error {
 				"cannot delete %s: %s names it", name, d.authorizer.permissions(ctx).describeRoute(ctx, s.Name)).WithReason(reasonNamedByRoute)
 		}
 	}
-	return err
+	return cmp.Or(err, d.checkAuthenticatesNothing(ctx, name))
 }
 
 // namedBackends returns the pairs of a rule's name and a service that it leads to.

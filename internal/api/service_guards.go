@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
+	"github.com/fairlead-platform/fairlead/internal/schema/policy"
 	"github.com/fairlead-platform/fairlead/internal/schema/templatepb"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -22,17 +23,21 @@ import (
 
 // This file refuses changes that are allowed, but probably have an effect that their author does not expect.
 
-// checkUnforcedDeploy checks the deploy of an existing service, unless it is forced. declared lists the secrets that come with it.
+// checkUnforcedDeploy checks a deploy, unless it is forced. declared lists the secrets that come with it.
 func (d *deps) checkUnforcedDeploy(ctx context.Context, req *pb.DeployRequest, declared ...string) error {
 	name := req.GetService()
 	if req.GetForce() || naming.CheckServiceName(name) != nil {
 		return nil
 	}
+	next := templatepb.TemplateFromProto(req.GetTemplate())
+	p, _, _, _ := records.Get(ctx, d.Store, policy.Kind, name) // a corrupt one hides the service
+	if err := d.checkTemplateEnforces(ctx, name, next, p.Paths); err != nil {
+		return err
+	}
 	current, _, found, _ := records.Get(ctx, d.Store, service.KindDesired, name) // the deploy reports an error
 	if !found || current.Deleted {
 		return nil
 	}
-	next := templatepb.TemplateFromProto(req.GetTemplate())
 	err := cmp.Or(d.checkReattachment(ctx, current, next), d.checkServiceSecrets(ctx, name, next, declared), d.checkMTLSTraffic(ctx, name, req.GetTraffic()))
 	if err == nil && next.MTLS && !current.Template.MTLS {
 		err = d.checkMTLSClients(ctx, name)

@@ -20,6 +20,10 @@ func (h *serviceSettings) keepRestrictions(ctx context.Context, c *settingsChang
 		return errcode.New(errcode.Invalid, "add policy.mtls to the manifest, or add --force",
 			"this would turn off the mutual TLS of %s, which a command has changed since the last apply", c.Name).WithReason(resource.ReasonRestrictionRemoved)
 	}
+	if undoesCommand(c) && dropsPathRestriction(c.Old, c.New) {
+		return errcode.New(errcode.Invalid, "add the path to the manifest, or add --force",
+			"this would end the restriction of a path of %s, which a command has changed since the last apply", c.Name).WithReason(resource.ReasonRestrictionRemoved)
+	}
 	if c.Opens {
 		return nil
 	}

@@ -96,7 +96,7 @@ func (h *serviceSettings) Load(ctx context.Context, name string) (*pb.ServiceSet
 		Health:           withoutDefaults(contractProto(contract), contractProto(eligibility.DefaultContract())),
 		Policy:           withoutDefaults(policyProto(p), policyProto(policy.DefaultPolicy())),
 		DisruptionBudget: withoutDefaults(jsonProto(p.DisruptionBudget, &pb.DisruptionBudget{}), nil),
-		Aliases:          p.Aliases, ConsulTags: p.ConsulTags,
+		Aliases:          p.Aliases, ConsulTags: p.ConsulTags, Paths: workloadpb.PathsProto(p.Paths),
 		SourceRollout: workloadpb.StrategyProto(move.Declared),
 	}
 	if exposed {
@@ -202,6 +202,9 @@ func (h *serviceSettings) Apply(ctx context.Context, c *settingsChange) error {
 	if c.New, err = h.Load(ctx, c.Name); err != nil || accessErr != nil || c.Same() {
 		return cmp.Or(err, accessErr)
 	}
+	if err := h.checkPathsEnforced(ctx, c, after); err != nil {
+		return err
+	}
 	if before.Reason == exposure.ReasonPublic && after.Reason == exposure.ReasonCallerRestricted && !c.Force && !c.Merge {
 		return errcode.New(errcode.Invalid, "to keep it public, first run `fairlead expose "+c.Name+"`; to make it private, add --force",
 			"gateways would stop serving %s, because they cannot check allowed callers", c.Name)
@@ -291,7 +294,7 @@ func (h *serviceSettings) store(ctx context.Context, c *settingsChange, spec *pb
 	}
 	if c.Exists && c.Old == nil && spec != nil {
 		// The caller could not see the stored settings, so it did not mean to remove those that it omits.
-		hasPolicy := spec.Policy != nil || len(spec.Ports)+len(spec.Aliases)+len(spec.ConsulTags) > 0
+		hasPolicy := spec.Policy != nil || len(spec.Ports)+len(spec.Aliases)+len(spec.ConsulTags)+len(spec.Paths) > 0
 		for i, given := range []bool{len(spec.Endpoints)+len(spec.Sources) > 0, spec.Health != nil, hasPolicy, spec.Exposure != nil} {
 			if !given {
 				steps[i] = nil
@@ -340,6 +343,9 @@ func (h *serviceSettings) storePolicy(ctx context.Context, r settingsWrite, c *s
 	old, _ := h.settings.Policy(ctx, r.Service) // a corrupt one is replaced
 	aliases, err := h.storeAliases(ctx, r.Service, spec.GetAliases(), old.Aliases)
 	if p.Ports, p.Aliases, p.ConsulTags = sourcelist.PortsOf(spec), aliases, spec.GetConsulTags(); err != nil {
+		return err
+	}
+	if p.Paths, err = h.nextPaths(ctx, c, spec.GetPaths(), old.Paths); err != nil {
 		return err
 	}
 	effective, deployed, err := h.withDeployedFields(ctx, r.Service, p)

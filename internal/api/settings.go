@@ -177,7 +177,7 @@ func settingsChanges(oldValue, newValue any) (out []history.FieldChange) {
 	maps.Copy(both, after)
 	for _, field := range slices.Sorted(maps.Keys(both)) {
 		if x, y := string(before[field]), string(after[field]); x != y {
-			out = append(out, history.FieldChange{Field: field, Old: x, New: y})
+			out = append(out, history.FieldChange{Field: field, Old: withoutHashes(x), New: withoutHashes(y)})
 		}
 	}
 	return out

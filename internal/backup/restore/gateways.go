@@ -154,6 +154,9 @@ func (a *amendment) followGateway(w witness, routes []routing.Route) {
 		switch {
 		case r.Rules == "" && !r.Deleted:
 			services[r.Service] = reachOfRoute(r)
+			if w.standing == ahead {
+				a.keepPaths(w, r)
+			}
 		case len(decoded) == 1 && decoded[0].Name == r.Service && (holder{name: r.Service}).isRoute():
 			sets = append(sets, decoded[0])
 			if w.standing == ahead {
@@ -215,4 +218,26 @@ func (a *amendment) keepStricterRules(w witness, r routing.Route, served *rules.
 	withoutProtection := rules.Encode(&rules.Set{Name: r.Service, Kept: r.Sequence})
 	stored.Name, stored.Lost = r.Service, cmp.Or(rules.DenyProtected(rules.Encode(served)), withoutProtection)
 	put(a.docs, rules.Kind, r.Service, stored)
+}
+
+// keepPaths gives a service the paths that a gateway enforces, unless its policy has been written since. They cannot replace
+// the store's, because a gateway may only restrict. If both have some, the service becomes private instead.
+func (a *amendment) keepPaths(w witness, r routing.Route) {
+	p, readable := get(a.docs, policy.Kind, r.Service)
+	corrupt := !readable && a.docs.has(policy.Kind, r.Service)
+	written := a.docs.version(policy.Kind, r.Service) > w.commit
+	if corrupt || written || !losesPaths(p, r) {
+		return
+	}
+	hadPaths := len(p.Paths) > 0
+	if p.Paths = rules.DecodePaths(r.Paths); hadPaths || p.Validate() != nil {
+		a.makePrivate(r.Service)
+		return
+	}
+	put(a.docs, policy.Kind, r.Service, p)
+	a.keep("service/"+r.Service, "keeps its later paths")
+}
+
+func losesPaths(p policy.Policy, served routing.Route) bool {
+	return served.Paths != "" && served.Paths != p.Paths.Encode()
 }

@@ -389,3 +389,24 @@ func TestAlerts_NameWhatTheRestoreLost(t *testing.T) {
 		}
 	}
 }
+
+func TestLaterPathsSurvive(t *testing.T) {
+	const admin, other = `[{"path":"/admin","callers":["service/ops"]}]`, `[{"path":"/other","callers":["service/ops"]}]`
+	with := func(paths string) documents { return parse(deployed("web", ""), `policy web {"paths": `+paths+`}`) }
+	pathsIn := func(docs documents) string {
+		p, _ := get(docs, policy.Kind, "web")
+		return p.Paths.Encode()
+	}
+	for _, tc := range [][2]string{{"[]", admin}, {other, admin}, {admin, "[]"}} {
+		if docs, _ := restored(with(tc[0]), with(tc[1]), false); pathsIn(docs) != admin {
+			t.Errorf("a backup with %s and a store with %s leave %s", tc[0], tc[1], pathsIn(docs))
+		}
+	}
+	for stored, want := range map[string]string{"[]": admin + " true", admin: admin + " true", other: other + " false"} {
+		docs := with(stored)
+		follow(docs, ahead, routing.Route{Service: "web", Paths: admin})
+		if got := fmt.Sprint(pathsIn(docs), " ", reachOfServices(docs)["web"].public); got != want {
+			t.Errorf("a backup with %s and a gateway with %s leave %s, want %s", stored, admin, got, want)
+		}
+	}
+}

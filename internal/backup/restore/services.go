@@ -179,6 +179,11 @@ func (a *amendment) narrowPolicies(later documents, services map[string]reach) {
 		if limit.Leftover { // the service was deleted, and returns to its owner
 			limit.Owner = p.Owner
 		}
+		if len(limit.Paths) > 0 && limit.Paths.Encode() != p.Paths.Encode() {
+			p.Paths = limit.Paths
+			put(a.docs, policy.Kind, name, p)
+			a.keep("service/"+name, "keeps its later paths")
+		}
 		callers := commonCallers(p.AllowedCallers, limit.AllowedCallers, both.Mode)
 		if slices.Equal(callers, p.AllowedCallers) && p.Owner == limit.Owner && (p.MTLS || !limit.MTLS) {
 			continue

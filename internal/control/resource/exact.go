@@ -28,6 +28,20 @@ func (c *Change[S]) checkOthersRestrictions(stored Meta) error {
 		WithReason(ReasonRestrictionRemoved)
 }
 
+// checkPrunedRestrictions refuses a deletion that ends a restriction which a command may have set. What another set has
+// declared is never pruned.
+func (c *Change[S]) checkPrunedRestrictions() error {
+	if !c.Edited || c.Force || c.Lifted == nil {
+		return nil
+	}
+	lifted := c.Lifted(c.Old, newSpec[S]())
+	if len(lifted) == 0 {
+		return nil
+	}
+	return errcode.New(errcode.Invalid, "keep it in the manifests, or add --force",
+		"that would end %s, and a command has changed it since the last apply", strings.Join(lifted, " and ")).WithReason(ReasonRestrictionRemoved)
+}
+
 // withOthersFields returns what c.New would be if it changed only the fields that its set alone has declared.
 func (c *Change[S]) withOthersFields(stored Meta) S {
 	if stored.Edited || c.Set == "" { // any field may be a command's, or come from other standard input

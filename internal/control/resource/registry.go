@@ -115,6 +115,8 @@ func (k *typedKind[S]) Get(ctx context.Context, name string, withStatus bool) (*
 	}
 	if o.corrupt != nil {
 		o.Spec = newSpec[S]()
+	} else if k.loader != nil { // a record has them hidden already
+		o.Spec = hide(o.Spec)
 	}
 	r := apikind.New(name, o.Spec)
 	r.Version, r.UpdatedBy, r.UpdatedAt, r.Set = &o.version, o.By, wire.TimestampProto(o.At), o.Set
@@ -236,7 +238,7 @@ func (k *typedKind[S]) Delete(ctx context.Context, name string, opts Options) (*
 	if err != nil || !o.exists {
 		return nil, cmp.Or(err, NotFound[S](name))
 	}
-	if err := c.authorize(ctx); err != nil {
+	if err := cmp.Or(c.authorize(ctx), c.checkPrunedRestrictions()); err != nil {
 		return nil, err
 	}
 	if d, ok := k.handler.(Deleter[S]); ok {

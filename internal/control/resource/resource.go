@@ -156,7 +156,7 @@ type Options struct {
 	Set     string   // see [NextSet]
 	// Authorize, if set, may refuse a change after seeing both specs. Either may be a nil pointer.
 	Authorize func(ctx context.Context, name string, old, new proto.Message) error
-	// Lifted, if set, names the restrictions on access that one spec has and the next lacks. Exact consults it.
+	// Lifted, if set, names the restrictions on access that one spec has and the next lacks. Exact consults it, and so does a deletion.
 	Lifted func(before, after proto.Message) []string
 }
 

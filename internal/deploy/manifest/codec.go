@@ -111,7 +111,7 @@ func (r *report) decodeStruct(parent string, n *yaml.Node, v reflect.Value) {
 			if f.Tag.Get("required") != "" {
 				r.add(Invalid, path, "is required")
 			}
-			r.refuseBlankRestriction(parent, name, &value)
+			r.refuseBlankRestriction(parent, fieldBehindKey(name), &value)
 			continue
 		}
 		r.lines[path] = value.Line

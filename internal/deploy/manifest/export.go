@@ -36,7 +36,7 @@ func Export(w io.Writer, s *fairleadv1.Service, settings *fairleadv1.ServiceSett
 			Drain: t.Drain, ReadyTimeout: t.ReadyTimeout, SessionAffinity: t.SessionAffinity, Release: releaseSpec{t.ReleaseCommand, t.ReleaseTimeout},
 			SmokeTest:    smokeTestSpec{t.SmokeTest, t.SmokeTestTimeout},
 			RequestGroup: t.Group, Handover: t.Handover, Idempotent: t.Idempotent, MTLS: t.MTLS, ServicePort: t.ServicePort,
-			Rollout: exportRollout(workloadpb.StrategyFromProto(s.GetStrategy())), settingsSpec: exportSettings(settings),
+			Rollout: exportRollout(workloadpb.StrategyFromProto(s.GetStrategy())), settingsSpec: exportSettings(s.GetService(), settings),
 		},
 	}
 	exportPorts(t, &doc.Fairlead)

@@ -47,7 +47,7 @@ func (r *report) decodeMessage(parent string, n *yaml.Node, m protoreflect.Messa
 		value, path := values[f.JSONName()], fieldPath(parent, f.JSONName())
 		known = append(known, f.JSONName())
 		if delete(values, f.JSONName()); userfile.IsNull(&value) {
-			r.refuseBlankRestriction(parent, f.JSONName(), &value)
+			r.refuseBlankRestriction(parent, f, &value)
 			continue
 		}
 		r.lines[path] = value.Line
@@ -83,7 +83,7 @@ func (r *report) decodeField(path string, n *yaml.Node, m protoreflect.Message, 
 	case f.IsList() && n.Kind == yaml.SequenceNode:
 		if len(n.Content) == 0 && m.Descriptor().Name() == "HealthFailureCodes" { // it would mean the default
 			r.add(Invalid, path, "is empty: list at least one code, or omit it for the default")
-		} else if len(n.Content) == 0 && m.Descriptor().Name() == "RouteProtection" { // it would not deny everybody
+		} else if len(n.Content) == 0 && hasWord("RouteProtection ServicePath", string(m.Descriptor().Name())) { // it would not deny everybody
 			r.add(Invalid, path, "is empty: list at least one, or omit it")
 		}
 		for i, item := range n.Content {

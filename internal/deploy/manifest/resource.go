@@ -95,19 +95,23 @@ type settingsSpec struct {
 	Ports            []*pb.ServicePort    `yaml:"ports" doc:"The ports at which clients call the service. The first is the one at the instances' addresses."`
 	Aliases          []string             `yaml:"aliases" doc:"Other DNS names by which clients may call the service."`
 	ConsulTags       []string             `yaml:"consulTags" doc:"Tags that the Consul API reports for every instance."`
+	Paths            []*pb.ServicePath    `yaml:"paths" doc:"Who may request each part of the service, by whichever name or route. See paths.md."`
 }
 
 func (s settingsSpec) proto() *pb.ServiceSettings {
 	return &pb.ServiceSettings{
 		Health: s.Health, Policy: s.Policy, Exposure: s.Exposure, DisruptionBudget: s.DisruptionBudget, Endpoints: s.Endpoints,
-		Sources: s.Sources, SourceRollout: s.SourceRollout, Ports: s.Ports, Aliases: s.Aliases, ConsulTags: s.ConsulTags,
+		Sources: s.Sources, SourceRollout: s.SourceRollout, Ports: s.Ports, Aliases: s.Aliases, ConsulTags: s.ConsulTags, Paths: s.Paths,
 	}
 }
 
-func exportSettings(s *pb.ServiceSettings) settingsSpec {
+// exportSettings returns the settings of the named service, with references to environment variables for its passwords.
+func exportSettings(name string, s *pb.ServiceSettings) settingsSpec {
+	s = proto.CloneOf(s)
+	apikind.EditCredentials(s, func(path, _ string) string { return variableFor("service", name, path) })
 	return settingsSpec{
 		s.GetHealth(), s.GetPolicy(), s.GetExposure(), s.GetDisruptionBudget(), s.GetEndpoints(),
-		s.GetSources(), s.GetSourceRollout(), s.GetPorts(), s.GetAliases(), s.GetConsulTags(),
+		s.GetSources(), s.GetSourceRollout(), s.GetPorts(), s.GetAliases(), s.GetConsulTags(), s.GetPaths(),
 	}
 }
 
@@ -163,7 +167,7 @@ func ExportResource(w io.Writer, r *pb.Resource) error {
 	if settings, ok := spec.(*pb.ServiceSettings); ok {
 		return writeDocument(w, serviceDocument{
 			APIVersion: nativeAPIVersion, Kind: k.GetName(), Metadata: objectMeta{Name: r.GetName()},
-			Fairlead: fairleadSpec{settingsSpec: exportSettings(settings)},
+			Fairlead: fairleadSpec{settingsSpec: exportSettings(r.GetName(), settings)},
 		})
 	}
 	apikind.EditCredentials(spec, func(path, _ string) string {

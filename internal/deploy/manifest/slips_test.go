@@ -24,6 +24,9 @@ func TestParse_RefusesSlipsThatWouldBeIgnored(t *testing.T) {
 		{minimal + "fairlead: {policy: {allowedCallers: }}", "f:5: error: fairlead.policy.allowedCallers: is empty"},
 		{minimal + "fairlead: {allPorts: true, allPortsCallers: }", "f:5: error: fairlead.allPortsCallers: is empty"},
 		{minimal + "fairlead: {exposure: {clusterLocal: }}", "f:5: error: fairlead.exposure.clusterLocal: is empty"},
+		{minimal + "fairlead: {paths: }", "f:5: error: fairlead.paths: is empty"},
+		{minimal + "fairlead: {paths: [{path: /a, open: true, callers: }]}", "f:5: error: fairlead.paths[0].callers: is empty"},
+		{minimal + "fairlead: {paths: [{path: /a, open: true, callers: []}]}", "f:5: error: fairlead.paths[0].callers: is empty"},
 		{minimal + "fairlead: {mtls: }", "f:5: error: fairlead.mtls: is empty"},
 
 		{job + "  annotations: {fairlaed.dev/schedule: '@daily'}", "f:5: error: metadata.annotations[fairlaed.dev/schedule]: unknown key; did you mean fairlead.dev/schedule?"},

@@ -1,12 +1,15 @@
 package manifest
 
 import (
+	"cmp"
 	"maps"
 	"regexp"
 	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -110,16 +113,21 @@ func (r *report) refuseRestrictions(parent string, entries map[string]string, ad
 	}
 }
 
-// restrictingFields has the names of the fields that restrict access.
-const restrictingFields = "protection allowFrom basicAuth forwardAuth rateLimit allowedCallers allPortsCallers clusterLocal mtls"
+// fieldBehindKey returns the field of a template or of a service's settings that a key of that name sets, or nil.
+func fieldBehindKey(name string) protoreflect.FieldDescriptor {
+	find := func(m proto.Message) protoreflect.FieldDescriptor {
+		return m.ProtoReflect().Descriptor().Fields().ByJSONName(name)
+	}
+	return cmp.Or(find(&pb.Template{}), find(&pb.ServiceSettings{}))
+}
 
 // refuseBlankRestriction refuses a restricting field that is written without a value, as when its only entry is commented
-// out. It would restrict nothing. null is the zero node if the field is absent.
-func (r *report) refuseBlankRestriction(parent, name string, null *yaml.Node) {
-	if null.IsZero() || !hasWord(restrictingFields, name) {
+// out. It would restrict nothing. null is the zero node if the field is absent. f may be nil.
+func (r *report) refuseBlankRestriction(parent string, f protoreflect.FieldDescriptor, null *yaml.Node) {
+	if null.IsZero() || f == nil || !proto.HasExtension(f.Options(), pb.E_Restriction) {
 		return
 	}
-	path := fieldPath(parent, name)
+	path := fieldPath(parent, f.JSONName())
 	r.lines[path] = null.Line
 	r.add(Invalid, path, "is empty, so it would restrict nothing; give it a value, or omit it")
 }

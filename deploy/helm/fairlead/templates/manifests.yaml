@@ -11,7 +11,7 @@ data:
     metadata: {name: {{ quote .Values.source.name }}}
     spec:
       kubernetes:
-        namespaces: {{ toJson .Values.source.namespaces }}
+        namespaces: {{ .Values.source.namespaces | default list | toJson }}
         clusterDomain: {{ quote .Values.clusterDomain }}
         {{- if .Values.controller.enabled }}
         controller: {namespace: {{ quote .Release.Namespace }}, gatewayTemplate: {{ $name }}-gateway-template, administer: true}
