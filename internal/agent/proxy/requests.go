@@ -56,7 +56,8 @@ func newForwarder(backend net.Conn) *httputil.ReverseProxy {
 		return conn, err
 	}
 	return &httputil.ReverseProxy{
-		Transport: transport, FlushInterval: -1, ErrorLog: silent,
+		// Streams are flushed by default. To flush every response would separate a gRPC error from the end of its stream.
+		Transport: transport, ErrorLog: silent,
 		Rewrite: func(r *httputil.ProxyRequest) {
 			chooseProtocol.Do(func() {
 				transport.Protocols.SetHTTP1(r.In.ProtoMajor == 1)
