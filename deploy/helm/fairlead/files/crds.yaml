@@ -4339,6 +4339,14 @@ spec:
                   The program does not change. Default: the deployed setting, or false.'
                 nullable: true
                 type: boolean
+              paths:
+                description: Who may request each part of the service, by whichever
+                  name or route. See paths.md.
+                items:
+                  nullable: true
+                  x-kubernetes-preserve-unknown-fields: true
+                nullable: true
+                type: array
               policy:
                 description: The owner, allowed callers, routing and failover. See
                   service-policy.md.
