@@ -344,7 +344,7 @@ func TestOutput_KeysAreStable(t *testing.T) {
 		{"explain hello", "callees calleesHidden callers callersHidden health sections service summary"},
 		{"events hello", "events"},
 		{"discovery routes hello", "callers omitted plan routers routes service stops unreachableRelays view"},
-		{"instances hello", "guards health instances observing omitted routes service sourceTraffic traffic zones"},
+		{"instances hello", "guards health instances observing omitted routes service sourceTraffic templateRollout traffic zones"},
 		{"discovery history hello", "incompleteReason policies transitions"},
 		{"get hello --settings", "managed name problems service serviceStatus set state updatedAt updatedBy version"},
 		{"discovery flaps hello", "changes observing quarantines service"},

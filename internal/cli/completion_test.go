@@ -33,7 +33,7 @@ func TestCompletion_Candidates(t *testing.T) {
 		"set q":                        "queue/",
 		"set queue/":                   "queue/mail",
 		"set d":                        "default-access default-runtime drill-schedule",
-		"get p":                        "peers pools probers",
+		"get p":                        "peers pools previews probers",
 		"get qu":                       "queues",
 		"get queues ":                  "mail",
 		"scale web --wait --no":        "--no-wait",

@@ -78,6 +78,8 @@ fairlead:
     protocol: grpc
     labels: {tier: data}
   exposure: {hostNames: [pay.example.com], requestTimeout: 5s, idempotent: true}
+  paths:
+    - {path: /admin, methods: [POST], protection: {allowFrom: [192.0.2.0/24]}}
 ---
 apiVersion: fairlead.dev/v1
 kind: Service
