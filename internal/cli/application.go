@@ -310,6 +310,7 @@ func (cmd *deleteCmd) deleteApplication(c *invocation, cl *client) error {
 		}
 	}
 	fmt.Fprintf(c.env.Stderr, "The volumes, secrets and queues of application %s are kept.\n", cmd.App)
+	noteKeptPreviews(c, cl, cmd.App)
 	return c.requireWholeApplication(cl, cmd.App)
 }
 

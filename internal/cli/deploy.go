@@ -246,7 +246,7 @@ func (cmd *deployCmd) baseSettings(inv *invocation, cl *client, notice io.Writer
 	resp, err := cl.GetService(inv.ctx, &fairleadv1.GetServiceRequest{Service: cmd.Name, PreviewTag: cmd.Tag})
 	if resp.GetLastSuccessful() != nil {
 		fmt.Fprintf(notice, "The previous rollout of %s has not succeeded. "+
-			"Starting from the settings of the last successful deploy.\n", cmd.Name)
+			"Starting from the settings of the last successful deploy, and keeping any smoke test.\n", cmd.Name)
 	}
 	base := cmp.Or(resp.GetLastSuccessful(), resp.GetService())
 	switch {

@@ -117,6 +117,16 @@ func (cmd *deleteCmd) deletePreview(c *invocation, cl *client, name, application
 	return printMessage(c.out, resp, func(*pb.DeletePreviewResponse) { c.out.line("preview %s deleted, with its volumes and secrets", name) })
 }
 
+// noteKeptPreviews names the previews that outlast their application, and may have copies of its data.
+func noteKeptPreviews(c *invocation, cl *client, application string) {
+	list, _ := cl.ListPreviews(c.ctx, &pb.ListPreviewsRequest{}) // only for the note
+	for _, p := range list.GetPreviews() {
+		if p.GetApplication() == application && !p.GetDeleting() {
+			fmt.Fprintf(c.env.Stderr, "Its preview %s still serves. To delete that too, run: fairlead delete preview/%[1]s\n", sanitize(p.GetName()))
+		}
+	}
+}
+
 // previewObjects holds the names of what belongs to previews.
 type previewObjects struct{ workloads, secrets []string }
 

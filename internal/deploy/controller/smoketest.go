@@ -37,7 +37,8 @@ func (ds *deploySaga) runSmokeTest(ctx context.Context, r *saga.Run) error {
 	case err != nil:
 		return err
 	case result.err != nil:
-		return newFailure(service.FailureGateUnavailable, "cannot run the smoke test %s in %s: %v", command, instance.Slot, result.err)
+		return newFailure(service.FailureGateUnavailable, "cannot run the smoke test %s in %s: %v. Later deploys keep it; "+
+			"to remove it, deploy with --smoke-test ''", command, instance.Slot, result.err)
 	case result.ExitCode != 0:
 		reason := fmt.Sprintf("the smoke test %s exited with %d in %s", command, result.ExitCode, instance.Slot)
 		return &saga.Failure{Code: service.FailureSmokeTest, Reason: reason, LastLines: result.LastLines}

@@ -367,6 +367,14 @@ func TestConviction_SaysWhatClientsSaw(t *testing.T) {
 	}
 }
 
+func TestConviction_DoesNotClaimToCountRequestsThatStillHang(t *testing.T) {
+	e := facts{conviction}.about(Watching)
+	e.Conviction.Request, e.Conviction.Status, e.Conviction.Unrescued, e.AllGatewaysCounted = "POST /pay", "no response", 0, true
+	if got := Judge(e).Cause; !strings.HasSuffix(got, "may fail too") {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestStandingOf(t *testing.T) {
 	for _, tc := range []struct {
 		when  string
