@@ -10,7 +10,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/schema/condition"
+	conditions "github.com/fairlead-platform/fairlead/internal/schema/condition"
 )
 
 // intent is what the user may expect of a service once it has settled. Where a command's result depends
@@ -156,7 +156,7 @@ var backgroundAlerts = []string{"ReleaseRolledBack", "SlowPropagation", "SourceP
 
 // isInherited reports whether an alert began under an earlier leader, and the present one may still be keeping it.
 func (w *world) isInherited(a *pb.Condition) bool {
-	c, declared := condition.Lookup(alert.Reason(a.GetReason()))
+	c, declared := conditions.Lookup(alert.Reason(a.GetReason()))
 	if !declared || a.GetSince() == nil {
 		return false
 	}
