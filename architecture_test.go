@@ -287,30 +287,51 @@ func TestDocReferences(t *testing.T) {
 	}
 }
 
-// Every row of a "Cannot" table in the threat model must name a test that exists.
+// Every row of a table in the threat model must have a number of its own, under which
+// docs/contributing/guarantee-tests.md names tests that exist.
 func TestSecurityClaimsHaveTests(t *testing.T) {
+	const testsPage = "docs/contributing/guarantee-tests.md"
 	var source strings.Builder
 	for _, p := range listPackages(t) {
 		source.WriteString(p.testSource(t))
 	}
+	row := regexp.MustCompile(`^\| (S\d+) \|`)
 	testName := regexp.MustCompile("`(Test\\w+)`")
-	claims := 0
-	for line := range strings.Lines(readFile(t, "SECURITY.md")) {
-		if !strings.HasPrefix(line, "| ") || strings.HasPrefix(line, "| Cannot |") {
-			continue
-		}
-		claims++
-		names := testName.FindAllStringSubmatch(line, -1)
-		if len(names) == 0 {
-			t.Errorf("this claim names no test: %s", line)
-		}
-		for _, name := range names {
-			if !strings.Contains(source.String(), "func "+name[1]+"(") {
-				t.Errorf("the test %s does not exist", name[1])
+	tests := map[string][]string{} // by claim
+	for line := range strings.Lines(readFile(t, testsPage)) {
+		if m := row.FindStringSubmatch(line); m != nil {
+			for _, name := range testName.FindAllStringSubmatch(line, -1) {
+				tests[m[1]] = append(tests[m[1]], name[1])
 			}
 		}
 	}
-	if claims == 0 {
+	claims := map[string]bool{}
+	for line := range strings.Lines(readFile(t, "SECURITY.md")) {
+		if !strings.HasPrefix(line, "| ") || strings.HasPrefix(line, "| No. |") {
+			continue
+		}
+		m := row.FindStringSubmatch(line)
+		if m == nil || claims[m[1]] {
+			t.Errorf("this claim needs a number of its own: %s", line)
+			continue
+		}
+		claim := m[1]
+		claims[claim] = true
+		if len(tests[claim]) == 0 {
+			t.Errorf("%s names no test for %s", testsPage, claim)
+		}
+		for _, name := range tests[claim] {
+			if !strings.Contains(source.String(), "func "+name+"(") {
+				t.Errorf("the test %s of %s does not exist", name, claim)
+			}
+		}
+	}
+	if len(claims) == 0 {
 		t.Error("SECURITY.md has no claims")
+	}
+	for claim := range tests {
+		if !claims[claim] {
+			t.Errorf("%s has tests for %s, which SECURITY.md does not claim", testsPage, claim)
+		}
 	}
 }
