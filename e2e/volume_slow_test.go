@@ -89,6 +89,24 @@ func TestVolume_MovesBetweenHosts(t *testing.T) {
 	c.runScript("directory", "test -s data/data.tgz", "--volume", "other:data")
 }
 
+func TestVolume_StaysIfTheOtherHostCannotRunItsWorkload(t *testing.T) {
+	t.Parallel()
+	c, program := newCluster(t, clusterOptions{}), filepath.Join(t.TempDir(), "db")
+	if err := os.WriteFile(program, []byte("#!/bin/sh\nexec busybox httpd -f -p $PORT\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	c.must("volume", "import", "v", filepath.Dir(program), "--host", "h1")
+	c.must("deploy", "db", "--volume", "v:data", "--env", "PATH="+filepath.Dir(program)+":/bin:/usr/bin", "--", "db")
+	c.must("scale", "db", "0")
+	if err := os.Remove(program); err != nil {
+		t.Fatal(err)
+	}
+	c.refused("host h2 cannot run db-00001", "volume", "import", "v", t.TempDir(), "--force", "--host", "h2")
+	if got := c.volumes()[0].Host; got != "h1" {
+		t.Errorf("the volume is on %s", got)
+	}
+}
+
 // A script does not pause between commands, so an import must not return before the leader knows of it.
 func TestVolume_IsAvailableAsSoonAsItIsImported(t *testing.T) {
 	t.Parallel()

@@ -78,6 +78,7 @@ type Logs interface {
 // Sessions performs actions on hosts; see [hostrpc.Server].
 type Sessions interface {
 	OpenSession(ctx context.Context, host string, start *fairleadv1.SessionStart) (*hostrpc.Session, error)
+	Prepare(ctx context.Context, e view.Epoch, host, revision string, t workload.Template) error
 	AssignCommand(host string, a workload.Assignment) (*fairleadv1.AssignCommand, error)
 	RunsOneOff(host, workload, revisionUID string) bool
 	OneOffWithVolume(host, volume string) (workload string)
@@ -369,6 +370,9 @@ func newDeps(c Config) *deps {
 	d.access = &accessReader{state: d.state, gateways: c.Gateways}
 	d.settings = &settingsStore{Records: c.Store, Bucket: c.Bucket}
 	d.volumes = &volumedata.Manager{Store: c.Store, Sessions: c.Sessions, Cluster: c.Leader.ClusterState}
+	d.volumes.Prepare = func(ctx context.Context, host string, r service.Revision) error {
+		return c.Sessions.Prepare(ctx, c.Leader.Epoch(), host, r.Name, r.Template)
+	}
 	d.lists = &sourcelist.Lists{
 		Store: c.Store, Discovery: c.Discovery, Clients: c.Views, Orchestrators: c.Sources, Static: c.Static,
 		LiveMove: c.Leader.Move, CheckDeployedClients: d.checkDeployedClients,

@@ -9,8 +9,8 @@ import (
 )
 
 // ConfirmRestore ends the region's hold, and waits until the connected gateways have the change.
-func (a backupAPI) ConfirmRestore(ctx context.Context, _ *pb.ConfirmRestoreRequest) (*pb.ConfirmRestoreResponse, error) {
-	opened, sequence, err := restore.Confirm(ctx, a.deps.Store)
+func (a backupAPI) ConfirmRestore(ctx context.Context, req *pb.ConfirmRestoreRequest) (*pb.ConfirmRestoreResponse, error) {
+	opened, sequence, err := restore.Confirm(ctx, a.deps.Store, req.GetNames())
 	if err != nil {
 		return nil, err
 	}

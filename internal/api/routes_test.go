@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/backup/restore"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/identity"
@@ -673,6 +674,23 @@ func TestRoutes_ScopedUserCannotTakeALostRoutesHostName(t *testing.T) {
 	}
 	if err := claim("web.localhost"); err != nil {
 		t.Errorf("its default name: %v", err)
+	}
+}
+
+func TestRoutes_ConfirmingNamesEndsTheHoldOnAddresses(t *testing.T) {
+	t.Parallel()
+	w := newResourceFixture(t)
+	w.mustApply(deploys("web", `"instances": 1`))
+	w.holdAddresses(time.Hour)
+	scoped := w.as(rbac.Grant{Role: rbac.Deployer, Services: []string{"web"}})
+	for _, names := range []bool{false, true} {
+		if _, _, err := restore.Confirm(t.Context(), w.st, names); err != nil {
+			t.Fatal(err)
+		}
+		_, err := scoped.apply(resources(httpRoute("web", onHost("new.example"), toBackend("web"))))
+		if names && err != nil || !names && !errcode.HasReason(err, state.ReasonAddressesHeld) {
+			t.Errorf("after a confirmation with names = %v: %v", names, err)
+		}
 	}
 }
 

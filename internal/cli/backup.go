@@ -16,6 +16,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/daemon/options"
 	"github.com/fairlead-platform/fairlead/internal/deploy/job"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/schema/preview"
 )
 
 func readPassphrase(path string) (string, error) {
@@ -99,6 +100,11 @@ func afterRestore(r backupReport) string {
 	if len(r.record.GetVolumes()) > 0 {
 		lines = append(lines, "Each volume then returns from the backup, unless its host still has it.")
 	}
+	if n := r.Documents[preview.Kind.Name]; n > 0 {
+		lines = append(lines, fmt.Sprintf("The backup's previews (%d) are deleted, because it lacks their volumes.", n))
+	}
+	lines = append(lines, "For a day, users with a scope cannot add host names, as for a preview. "+
+		"Once you have added any that the backup lacks, end that with `fairlead cluster confirm --names`.")
 	for _, host := range r.OtherHosts {
 		var volumes []string
 		for _, c := range r.record.GetVolumes() {

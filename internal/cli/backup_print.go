@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -117,11 +116,8 @@ func printBackupVolumes(p *printer, volumes []*pb.VolumeCopy, omitted []*pb.Omit
 	}
 	for _, c := range volumes {
 		if c.GetCommandFailure() != "" {
-			p.line("Volume %s was copied without its backup command.", c.GetVolume())
+			p.line("Volume %s has only the files that were on disk, because a command has failed.", c.GetVolume())
 		}
-	}
-	if slices.ContainsFunc(volumes, func(c *pb.VolumeCopy) bool { return c.GetPause() != nil }) {
-		p.line("A copy has only what programs had written to disk. Redis and Valkey keep recent writes in memory, unless they run with --appendonly yes.")
 	}
 	for _, o := range omitted {
 		p.line("Volume %s is not in the backup: %s.", o.GetVolume(), omissionTexts[o.GetReason()])

@@ -12,7 +12,7 @@ import (
 )
 
 type probeFlags struct {
-	ReadyPath *string `xor:"readiness" placeholder:"PATH" help:"HTTP path of the readiness probe. It must return 2xx; redirects in the service are followed."`
+	ReadyPath *string `xor:"readiness" placeholder:"PATH" help:"HTTP path of the readiness probe. It must return 2xx or 3xx; redirects in the service are followed."`
 	Startup   *string `name:"startup-probe" placeholder:"PROBE" help:"Check that must pass before the others begin. PROBE is a path, or Kubernetes fields such as httpGet.path=/up,periodSeconds=2. An empty value removes it."`
 	Readiness *string `name:"readiness-probe" xor:"readiness" placeholder:"PROBE" help:"Check that decides whether an instance receives traffic."`
 	Liveness  *string `name:"liveness-probe" placeholder:"PROBE" help:"Check that restarts an instance when it fails."`

@@ -36,7 +36,7 @@ func (cmd *doctorCmd) Run(c *invocation) error {
 				return doctor.API{}, err
 			}
 			closeClient = cl.close
-			return doctor.API{Admin: cl.admin, Alerts: cl.alerts, Backups: cl.schedules}, nil
+			return doctor.API{Admin: cl.admin, Alerts: cl.alerts, Backups: cl.schedules, Resources: cl.ResourceServiceClient}, nil
 		},
 	})
 	if c.out.isTable() {

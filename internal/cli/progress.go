@@ -20,6 +20,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/exposure"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/workloadpb"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -114,7 +115,7 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 		return &unreachableError{fmt.Errorf("cannot reconnect to the API within %s, so the result of the %s operation is unknown: %w",
 			op.wait.Wait.limit, op.verb, connErr)}
 	}
-	return waitTimeoutError(op, p.currentStep)
+	return waitTimeoutError(op, p.currentStep, instanceTrouble(inv, cl, op.service))
 }
 
 // openEndedSteps may take long, and have limits of their own. They do not count toward the default --wait.
@@ -167,14 +168,28 @@ func printAccepted(p *printer, op operation) error {
 }
 
 // waitTimeoutError returns the error for an operation that is still running when --wait expires.
-func waitTimeoutError(op operation, step string) error {
+func waitTimeoutError(op operation, step, trouble string) error {
 	step = formatIfSet(", at step %s", step)
 	hint := fmt.Sprintf("check progress with `fairlead status %s` or `fairlead events %s`", op.service, op.service)
 	if op.verb != "abort" && op.verb != "delete" {
 		hint += fmt.Sprintf("; cancel with `fairlead abort %s`", op.service)
 	}
 	return errcode.New(errcode.Timeout, hint+"; use --wait to wait longer",
-		"still in progress after %s%s: the %s operation on %s continues in the background", shortDuration(op.wait.Wait.limit), step, op.verb, op.service)
+		"still in progress after %s%s: the %s operation on %s continues in the background%s",
+		shortDuration(op.wait.Wait.limit), step, op.verb, op.service, formatIfSet("; %s", trouble))
+}
+
+// instanceTrouble says why one of a service's instances is not live, or returns "" if its host has given no reason.
+func instanceTrouble(inv *invocation, cl *client, name string) string {
+	ctx, cancel := context.WithTimeout(inv.ctx, 5*time.Second)
+	defer cancel()
+	status, _ := cl.GetStatus(ctx, &fairleadv1.GetStatusRequest{Service: name}) // the timeout is reported anyway
+	for _, i := range status.GetInstances() {
+		if i.GetState() != string(fleet.InstanceLive) && i.GetDetail() != "" {
+			return sanitize(fmt.Sprintf("instance %s on host %s is not live: %s", i.GetSlot(), i.GetHost(), i.GetDetail()))
+		}
+	}
+	return ""
 }
 
 // reconnect dials until it succeeds. It returns nil if ctx is done first.

@@ -8,11 +8,13 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 )
 
-type confirmCmd struct{}
+type confirmCmd struct {
+	Names bool `help:"Also let users with a scope add host names and TCP ports, as for previews. First add again those that were lost with the restore."`
+}
 
 // Run opens what a restore has kept closed.
 func (cmd *confirmCmd) Run(c *invocation, cl *client) error {
-	m, err := cl.backups.ConfirmRestore(c.ctx, &fairleadv1.ConfirmRestoreRequest{})
+	m, err := cl.backups.ConfirmRestore(c.ctx, &fairleadv1.ConfirmRestoreRequest{Names: cmd.Names})
 	if err != nil {
 		return apiError(err)
 	}
@@ -21,9 +23,12 @@ func (cmd *confirmCmd) Run(c *invocation, cl *client) error {
 		opened := backupfile.Waiting{Tokens: w.GetTokens(), Services: w.GetServices(), Exclusive: w.GetExclusive()}.String()
 		if opened == "" {
 			c.out.line("Nothing waits for a confirmation.")
-			return
+		} else {
+			c.out.line("Confirmed. This no longer waits: %s.", opened)
 		}
-		c.out.line("Confirmed. This no longer waits: %s.", opened)
+		if cmd.Names {
+			c.out.line("Users with a scope can add host names and TCP ports.")
+		}
 	})
 	if pending := m.GetPendingGateways(); err == nil && len(pending) > 0 {
 		return errcode.New(errcode.Unavailable, "they follow when they reconnect; run `fairlead get gateways`",

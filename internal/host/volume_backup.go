@@ -36,7 +36,7 @@ const (
 type volumeBackup struct {
 	*managedVolumes
 	stream *actionStream
-	// commandFailures says, by volume, why its files are copied although it has a backup command.
+	// commandFailures says, by volume, why a copy of its files may not do: its backup command has failed, or Redis has not saved.
 	commandFailures map[string]string
 }
 
@@ -59,8 +59,9 @@ func (b volumeBackup) run(ctx context.Context, request *pb.VolumeCommand) error 
 			if err := cmp.Or(ctx.Err(), b.stream.send(&pb.SessionOutput{DiscardVolume: true})); err != nil {
 				return err
 			}
-			b.commandFailures[name] = command.describe(failure)
+			b.commandFailures[name] = describeFailure(command.inst, failure)
 		}
+		b.commandFailures[name] = cmp.Or(b.commandFailures[name], b.saveRedis(ctx, name))
 		toCopy = append(toCopy, name)
 	}
 	for _, group := range b.groupByWriter(toCopy) {

@@ -40,9 +40,9 @@ func (b volumeBackup) commandFor(volume string, sources []*pb.BackupCommandSourc
 	return nil
 }
 
-// describe says whose command has failed, and why.
-func (c *backupCommand) describe(failure error) string {
-	text := "in " + c.inst.rec.Assignment.Revision + ", " + failure.Error()
+// describeFailure says in which instance a command has failed, and why.
+func describeFailure(inst *instance, failure error) string {
+	text := "in " + inst.rec.Assignment.Revision + ", " + failure.Error()
 	if hint := errcode.HintOf(failure); hint != "" {
 		text += " (" + hint + ")"
 	}

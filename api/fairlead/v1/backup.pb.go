@@ -1756,7 +1756,9 @@ func (x *AccessHold) GetExclusive() bool {
 }
 
 type ConfirmRestoreRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Also let users with a scope add host names and TCP ports, which they otherwise cannot for a day.
+	Names         bool `protobuf:"varint,1,opt,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1789,6 +1791,13 @@ func (x *ConfirmRestoreRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use ConfirmRestoreRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmRestoreRequest) Descriptor() ([]byte, []int) {
 	return file_fairlead_v1_backup_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *ConfirmRestoreRequest) GetNames() bool {
+	if x != nil {
+		return x.Names
+	}
+	return false
 }
 
 type ConfirmRestoreResponse struct {
@@ -1999,8 +2008,9 @@ const file_fairlead_v1_backup_proto_rawDesc = "" +
 	"AccessHold\x12\x16\n" +
 	"\x06tokens\x18\x01 \x01(\bR\x06tokens\x12\x1a\n" +
 	"\bservices\x18\x02 \x03(\tR\bservices\x12\x1c\n" +
-	"\texclusive\x18\x03 \x01(\bR\texclusive\"\x17\n" +
-	"\x15ConfirmRestoreRequest\"t\n" +
+	"\texclusive\x18\x03 \x01(\bR\texclusive\"-\n" +
+	"\x15ConfirmRestoreRequest\x12\x14\n" +
+	"\x05names\x18\x01 \x01(\bR\x05names\"t\n" +
 	"\x16ConfirmRestoreResponse\x12/\n" +
 	"\x06opened\x18\x01 \x01(\v2\x17.fairlead.v1.AccessHoldR\x06opened\x12)\n" +
 	"\x10pending_gateways\x18\x02 \x03(\tR\x0fpendingGateways2\xd3\x03\n" +

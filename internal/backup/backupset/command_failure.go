@@ -22,7 +22,7 @@ func CommandFailures(record *pb.BackupRecord) (volumes []string, _ error) {
 	if len(volumes) == 0 {
 		return nil, nil
 	}
-	return volumes, errcode.New(errcode.NeedsOperator, "correct or remove the command with `fairlead deploy NAME --backup-command VOLUME=COMMAND`",
-		"backup %s can be restored, but has a copy of the files in place of a backup command's archive for %s",
+	return volumes, errcode.New(errcode.NeedsOperator, "correct the cause; to change or remove a backup command, run `fairlead deploy NAME --backup-command VOLUME=COMMAND`",
+		"backup %s can be restored, but has only the files that were on disk for %s",
 		record.GetId(), strings.Join(causes, "; and for ")).WithReason(ReasonCommandFailed)
 }

@@ -19,9 +19,10 @@ import (
 
 // API holds the clients that the checks use.
 type API struct {
-	Admin   fairleadv1connect.AdminAPIServiceClient
-	Alerts  fairleadv1connect.AlertAPIServiceClient
-	Backups fairleadv1connect.BackupScheduleAPIServiceClient
+	Admin     fairleadv1connect.AdminAPIServiceClient
+	Alerts    fairleadv1connect.AlertAPIServiceClient
+	Backups   fairleadv1connect.BackupScheduleAPIServiceClient
+	Resources fairleadv1connect.ResourceServiceClient
 }
 
 func call[Req, Resp any](ctx context.Context, rpc func(context.Context, *Req) (*Resp, error)) (*Resp, error) {
@@ -61,6 +62,8 @@ func checkCluster(ctx context.Context, r *report, dial func(context.Context) (AP
 		checkProberAlerts(r, alerts.GetAlerts())
 		checkCertificateAlerts(r, alerts.GetAlerts())
 		checkBackups(ctx, r, api, alerts.GetAlerts())
+		checkAlerts(r, alerts.GetAlerts())
+		checkReceivers(ctx, r, api)
 	}
 }
 

@@ -51,6 +51,7 @@ type fakeAPI struct {
 	unprotected []string
 	fairleadv1connect.AdminAPIServiceClient
 	fairleadv1connect.AlertAPIServiceClient
+	fairleadv1connect.ResourceServiceClient
 	hung, standby bool
 	leaderErr     error
 	condition     string
@@ -58,6 +59,7 @@ type fakeAPI struct {
 	hosts         []*pb.HostStatus
 	hostNotes     []*pb.Condition
 	alerts        []*pb.Alert
+	noReceiver    bool
 }
 
 func (f *fakeAPI) GetInfo(ctx context.Context, req *pb.GetInfoRequest) (*pb.GetInfoResponse, error) {
@@ -88,6 +90,13 @@ func (f *fakeAPI) ListAlerts(context.Context, *pb.ListAlertsRequest) (*pb.ListAl
 	return &pb.ListAlertsResponse{Alerts: f.alerts}, nil
 }
 
+func (f *fakeAPI) ListResources(context.Context, *pb.ListResourcesRequest) (*pb.ListResourcesResponse, error) {
+	if f.noReceiver {
+		return &pb.ListResourcesResponse{}, nil
+	}
+	return &pb.ListResourcesResponse{Resources: []*pb.Resource{{}}}, nil
+}
+
 func (f *fakeAPI) ListBackups(context.Context, *pb.ListBackupsRequest) (*pb.ListBackupsResponse, error) {
 	return &pb.ListBackupsResponse{Backups: []*pb.BackupRecord{{}}, UnprotectedVolumes: f.unprotected}, nil
 }
@@ -116,13 +125,16 @@ func TestCheckCluster(t *testing.T) {
 		"probers":       {fakeAPI{alerts: []*pb.Alert{{Reason: "AllProbersUnreachable", Message: "text"}}}, "warning AllProbersUnreachable"},
 		"no backup":     {fakeAPI{unprotected: []string{"data"}}, "failed NoRecentBackup"},
 		"failed backup": {fakeAPI{alerts: []*pb.Alert{{Reason: "BackupFailed", Message: "text"}}}, "failed BackupFailed"},
+		"no receiver":   {fakeAPI{noReceiver: true}, "warning NoReceiver"},
+		"firing alert":  {fakeAPI{alerts: []*pb.Alert{{Reason: "HighErrorRate", Service: "web", State: "firing"}}}, "warning AlertsFiring"},
+		"pending alert": {fakeAPI{alerts: []*pb.Alert{{Reason: "HighErrorRate", Service: "web", State: "pending"}}}, ""},
 		"stopped host":  {fakeAPI{hosts: []*pb.HostStatus{{State: "left"}}}, ""},
 		"certificates":  {fakeAPI{alerts: []*pb.Alert{expired, expired, {Reason: "CanaryInconclusive"}, {Reason: "CAExpiring", Message: "text"}}}, "failed CertificateExpired, warning CAExpiring"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var r report
-				checkCluster(t.Context(), &r, func(context.Context) (API, error) { return API{&tc.api, &tc.api, &tc.api}, nil })
+				checkCluster(t.Context(), &r, func(context.Context) (API, error) { return API{&tc.api, &tc.api, &tc.api, &tc.api}, nil })
 				wantProblems(t, r, tc.want)
 			})
 		})

@@ -90,7 +90,7 @@ type settingsSpec struct {
 	Exposure         *pb.Exposure         `yaml:"exposure" doc:"Lets gateways serve a service that is not deployed, or whose policy restricts callers."`
 	DisruptionBudget *pb.DisruptionBudget `yaml:"disruptionBudget" doc:"How many instances overrides may leave unavailable."`
 	Endpoints        []*pb.StaticEndpoint `yaml:"endpoints" doc:"Short for one static source."`
-	Sources          []*pb.ServiceSource  `yaml:"sources" doc:"Where the instances come from, with weights and tags. See service-sources.md."`
+	Sources          []*pb.ServiceSource  `yaml:"sources" doc:"Where the instances come from, with weights and tags. See sources.md."`
 	SourceRollout    *pb.RolloutStrategy  `yaml:"sourceRollout" doc:"How traffic moves when the sources' weights change."`
 	Ports            []*pb.ServicePort    `yaml:"ports" doc:"The ports at which clients call the service. The first is the one at the instances' addresses."`
 	Aliases          []string             `yaml:"aliases" doc:"Other DNS names by which clients may call the service."`

@@ -102,7 +102,8 @@ func (rd *Reader) CheckNewAddress(ctx context.Context, what string) error {
 	if err != nil || time.Now().After(hold.NewAddressesUntil) {
 		return records.IgnoreCorrupt(err)
 	}
-	return errcode.New(errcode.Forbidden, "ask an administrator to make this change, or wait until "+hold.NewAddressesUntil.UTC().Format(time.RFC3339),
+	return errcode.New(errcode.Forbidden,
+		"ask an administrator to make this change or to run `fairlead cluster confirm --names`, or wait until "+hold.NewAddressesUntil.UTC().Format(time.RFC3339),
 		"cannot add %s yet: the store was restored, and a lost change may have given that to another team", what).WithReason(ReasonAddressesHeld)
 }
 

@@ -64,6 +64,11 @@ func (m *Manager) importVolume(ctx context.Context, req *pb.ImportVolumeRequest,
 		return "", errcode.New(errcode.Conflict, volume.LostDataHint(s.ClusterState, name),
 			"cannot import volume %s without --host: another host may have newer data", name).WithReason(volume.UnusedCopy)
 	}
+	if isMove := s.HasData(name) && old.Host != host && !s.IsRetired(old.Host); isMove && req.GetHost() != "" {
+		if err := m.prepareUsers(ctx, s, name, host); err != nil {
+			return "", err
+		}
+	}
 	limit, err := m.limitOf(ctx, name)
 	if err != nil {
 		return "", err
@@ -86,6 +91,20 @@ func (m *Manager) importVolume(ctx context.Context, req *pb.ImportVolumeRequest,
 		}
 	}
 	return host, nil
+}
+
+// prepareUsers returns an error unless host can run the workloads that have to follow the volume there.
+func (m *Manager) prepareUsers(ctx context.Context, s *State, name, host string) error {
+	for _, r := range s.revisions {
+		if r.State != service.RevisionServing || !slices.Contains(r.Template.VolumeNames(), name) {
+			continue
+		}
+		if err := m.Prepare(ctx, host, r); err != nil {
+			return errcode.New(errcode.Conflict, "correct that, or select another host; nothing was changed",
+				"cannot move volume %s: host %s cannot run %s: %v", name, host, r.Name, err).WithReason("HostCannotRun")
+		}
+	}
+	return nil
 }
 
 // awaitImport waits until the leader knows that host has the volume's data. Until the host's next report, the leader would

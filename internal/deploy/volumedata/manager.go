@@ -42,6 +42,8 @@ type Manager struct {
 	Sessions Sessions
 	// Cluster returns nil unless this replica leads.
 	Cluster func() *service.ClusterState
+	// Prepare makes a host download a revision, and check that it can run it.
+	Prepare func(ctx context.Context, host string, r service.Revision) error
 }
 
 // ClusterState returns nil unless this replica leads.

@@ -4662,7 +4662,7 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               sources:
                 description: Where the instances come from, with weights and tags.
-                  See service-sources.md.
+                  See sources.md.
                 items:
                   nullable: true
                   x-kubernetes-preserve-unknown-fields: true
