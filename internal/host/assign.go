@@ -15,7 +15,7 @@ import (
 
 // assign saves the leader's order to run an instance in a slot, and starts or updates that slot.
 func (sv *supervisor) assign(a workload.Assignment) error {
-	if !statedir.SafeName.MatchString(a.Slot) || a.Service == "" || a.Revision == "" {
+	if !statedir.SafeName().MatchString(a.Slot) || a.Service == "" || a.Revision == "" {
 		return errcode.New(errcode.Invalid, "", "cannot assign slot %q of revision %q: missing or invalid slot, service or revision name", a.Slot, a.Revision)
 	}
 	if len(a.Replaces) == 0 && !a.Template.Exclusive() {

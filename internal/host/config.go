@@ -136,7 +136,7 @@ type Timing struct {
 }
 
 func (c Config) withDefaults() (Config, error) {
-	if !statedir.SafeName.MatchString(c.Name) {
+	if !statedir.SafeName().MatchString(c.Name) {
 		return c, errcode.New(errcode.Invalid, "", "invalid host name %q: use only letters, digits, dots, dashes and underscores", c.Name)
 	}
 	if c.Dir == "" {

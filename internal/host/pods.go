@@ -126,7 +126,7 @@ func (sv *supervisor) assumePods(pods []*pb.UnreadablePod) {
 	var found []foundInstance
 	for _, p := range pods {
 		r := recordOfPod(p)
-		if slices.Contains(known, r.Assignment.Slot) || !r.Pod.IP.IsValid() || r.Check(r.ID) != nil || !statedir.SafeName.MatchString(r.ID) {
+		if slices.Contains(known, r.Assignment.Slot) || !r.Pod.IP.IsValid() || r.Check(r.ID) != nil || !statedir.SafeName().MatchString(r.ID) {
 			continue
 		}
 		r.Dir = sv.dir.Path(dirWork, r.ID)

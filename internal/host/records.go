@@ -177,7 +177,7 @@ type instanceRecord struct {
 
 // Check returns an error if the record does not match its file name or has an invalid slot.
 func (r instanceRecord) Check(fileName string) error {
-	if r.ID != fileName || !statedir.SafeName.MatchString(r.Assignment.Slot) {
+	if r.ID != fileName || !statedir.SafeName().MatchString(r.Assignment.Slot) {
 		return fmt.Errorf("record has unexpected instance ID %q or invalid slot %q", r.ID, r.Assignment.Slot)
 	}
 	return nil
@@ -196,7 +196,7 @@ type hostIDRecord struct {
 // on the machine. It generates one if there is none on disk.
 func loadHostID(dir *statedir.Dir) (string, error) {
 	m, err := statedir.ReadOrReset[hostIDRecord](dir, fileHostID)
-	if err != nil || statedir.SafeName.MatchString(m.HostID) {
+	if err != nil || statedir.SafeName().MatchString(m.HostID) {
 		return m.HostID, err
 	}
 	m.HostID = newID()

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
@@ -190,11 +191,11 @@ func (u *User) recentIDTokens() map[string]time.Time {
 }
 
 // Names are limited to ASCII without spaces, so that one cannot be made to look like another.
-var oidcNamePattern = regexp.MustCompile(`^[!-~]{1,255}$`)
+var oidcNamePattern = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[!-~]{1,255}$`) })
 
 func (o *OIDC) userName(claims map[string]any) (string, error) {
 	name, _ := claims[o.UsernameClaim].(string)
-	if !oidcNamePattern.MatchString(name) {
+	if !oidcNamePattern().MatchString(name) {
 		return "", deny(ReasonClaimInvalid, "ask an admin to check usernameClaim and scopes in `fairlead status oidc-provider`",
 			"the ID token's claim %q is missing, or is not 1 to 255 ASCII characters without spaces", o.UsernameClaim)
 	}

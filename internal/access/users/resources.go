@@ -84,7 +84,7 @@ func (h userHandler) Apply(ctx context.Context, c *resource.Change[*pb.UserSpec]
 	switch c.New.Grants = GrantsProto(grants); {
 	case IsOIDC(c.Name):
 		return errcode.New(errcode.Invalid, "change those with `fairlead set group/GROUP`", "the roles of an OIDC user come from its groups")
-	case !namePattern.MatchString(c.Name):
+	case !namePattern().MatchString(c.Name):
 		return errcode.New(errcode.Invalid, "use 1 to 63 lowercase letters, digits, dots, dashes or underscores, starting with a letter or digit",
 			"invalid user name %q", c.Name)
 	}

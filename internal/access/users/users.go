@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
@@ -106,7 +107,7 @@ func New(st *table.DB, ca CA, log *slog.Logger) *Service {
 }
 
 var (
-	namePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,62}$`)
+	namePattern = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,62}$`) })
 	// An operator credential that replaces a revoked one has a numeric suffix.
 	replacementSuffix = regexp.MustCompile(`-[0-9]+$`)
 )

@@ -11,6 +11,7 @@ import (
 	"io"
 	"regexp"
 	"strings"
+	"sync"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/credential"
@@ -153,7 +154,7 @@ func (r *reader) next() (err error) {
 	return err
 }
 
-var identifier = regexp.MustCompile(`^[0-9A-Za-z]{1,64}$`)
+var identifier = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[0-9A-Za-z]{1,64}$`) })
 
 func (r *reader) readManifest() error {
 	m := &r.summary.Manifest
@@ -165,7 +166,7 @@ func (r *reader) readManifest() error {
 			"the backup has data format %d (Fairlead %.40q), but this binary reads formats up to %d", m.DataFormat, m.Version, dataformat.Version))
 	}
 	// The incarnation becomes part of names in the bucket.
-	if !identifier.MatchString(m.ID) || !identifier.MatchString(m.Incarnation) {
+	if !identifier().MatchString(m.ID) || !identifier().MatchString(m.Incarnation) {
 		return errors.New("the manifest has an invalid ID or incarnation")
 	}
 	if r.visitor.Manifest == nil {

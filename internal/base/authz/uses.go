@@ -46,7 +46,7 @@ const (
 )
 
 // Callers are reported by other processes and end up in commands that operators copy to a shell.
-var reportableCaller = regexp.MustCompile(`^[a-z]+(/[\w.-]{1,128}){1,2}$`)
+var reportableCaller = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[a-z]+(/[\w.-]{1,128}){1,2}$`) })
 
 // UseSet holds up to MaxUses uses and when each was last seen. The zero value is empty. It is safe for
 // concurrent use.
@@ -72,7 +72,7 @@ func (s *UseSet) Add(u Use) bool {
 	case found && time.Since(last) < refreshInterval:
 		return false
 	case found:
-	case len(s.seen) >= MaxUses || s.perIdentity[u.identity()] >= maxUsesPerIdentity || !reportableCaller.MatchString(u.Caller):
+	case len(s.seen) >= MaxUses || s.perIdentity[u.identity()] >= maxUsesPerIdentity || !reportableCaller().MatchString(u.Caller):
 		s.truncated = true
 		return false
 	default:

@@ -34,6 +34,8 @@ type Files struct {
 	Key, Cert, Bundle []byte
 	Owner             *Owner // who will own the written files; nil means the current user
 	Managed           bool   // also write the marker file that says another process renews the credential
+	// Disposable is set for the copy of a process that cannot survive a power cut, so that writing need not wait for the disk.
+	Disposable bool
 }
 
 // Owner identifies a local user.
@@ -96,12 +98,16 @@ func (n FileNames) Write(dir string, f Files) error {
 	if err != nil {
 		return fmt.Errorf("cannot write the identity to %s: %w", dir, err)
 	}
+	write := fsutil.Write
+	if f.Disposable {
+		write = fsutil.Replace
+	}
 	contents := [][]byte{[]byte("renewed by the process that wrote it\n"), f.Key, f.Bundle, f.Cert}
 	for i, name := range []string{FileManaged, n.Key, n.Bundle, n.Cert} {
 		if name == "" || name == FileManaged && !f.Managed {
 			continue
 		}
-		err := fsutil.Write(filepath.Join(dir, name), func(tmp *os.File) error {
+		err := write(filepath.Join(dir, name), func(tmp *os.File) error {
 			if _, err := tmp.Write(contents[i]); err != nil || f.Owner == nil {
 				return err
 			}

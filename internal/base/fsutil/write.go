@@ -47,6 +47,15 @@ func Write(path string, writeContent func(*os.File) error) error {
 	return writeAndRename(tmp, path, writeContent)
 }
 
+// Replace is like Write for a file that need not survive a power cut. It does not wait for the disk.
+func Replace(path string, writeContent func(*os.File) error) error {
+	tmp, err := os.CreateTemp(filepath.Dir(path), TempPattern)
+	if err != nil {
+		return fmt.Errorf("cannot write %s: %w", path, err)
+	}
+	return closeAndRename(tmp, path, writeContent(tmp))
+}
+
 // RewriteFile atomically replaces path with data. Only one writer may use path at a time, because the
 // temporary file is always path+".tmp"; repeated crashes thus leave at most one behind.
 func RewriteFile(path string, data []byte) error {
@@ -71,13 +80,21 @@ func writeAndRename(tmp *os.File, path string, writeContent func(*os.File) error
 	if err == nil {
 		err = tmp.Sync()
 	}
+	if err := closeAndRename(tmp, path, err); err != nil {
+		return err
+	}
+	return SyncDir(filepath.Dir(path))
+}
+
+// closeAndRename takes the result of writing tmp. It renames tmp to path, or removes it after an error.
+func closeAndRename(tmp *os.File, path string, err error) error {
 	if err = errors.Join(err, tmp.Close()); err == nil {
 		err = os.Rename(tmp.Name(), path)
 	}
 	if err != nil {
 		return fmt.Errorf("cannot write %s: %w", path, errors.Join(err, IgnoreNotExist(os.Remove(tmp.Name()))))
 	}
-	return SyncDir(filepath.Dir(path))
+	return nil
 }
 
 // SyncDir makes the creation, renaming and removal of the entries of dir durable.

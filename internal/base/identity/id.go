@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 )
@@ -53,11 +54,11 @@ type ID struct {
 }
 
 // Names start with a letter or digit, so they cannot be "." or ".." or look like a flag.
-var namePattern = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,127}$`)
+var namePattern = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,127}$`) })
 
 // CheckName returns an error if name is not a valid identity name.
 func CheckName(name string) error {
-	if !namePattern.MatchString(name) {
+	if !namePattern().MatchString(name) {
 		return fmt.Errorf("name %q must be 1 to 128 letters, digits, dots, dashes or underscores, starting with a letter or digit", name)
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 )
 
 func checkLength(n, limit int) error {
@@ -39,7 +40,7 @@ func Label(s string) error {
 }
 
 var (
-	dnsName = regexp.MustCompile(`^[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*$`)
+	dnsName = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*$`) })
 	// Many resolvers read names such as 127.1 and 0x7f000001 as IPv4 addresses.
 	numericName = regexp.MustCompile(`(^|\.)([0-9]+|0x[0-9a-f]*)$`)
 )
@@ -56,7 +57,7 @@ func Address(s string) error {
 	if ipErr == nil {
 		host = ip.Unmap().WithZone("").String()
 	}
-	validHost := ipErr == nil || dnsName.MatchString(host) && !numericName.MatchString(host)
+	validHost := ipErr == nil || dnsName().MatchString(host) && !numericName.MatchString(host)
 	if err != nil || portErr != nil || number == 0 || !validHost {
 		return fmt.Errorf("%q is not a valid HOST:PORT", s)
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/fairlead-platform/fairlead/internal/base/list"
 	"github.com/fairlead-platform/fairlead/internal/deploy/placement"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -68,9 +69,8 @@ func (p planner) nextWork() Work {
 
 // planDelete starts or resumes the service's deletion. If blocking is true, nothing else may run.
 func (p planner) planDelete() (work Work, blocking bool) {
-	deletes := func(d service.Doc[saga.Record]) bool { return d.Value.Kind == service.WorkDelete && d.Value.Open() }
-	if i := slices.IndexFunc(p.snapshot.Sagas, deletes); i >= 0 {
-		r := p.snapshot.Sagas[i]
+	deletes := func(d service.Doc[saga.Record]) bool { return d.Value.Kind == service.WorkDelete }
+	if r, found := list.Find(p.snapshot.Operations().OpenSagas(), deletes); found {
 		if reason := p.cluster.CannotResumeReason(r.Value); reason != "" {
 			return Work{NeedsOperator: reason}, true
 		}

@@ -3,7 +3,6 @@ package planner
 import (
 	"slices"
 
-	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -13,8 +12,7 @@ import (
 // for such a service, the passage of time creates none, and restarts only add exits to record.
 func AtRest(s *service.Snapshot, cs *service.ClusterState) bool {
 	c := &s.Catalog.Value
-	isOpen := func(d service.Doc[saga.Record]) bool { return d.Value.Open() }
-	if !s.Desired.Exists() || c.Warm != "" || c.Rollout.Active() || s.Scaling().MaySleep() || slices.ContainsFunc(s.Sagas, isOpen) {
+	if !s.Desired.Exists() || c.Warm != "" || c.Rollout.Active() || s.Scaling().MaySleep() || len(s.Operations().OpenSagas()) > 0 {
 		return false
 	}
 	if !s.IsPool() && !routing.SameRouting(s.Routes.Value.Current, s.Routing().AppliedRoute()) {

@@ -29,10 +29,7 @@ func resume(format string, args ...any) sagaTurn {
 
 // planResumeSaga selects an unfinished saga to resume. If blocking is true, nothing else may run.
 func (p planner) planResumeSaga() (work Work, blocking bool) {
-	for _, doc := range p.snapshot.Sagas {
-		if !doc.Value.Open() {
-			continue
-		}
+	for _, doc := range p.snapshot.Operations().OpenSagas() {
 		switch turn := p.turnOf(doc.Value); turn.action {
 		case resumeSaga:
 			return newResumeSagaWork(doc, turn.reason), true
@@ -130,9 +127,9 @@ func newResumeSagaWork(doc service.Doc[saga.Record], reason string) Work {
 // hasWaitingSaga reports whether a saga of the given kind has been set aside, so that a second one must not begin.
 func (p planner) hasWaitingSaga(kind string) bool {
 	s := p.snapshot
-	return slices.ContainsFunc(s.Sagas, func(d service.Doc[saga.Record]) bool {
+	return slices.ContainsFunc(s.Operations().OpenSagas(), func(d service.Doc[saga.Record]) bool {
 		r := d.Value
-		if r.Kind != kind || !r.Open() {
+		if r.Kind != kind {
 			return false
 		}
 		return r.Suspended || s.Desired.Value.StandingOf(r.Generation) == service.Current || s.Operations().PauseReason(r) != ""

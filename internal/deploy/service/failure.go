@@ -138,9 +138,12 @@ func (s Operations) LastSaga(match func(saga.Record) bool) (last saga.Record, fo
 
 // FailedTrafficChange returns the failed traffic change that awaits an operator, if any.
 func (s Operations) FailedTrafficChange() (Doc[saga.Record], bool) {
-	return list.Find(s.Sagas, func(d Doc[saga.Record]) bool {
-		return d.Value.Kind == WorkTraffic && s.Desired.Value.BlockedBy(d.Value)
-	})
+	for i := range s.Sagas {
+		if r := &s.Sagas[i].Value; r.Kind == WorkTraffic && s.Desired.Value.BlockedBy(*r) {
+			return s.Sagas[i], true
+		}
+	}
+	return Doc[saga.Record]{}, false
 }
 
 // FailedTrafficCommand returns the saga of an operator's rollback or traffic command that has failed, if any.

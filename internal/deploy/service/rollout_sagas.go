@@ -56,5 +56,5 @@ func (s Releases) RollingBack() bool {
 
 // HasOpenSaga reports whether a saga of the given kind is unfinished.
 func (s Operations) HasOpenSaga(kind string) bool {
-	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind == kind })
+	return slices.ContainsFunc(s.OpenSagas(), func(d Doc[saga.Record]) bool { return d.Value.Kind == kind })
 }

@@ -25,7 +25,17 @@ func (s Operations) PendingRestart() int32 {
 	return 0
 }
 
+// OpenSagas returns the sagas that are unfinished. Most services have none.
+func (s Operations) OpenSagas() (open []Doc[saga.Record]) {
+	for i := range s.Sagas {
+		if s.Sagas[i].Value.Open() {
+			open = append(open, s.Sagas[i])
+		}
+	}
+	return open
+}
+
 // HasUnfinishedSaga reports whether any saga other than revision cleanup is unfinished.
 func (s Operations) HasUnfinishedSaga() bool {
-	return slices.ContainsFunc(s.Sagas, func(d Doc[saga.Record]) bool { return d.Value.Open() && d.Value.Kind != WorkCollect })
+	return slices.ContainsFunc(s.OpenSagas(), func(d Doc[saga.Record]) bool { return d.Value.Kind != WorkCollect })
 }

@@ -172,10 +172,18 @@ func (s *Snapshot) MatchesDesired(r Revision) bool {
 
 // ActiveRevisions returns the latest revision and those in the traffic split. If a revision is
 // configured to run alone ([workload.HandoverExclusive]), the one with the most traffic wins any conflict.
-func (s *Snapshot) ActiveRevisions() []Doc[Revision] {
-	return list.Filter(s.Revisions, func(r Doc[Revision]) bool {
-		return s.Catalog.Value.Referenced(r.Value.Name) && !s.MustStayStopped(r.Value)
-	})
+func (s *Snapshot) ActiveRevisions() (active []Doc[Revision]) {
+	for i := range s.Revisions {
+		r := &s.Revisions[i].Value
+		switch {
+		case !s.Catalog.Value.Referenced(r.Name) || s.MustStayStopped(*r):
+		case active == nil:
+			active = s.Revisions[i : i+1 : i+1] // usually there is no other, and a revision is slow to copy
+		default:
+			active = append(active, s.Revisions[i])
+		}
+	}
+	return active
 }
 
 // MainRevision returns the revision with the most traffic or, for a pool, the one in use. It returns false if the

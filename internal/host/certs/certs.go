@@ -115,7 +115,7 @@ func (m *Manager) copyToInstance(inst Instance) error {
 	if err != nil || inst.Dir == "" {
 		return err
 	}
-	files.Managed = true
+	files.Managed, files.Disposable = true, true
 	if user := inst.User; user != nil {
 		files.Owner = &credential.Owner{UID: int(user.Credential.Uid), GID: int(user.Credential.Gid)}
 	}

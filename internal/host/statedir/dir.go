@@ -21,7 +21,7 @@ import (
 )
 
 // SafeName matches names that are safe to use as file names.
-var SafeName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,200}$`)
+var SafeName = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,200}$`) })
 
 // Dir is a host's locked state directory.
 type Dir struct {

@@ -1,7 +1,6 @@
 package outcome
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -84,7 +83,7 @@ const (
 var maxCallers = map[string]int{"service": 1024, authz.RoleAgent: 64, "caller": 64, "gateway": 64}
 
 // Callers come from relays, and end up in commands that operators copy to a shell.
-var printableCaller = regexp.MustCompile(`^[a-z]+(/([\w.-]{1,128}|\*)){1,2}$`)
+var printableCaller = naming.LazyRegexp(`^[a-z]+(/([\w.-]{1,128}|\*)){1,2}$`)
 
 // CallTable holds the recent calls between callers and services. Its size is limited for each service:
 // further callers are summed as agent/NAME/* or ROLE/*, and never displace others. Its owner must mark
@@ -138,7 +137,7 @@ func (t *CallTable) edge(k callKey) *callEdge {
 	case k == role:
 	case k != agent && t.usage[agent] >= maxWorkloadCallers:
 		return t.edge(agent)
-	case t.usage[role] >= limit || !printableCaller.MatchString(k.caller.String()):
+	case t.usage[role] >= limit || !printableCaller().MatchString(k.caller.String()):
 		return t.edge(role)
 	}
 	return t.create(k)
@@ -229,7 +228,7 @@ func (t *CallTable) AddCached(list []Calls, cache *CallCache) {
 func (t *CallTable) addMissing(c *Calls) {
 	k := callKey{caller: c.Caller, service: c.Service, missing: true}
 	if t.edges[k] == nil {
-		if t.missing[k.caller] >= maxMissingPerCaller || t.numMissing >= maxMissing || !printableCaller.MatchString(k.caller.String()) {
+		if t.missing[k.caller] >= maxMissingPerCaller || t.numMissing >= maxMissing || !printableCaller().MatchString(k.caller.String()) {
 			return
 		}
 		t.create(k)

@@ -2,7 +2,6 @@ package workload
 
 import (
 	"cmp"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -62,14 +61,14 @@ func (t Template) CheckRuntime() error {
 	return t.Kubernetes.Validate()
 }
 
-var kubernetesName = regexp.MustCompile(`^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?)?$`)
+var kubernetesName = naming.LazyRegexp(`^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?)?$`)
 
 // Validate returns an error if Kubernetes would refuse the settings.
 func (k KubernetesSettings) Validate() (err error) {
 	switch {
-	case !kubernetesName.MatchString(k.Namespace) || len(k.Namespace) > 63 || strings.Contains(k.Namespace, "."):
+	case !kubernetesName().MatchString(k.Namespace) || len(k.Namespace) > 63 || strings.Contains(k.Namespace, "."):
 		return naming.Invalidf("use up to 63 lower-case letters, digits and dashes", "invalid Kubernetes namespace %q", k.Namespace)
-	case !kubernetesName.MatchString(k.ServiceAccount):
+	case !kubernetesName().MatchString(k.ServiceAccount):
 		return naming.Invalidf("use lower-case letters, digits, dots and dashes", "invalid Kubernetes service account %q", k.ServiceAccount)
 	}
 	for _, t := range k.Tolerations {

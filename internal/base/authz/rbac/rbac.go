@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // Role is a named set of permissions. Each role includes the permissions of the roles before it.
@@ -101,7 +102,7 @@ type Grant struct {
 }
 
 var (
-	servicePattern = regexp.MustCompile(`^[a-z0-9*][a-z0-9*._-]{0,127}$`)
+	servicePattern = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[a-z0-9*][a-z0-9*._-]{0,127}$`) })
 	domainPattern  = regexp.MustCompile(`^[a-z0-9][a-z0-9-]*(\.[a-z0-9][a-z0-9-]*)*$`)
 )
 
@@ -114,7 +115,7 @@ func (g Grant) Validate() error {
 		return errors.New("the admin role applies to the whole cluster: use the operator role to limit a user to some services")
 	}
 	for _, pattern := range g.Services {
-		if !servicePattern.MatchString(pattern) {
+		if !servicePattern().MatchString(pattern) {
 			return fmt.Errorf("invalid service pattern %q: use a name in which * matches any characters, such as payments-*", pattern)
 		}
 	}
