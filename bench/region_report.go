@@ -12,7 +12,7 @@ import (
 func reportRegions(empty *regionResult, sizes []*regionResult) *section {
 	full := sizes[len(sizes)-1]
 	steady := full.steady
-	s := &section{tables: []table{regionTargets(empty, sizes), regionCosts(sizes), regionActivity(sizes), regionUnitCosts(full)}}
+	s := &section{tables: []table{regionBudgets(full), regionTargets(empty, full), regionCosts(sizes), regionActivity(sizes), regionUnitCosts(full)}}
 	if full.spec.divisor > 1 {
 		s.notes = append(s.notes, fmt.Sprintf("**The real relay had 1/%d of its clients**, because the load generator and the servers did not fit on the machine together. "+
 			"Simulated relays stood for the others, so the leader had its full load. The relay's figures per client include its fixed costs.", full.spec.divisor))
@@ -37,76 +37,6 @@ func reportRegions(empty *regionResult, sizes []*regionResult) *section {
 			"The tick's p99 is the upper bound of a histogram bucket. The load is sustained if the relay accepts 98% of the rows, no merged row, tick or stream is lost, and the leader completes 95% of its ticks. "+
 			"[Sizing](../docs/reference/sizing.md) describes the load and what it leaves out.")
 	return s
-}
-
-func regionTargets(empty *regionResult, sizes []*regionResult) table {
-	full := sizes[len(sizes)-1]
-	steady, burst := full.steady, full.burst
-	leader, relay, gateway := steady.processes["leader"], steady.processes["relay"], steady.processes["gateway"]
-	t := newTargetTable()
-	t.head[0] = fmt.Sprintf("at %d instances", full.size.Instances)
-	clients := full.size.Subscribers
-	all := min(full.size.Instances, referenceInstances)
-	t.addResult("clients: real; simulated", fmt.Sprintf("%d; %d", clients, full.size.SimulatedRelays*full.size.ClientsPerRelay),
-		fmt.Sprintf("%d; %d", all/10, all*9/10), full.spec.divisor == 1)
-	t.addResult("outcome rows a second, real and simulated", fmt.Sprintf("%.0f", steady.acceptedRows+steady.relayedRows),
-		fmt.Sprint(regionsim.DefaultRowsPerReport*all), steady.sustained() && steady.acceptedRows+steady.relayedRows >= 0.98*float64(regionsim.DefaultRowsPerReport*all))
-	add := func(label string, measured bool, result, target string, met bool) {
-		if measured {
-			t.addResult(label, result, target, met)
-		} else {
-			t.addRow(label, "not measured", target, "")
-		}
-	}
-	atMost := func(label string, value, limit float64, format string) {
-		add(label, value > 0, fmt.Sprintf(format, value), "≤ "+fmt.Sprintf(format, limit), value <= limit)
-	}
-	const cores, mib = "%.3f cores", "%.0f MiB"
-	atMost("leader: CPU in steady state", leader.cores, 0.25, cores)
-	atMost("leader: CPU with one relay's load", full.oneRelay.processes["leader"].cores, 0.12, cores)
-	atMost("leader: CPU in the burst", burst.processes["leader"].cores, 0.4, cores)
-	atMost("leader: memory in steady state", float64(leader.residentKiB>>10), 300, mib)
-	atMost("relay: CPU per 1,000 clients", relay.cores*1000/float64(clients), 0.06, cores)
-	atMost("relay: memory per 1,000 clients", float64(relay.residentKiB>>10)*1000/float64(clients), 50, mib)
-	atMost("gateway without requests: CPU", gateway.cores, 0.02, cores)
-	atMost("gateway without requests: memory", float64(gateway.residentKiB>>10), 200, mib)
-	addExits := func(name string, p regionPhase, limit time.Duration) {
-		h := p.WithdrawalsTo99
-		add("exit to 99% of clients, "+name, h.Count > 0, formatQuantiles(h)+p.busyMark(), fmt.Sprint("p99 ≤ ", limit), h.Quantile(0.99) <= limit)
-	}
-	addExits("steady state", steady, 150*time.Millisecond)
-	addExits("burst with an evacuation", burst, time.Second)
-	t.addRow("closed port to 99% of clients, found by probers", formatQuantiles(full.closedPorts.WithdrawalsTo99)+steady.busyMark(), "", "")
-	t.addRow("half of the requests failing, to 99% of clients", formatQuantiles(full.greyFailures.WithdrawalsTo99)+steady.busyMark(), "", "")
-	addShare := func(label string, p regionPhase, h regionsim.Histogram, limit time.Duration, want float64) {
-		add(fmt.Sprintf("%s within %s (p99)", label, limit), h.Count > 0, fmt.Sprintf("%.2f%% (%s)%s", 100*h.Within(limit), h.Quantile(0.99), p.busyMark()),
-			fmt.Sprintf("≥ %g%%", want), 100*h.Within(limit) >= want)
-	}
-	addShare("burst: additions", burst, burst.Additions, 30*time.Second, 99)
-	addShare("burst beside two busy loops: withdrawals", full.contended, full.contended.Withdrawals, withdrawalBudget, 99.9)
-	addShare("burst with the store hung: withdrawals", full.storeHung, full.storeHung.Withdrawals, withdrawalBudget, 99.9)
-	var highest regionPhase
-	for _, p := range append([]regionPhase{steady, burst}, full.rates...) {
-		if p.keptUp() && p.changes > highest.changes {
-			highest = p
-		}
-	}
-	add("highest rate of changes with p99 under 5 s", len(full.rates) > 0, fmt.Sprintf("%.0f a second%s", highest.changes, highest.busyMark()), "≥ 3000", highest.changes >= 3000)
-	atMost("leader killed, until all clients have fresh views", full.failover.Seconds(), 8, "%.1f s")
-	falseWithdrawals, others := full.violations[regionsim.FalseWithdrawal].Count, 0
-	for _, v := range full.violations {
-		others += v.Count
-	}
-	t.addResult("false withdrawals; other violations, in the whole run", fmt.Sprintf("%d; %d", falseWithdrawals, others-falseWithdrawals), "0", others == 0)
-	addRatio := func(label string, loaded, idle time.Duration) {
-		add(label+" (in an empty region)", loaded > 0, fmt.Sprintf("%.1f ms (%.1f ms): %.1f times", millis(loaded), millis(idle), millis(loaded)/millis(idle)), "≤ 3 times", loaded <= 3*idle)
-	}
-	addRatio("status of a small service, median", full.status, empty.status)
-	addRatio("its deploy beyond readiness, median", full.deploy, empty.deploy)
-	if full.console.Services > 0 {
-		full.console.addTo(&t, steady.busyMark())
-	}
-	return t
 }
 
 func formatQuantiles(h regionsim.Histogram) string {

@@ -156,6 +156,7 @@ func (g *Gateway) newCreditGRPCServer() *grpc.Server {
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
 		// With dynamic windows, gRPC answers each host's heartbeat with a ping to measure the bandwidth.
 		grpc.StaticStreamWindowSize(creditStreamWindow), grpc.StaticConnWindowSize(creditStreamWindow), grpc.ReadBufferSize(2 << 10),
+		grpc.WriteBufferSize(4 << 10), // every host has a connection, and all may be written to at once
 	}
 	if g.cfg.ServerCreds != nil {
 		opts = append(opts, grpc.Creds(g.cfg.ServerCreds))
