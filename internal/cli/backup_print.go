@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -118,6 +119,9 @@ func printBackupVolumes(p *printer, volumes []*pb.VolumeCopy, omitted []*pb.Omit
 		if c.GetCommandFailure() != "" {
 			p.line("Volume %s has only the files that were on disk, because a command has failed.", c.GetVolume())
 		}
+	}
+	if slices.ContainsFunc(volumes, func(c *pb.VolumeCopy) bool { return c.GetPause() != nil }) {
+		p.line("A copy has only what programs had written to disk. Redis and Valkey are told to save first.")
 	}
 	for _, o := range omitted {
 		p.line("Volume %s is not in the backup: %s.", o.GetVolume(), omissionTexts[o.GetReason()])
