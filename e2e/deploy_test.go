@@ -246,8 +246,8 @@ func TestGateway_SetsForwardingHeaders(t *testing.T) {
 			t.Errorf("forwarded headers lack %q:\n%s", want, body)
 		}
 	}
-	if code, body, _ := w.get("missing", "/"); code != 404 || !strings.Contains(body, "hello.localhost") {
-		t.Errorf("response = %d %q, want a 404 that lists the known host names", code, body)
+	if code, body, _ := w.get("missing", "/"); code != 404 || !strings.Contains(body, "fairlead get") {
+		t.Errorf("response = %d %q, want a 404 with advice", code, body)
 	}
 }
 

@@ -62,7 +62,7 @@ func (a authorizer) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 			user.hideClients(ctx, resp.Any().(proto.Message))
 		}
 		if err != nil || rule.Scope != rpcauth.FilteredScope {
-			return resp, err
+			return resp, user.hideUsers(ctx, err)
 		}
 		return resp, user.filter(ctx, rule.Permission, resp.Any().(proto.Message).ProtoReflect())
 	}

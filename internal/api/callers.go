@@ -26,7 +26,7 @@ func sinkUses(m *sinks.Manager) (uses []authz.Use, err error) {
 
 // explainCallers explains who may resolve a service, unless that is everyone by default. The result is
 // only informative, so it is empty if the store fails.
-func explainCallers(ctx context.Context, m *defaultaccess.Manager, service string) (lines alert.List) {
+func explainCallers(ctx context.Context, m *defaultaccess.Manager, user *permissions, service string) (lines alert.List) {
 	s, err := m.Status(ctx, service)
 	access, accessErr := m.Access(ctx, service)
 	switch {
@@ -43,7 +43,9 @@ func explainCallers(ctx context.Context, m *defaultaccess.Manager, service strin
 			"Run `fairlead set {service} policy.allowedCallers+=CALLER`.", service)
 	}
 	for _, x := range s.Services {
-		names := wire.MapSlice(x.Callers[:min(len(x.Callers), maxListedClients)], (*fairleadv1.UnlistedCaller).GetCaller)
+		names := wire.MapSlice(x.Callers[:min(len(x.Callers), maxListedClients)], func(c *fairleadv1.UnlistedCaller) string {
+			return user.shownIdentity(ctx, c.GetCaller())
+		})
 		lines.Add("UnlistedCallers", "Default deny affects {count} of its callers: {callers}. Run `fairlead status default-access`.", len(x.Callers), names)
 	}
 	return lines

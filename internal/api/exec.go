@@ -85,6 +85,7 @@ func (a *execAPI) Exec(ctx context.Context, stream *execStream) error {
 	if err := a.checkExecAttachments(ctx, req.GetService(), plan.template); err != nil {
 		return err
 	}
+	a.auditWithoutSecrets(ctx, req, plan.template)
 	a.auditStart(ctx, plan.object)
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)

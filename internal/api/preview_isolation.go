@@ -11,11 +11,8 @@ import (
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
-	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/preview"
-	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
-	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // This file compares the request for a preview with the live application.
@@ -117,37 +114,4 @@ func (c *previewClaim) liveSecretValues() (preview.Credentials, error) {
 		}
 	}
 	return live, nil
-}
-
-// checkReach refuses to publish a copy of a service that is private or behind a route's protection, since the file
-// shows neither.
-func (c *previewClaim) checkReach() error {
-	for _, d := range c.req.GetDeploys() {
-		isPublished := len(d.GetHostNames()) > 0 && !d.GetClusterLocal()
-		if !isPublished || c.req.GetForce() {
-			continue
-		}
-		live := c.record.LiveName(d.GetService())
-		if restricted, err := c.isRestricted(live); err != nil {
-			return err
-		} else if restricted {
-			return errNotIsolated("protect the previews' domain with a route, or accept that, and add --yes",
-				"%s would be open to everyone, although %s is not", d.GetService(), live)
-		}
-	}
-	return nil
-}
-
-// isRestricted reports whether a service is deployed, and gateways hide or protect it.
-func (c *previewClaim) isRestricted(name string) (bool, error) {
-	d, _, found, err := records.Get(c.ctx, c.Store, service.KindDesired, name)
-	if err != nil || !found || d.Deleted {
-		return false, err
-	}
-	routes, err := c.routesProtecting(c.ctx, name)
-	if err != nil || len(routes) > 0 {
-		return true, err
-	}
-	access, err := c.state.Access(c.ctx, name)
-	return d.ClusterLocal || access.Visibility != routing.Public, err
 }

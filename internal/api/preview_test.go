@@ -201,6 +201,36 @@ func TestPreview_IsNoMoreReachableThanTheLiveService(t *testing.T) {
 	w.mustApply(req)
 }
 
+func TestPreview_ClosesWhatThePathsOfTheLiveServiceDo(t *testing.T) {
+	t.Parallel()
+	protect := func(service, path string) []*pb.Resource {
+		guard := &pb.RouteProtection{AllowFrom: []string{"192.0.2.0/24"}}
+		settings := &pb.ServiceSettings{Paths: []*pb.ServicePath{{Path: path, Protection: guard}}}
+		return []*pb.Resource{{Name: service, Spec: &pb.Resource_Service{Service: settings}}}
+	}
+	w := newShopFixture(t)
+	w.mustApply(&pb.ApplyResourcesRequest{Resources: protect("shop-web", "/admin")})
+	for label, tc := range map[string]struct {
+		path    string
+		allowed bool
+	}{"none": {}, "other": {"/cart", false}, "same": {"/admin", true}, "whole": {"/", true}} {
+		req, name := previewOf("shop", label), "shop-"+label+"-web"
+		if tc.path != "" {
+			req.Resources = protect(name, tc.path)
+		}
+		_, err := w.resources.ApplyResources(w.ctx, req)
+		if !tc.allowed {
+			if !errcode.HasReason(errcode.FromConnect(err), preview.ReasonNotIsolated) {
+				t.Errorf("%s: %v, want a refusal", label, err)
+			}
+			continue
+		}
+		if access, _ := w.api.deps.state.Access(w.ctx, name); err != nil || len(access.Paths) != 1 {
+			t.Errorf("%s: %v, with the paths %v", label, err, access.Paths)
+		}
+	}
+}
+
 func TestPreview_EndsUnlessItIsRenewed(t *testing.T) {
 	t.Parallel()
 	w := newShopFixture(t)

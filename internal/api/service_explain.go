@@ -160,7 +160,7 @@ func (a *serviceAPI) commonSections(ctx context.Context, name string) []*fairlea
 		section("routing rules", a.routesNaming(ctx, name)),
 		section("mtls", plaintext),
 		section("regions", a.failover.conditions(ctx, name)),
-		section("callers", explainCallers(ctx, a.defaults, name)),
+		section("callers", explainCallers(ctx, a.defaults, a.authorizer.permissions(ctx), name)),
 		section("https", slices.Concat(https.Alerts.Notes(), https.States)),
 		section("sinks", a.Sinks.Explain(name)),
 	)

@@ -80,7 +80,7 @@ func (inv *invocation) members(cl *client, application string) (all []member, _ 
 }
 
 func noMembersError(application string) error {
-	return errcode.New(errcode.NotFound, "run `fairlead get` to list services", "application %q has no workloads", application)
+	return errcode.New(errcode.NotFound, "run `fairlead get` to list services", "application %q has no workloads that you can see", application)
 }
 
 // checkNameOrApp requires either a name or --app. others names the flags that need a name, and set says

@@ -292,10 +292,12 @@ func (cmd *applyCmd) apply(c *invocation, cl *client, set manifestSet) error {
 	}
 	req = set.request(req.GetForce())
 	req.DryRun, req.DeferPrune = false, pruneLater
+	ctx := c.ctx
 	if cmd.FromBackup {
 		fmt.Fprintln(c.env.Stderr, "Filling any empty volumes from the latest backup, which can take a while.")
+		ctx = expectSlow(ctx)
 	}
-	resp, err := cl.ApplyResources(c.ctx, req)
+	resp, err := cl.ApplyResources(ctx, req)
 	if err != nil {
 		return applyError(err)
 	}

@@ -236,6 +236,13 @@ func (inv *invocation) newClient(t closableTransport, baseURL string) *client {
 	}
 }
 
+type slowCallKey struct{}
+
+// expectSlow returns the context for a call whose duration the user has been told of.
+func expectSlow(ctx context.Context) context.Context {
+	return context.WithValue(ctx, slowCallKey{}, true)
+}
+
 // slowWarningTransport calls warn once for each slow request. Streams are exempt because they may be
 // idle, and rebuilds because they may take minutes. It calls warnStale for a response with [rpcauth.StaleHeader].
 type slowWarningTransport struct {
@@ -245,7 +252,8 @@ type slowWarningTransport struct {
 }
 
 func (t *slowWarningTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	if !strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+") && !strings.Contains(r.URL.Path, fairleadv1connect.RebuildAPIServiceName) {
+	isStream := strings.HasPrefix(r.Header.Get("Content-Type"), "application/connect+")
+	if !isStream && r.Context().Value(slowCallKey{}) == nil && !strings.Contains(r.URL.Path, fairleadv1connect.RebuildAPIServiceName) {
 		defer time.AfterFunc(t.threshold, t.warn).Stop()
 	}
 	resp, err := t.next.RoundTrip(r)

@@ -192,7 +192,7 @@ func (x *exchange) route(ix *routeIndex) bool {
 	case x.decision != nil:
 		x.respondByRule()
 	default:
-		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(ix, x.r))
+		x.fail(http.StatusNotFound, "unknown-host", unknownHostMessage(x.r))
 	}
 	return false
 }

@@ -173,14 +173,6 @@ func (ix *routeIndex) hostsFor(r *http.Request) *hostIndex {
 	return &ix.public
 }
 
-// knownHosts returns up to limit of the host names on the listener that received r, and their number.
-func (ix *routeIndex) knownHosts(r *http.Request, limit int) (first []string, total int) {
-	ix.mu.RLock()
-	defer ix.mu.RUnlock()
-	names := ix.hostsFor(r).names
-	return slices.Clone(names[:min(len(names), limit)]), len(names)
-}
-
 // hostIndex maps the host names of one kind of listener to services.
 type hostIndex struct {
 	limit       routing.Visibility // routes that are more restricted are omitted

@@ -20,25 +20,17 @@ func TestRouting_NoTableReturns503(t *testing.T) {
 	wantResponse(t, resp, body, 503, "no-table", "no route table: none was received from the control plane and no cached copy could be read")
 }
 
-func TestRouting_UnknownHostListsKnownHosts(t *testing.T) {
+func TestRouting_UnknownHostGetsAdviceButNoOtherName(t *testing.T) {
 	t.Parallel()
 	r := newFixture(t)
-	var routes []routing.Route
-	for i := range 25 {
-		routes = append(routes, route(fmt.Sprintf("s%02d", i), 1))
+	r.tables.publish(1, route("neighbor", 1))
+	for host, advice := range map[string]string{"nobody.example": "`fairlead get`", "127.0.0.1": "curl -H 'Host: NAME.localhost' " + r.url + "/"} {
+		resp, body := r.get(host, "/")
+		wantResponse(t, resp, body, 404, "unknown-host", fmt.Sprintf("%q", host), advice)
+		if strings.Contains(body, "neighbor") {
+			t.Errorf("the response names another service: %s", body)
+		}
 	}
-	r.tables.publish(1, routes...)
-	resp, body := r.get("nobody.example", "/")
-	wantResponse(t, resp, body, 404, "unknown-host", `"nobody.example"`, "s00.localhost, s01.localhost", "and 5 more", "`fairlead get`")
-	resp, body = r.get("127.0.0.1", "/")
-	wantResponse(t, resp, body, 404, "unknown-host",
-		"curl -H 'Host: s00.localhost' "+r.url+"/")
-	if n := strings.Count(body, ".localhost,"); n > 20 {
-		t.Errorf("the response lists %d hosts, want at most 20", n)
-	}
-	r.tables.publish(2)
-	resp, body = r.get("nobody.example", "/")
-	wantResponse(t, resp, body, 404, "unknown-host", "the gateway has no routes yet")
 }
 
 func TestRouting_NoTrafficAndDeletedServices(t *testing.T) {

@@ -106,20 +106,34 @@ func (t *translator) liveName(w *draft) string {
 
 // adaptToPreview takes from the workloads what only the live ones may have, and makes their live names lead to them.
 func (t *translator) adaptToPreview() {
-	callers := map[any]string{}
+	ownNames := map[string]string{} // by live name
 	for _, w := range t.workloads {
 		t.hosts[t.liveName(w)] = cmp.Or(t.hosts[t.liveName(w)], w)
-		callers["service/"+t.liveName(w)] = "service/" + w.name
+		ownNames[t.liveName(w)] = w.name
 	}
 	for _, w := range t.workloads {
-		allowed, _ := fieldOf(w.ext.Settings["policy"], "allowedCallers").([]any)
-		for i, caller := range allowed {
-			if name, ok := caller.(string); ok {
-				allowed[i] = cmp.Or(callers[name], name)
+		renameCallers(fieldOf(w.ext.Settings["policy"], "allowedCallers"), ownNames)
+		paths, _ := w.ext.Settings["paths"].([]any)
+		for _, path := range paths {
+			renameCallers(fieldOf(path, "callers"), ownNames)
+			auth, _ := fieldOf(fieldOf(path, "protection"), "forwardAuth").(map[string]any)
+			if live, _ := auth["service"].(string); ownNames[live] != "" {
+				auth["service"] = ownNames[live]
 			}
 		}
 		if w.ext.Schedule != "" {
 			t.add(manifest.NoEffect, w.at("x-fairlead.schedule"), "has no effect in a preview; start the job with `fairlead job run %s`", w.name)
+		}
+	}
+}
+
+// renameCallers edits a list of callers. names has the new names of services.
+func renameCallers(list any, names map[string]string) {
+	callers, _ := list.([]any)
+	for i, caller := range callers {
+		text, _ := caller.(string)
+		if name, isService := strings.CutPrefix(text, "service/"); isService && names[name] != "" {
+			callers[i] = "service/" + names[name]
 		}
 	}
 }

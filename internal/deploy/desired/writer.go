@@ -267,8 +267,9 @@ func (w *Writer) IfQueueUnused(ctx context.Context, queue string, remove func() 
 	}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if all[name].UsesQueue(queue) {
-			return errcode.New(errcode.Conflict, "first run `fairlead delete "+name+"`, or deploy it with another --queue",
+			refusal := errcode.New(errcode.Conflict, "first run `fairlead delete "+name+"`, or deploy it with another --queue",
 				"cannot delete queue %s: pool %s uses it", queue, name)
+			return &state.InUseError{Refusal: refusal, Object: "queue " + queue, Workloads: []string{name}}
 		}
 	}
 	return remove()

@@ -19,6 +19,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/control/keyring"
 	"github.com/fairlead-platform/fairlead/internal/control/resource"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -254,8 +255,8 @@ func (s *Store) Delete(ctx context.Context, name string) (stopped []User, err er
 		if active := activeNames(users); len(active) > 0 {
 			hint := "remove it from its services and wait for their old revisions to stop; " +
 				"to list them, run: fairlead status secret/" + name
-			return errcode.New(errcode.Conflict, hint,
-				"secret %s is in use by %s", name, strings.Join(active, ", "))
+			refusal := errcode.New(errcode.Conflict, hint, "secret %s is in use by %s", name, strings.Join(active, ", "))
+			return &state.InUseError{Refusal: refusal, Object: "secret " + name, Workloads: activeWorkloads(users)}
 		}
 		stopped, tx.Essential = users, true
 		tx.Add(resource.Forget(resource.SecretMember, name))

@@ -65,6 +65,15 @@ func activeNames(users []User) (names []string) {
 	return slices.Compact(names)
 }
 
+func activeWorkloads(users []User) (names []string) {
+	for _, u := range users {
+		if u.Active {
+			names = append(names, u.Service)
+		}
+	}
+	return names
+}
+
 // freezeUsers returns a secret's users, and makes tx fail if [Store.Claim] adds another.
 func (s *Store) freezeUsers(ctx context.Context, tx *records.Tx, name string) ([]User, error) {
 	_, version, _, err := records.Get(ctx, s.Records, kindUse, name)

@@ -11,6 +11,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -41,8 +42,8 @@ func (m *Manager) DeleteVolume(ctx context.Context, req *pb.DeleteVolumeRequest)
 		} else if lost {
 			hint = "it has no data; to let them start with a new one, add --force"
 		}
-		return nil, errcode.New(errcode.Conflict, hint, "cannot delete volume %s: these workloads mount it: %s", name, strings.Join(s.users[name], ", ")).
-			WithReason(desired.ReasonVolumeInUse)
+		refusal := errcode.New(errcode.Conflict, hint, "cannot delete volume %s: these workloads mount it: %s", name, strings.Join(s.users[name], ", "))
+		return nil, &state.InUseError{Refusal: refusal.WithReason(desired.ReasonVolumeInUse), Object: "volume " + name, Workloads: s.users[name]}
 	case !req.GetForce() && (!v.Managed || problem == volume.HostUnreachable):
 		return nil, errcode.New(errcode.Conflict, "to forget the volume and leave its files where they are, add --force",
 			"cannot delete the data of volume %s: its host is not connected, or no longer declares it", name).WithReason(volume.HostUnreachable)
