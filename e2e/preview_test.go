@@ -116,6 +116,23 @@ func (s *shop) awaitNoPreviews() {
 	eventually(s.t, "no preview remains", func() bool { return strings.Contains(s.run("get", "previews").stdout, "No previews") })
 }
 
+func TestPreview_KeepsProtectedPaths(t *testing.T) {
+	t.Parallel()
+	const paths = `, paths: [{path: /note, protection: {basicAuth: [{user: ada, password: "${PASSWORD:-live-password}"}]}}]`
+	s := newShop(newFixture(t), strings.Replace(shopFile, "hostNames: [shop.example.com]", "hostNames: [shop.example.com]"+paths, 1))
+	s.must(s.apply("API_KEY=other PASSWORD=another", "--preview", "pr-1")...)
+	s.wantNote("shop.example.com", "401 Unauthorized")
+	s.wantNote("pr-1.shop.example.com", "401 Unauthorized")
+
+	s.must("set", "shop-web", "paths=[{path: /admin, protection: {allowFrom: [192.0.2.0/24]}}]", "--force")
+	s.wantRefusal("would be open to everyone at /admin", s.apply("API_KEY=other", "--preview", "pr-2")...)
+
+	s.must("exec", "shop-web", "--", "echo", "marker", "live-key")
+	if log := s.must("cluster", "audit", "list", "-o", "json").stdout; strings.Contains(log, "live-key") || !strings.Contains(log, "marker") {
+		t.Errorf("the audit log has a secret, or lacks the command:\n%s", log)
+	}
+}
+
 func TestPreview_IsACopyWithItsOwnData(t *testing.T) {
 	t.Parallel()
 	s := newShop(newFixture(t), shopFile+`  cache: {image: IMAGE, init: true, command: [httpd, -f, -p, "8000", -h, /bin], expose: [8000]}`)

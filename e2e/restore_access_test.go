@@ -60,7 +60,7 @@ func TestRestore_KeepsWhatTheReplacedStoreRestricts(t *testing.T) {
 	r.control.kill()
 	out := r.must(append(r.restore, "--replace")...).stdout
 	for _, line := range []string{"service/staff stays private", "user/ann keeps only viewer", "user/bob stays removed", "httproute/shop keeps"} {
-		if !strings.Contains(out, line) || strings.Contains(out, "cluster confirm") {
+		if !strings.Contains(out, line) || strings.Contains(out, "waits for your confirmation") {
 			t.Errorf("the restore does not say %q, or asks for a confirmation:\n%s", line, out)
 		}
 	}

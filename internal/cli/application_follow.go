@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -58,14 +59,15 @@ func (m member) isPassive() bool { return m.job != nil && !m.job.GetSpec().GetRu
 
 // followRelease waits for each of the workloads. op describes the wait, and is completed for each.
 func (inv *invocation) followRelease(cl *client, op operation, all []member) (failed error) {
-	var succeeded []operation
+	var succeeded []deployedMember
 	verify := op.verify
 	unfinished := map[string]string{} // by application, a canary that the command does not follow
 	for _, m := range inReleaseOrder(all) {
 		application := m.template.GetApplication()
 		op.service, op.generation = m.name, m.deployed.GetGeneration()
-		// A pool gets no requests by which to verify it.
-		op.verify = verify && m.verification == awaitVerdict && m.template.GetKind() == ""
+		// A pool gets no requests by which to verify it, and no verdict can save a release that has failed.
+		hasFailed := failed != nil && !errors.Is(failed, exitError{ExitInconclusive})
+		op.verify = verify && m.verification == awaitVerdict && m.template.GetKind() == "" && !hasFailed
 		var err error
 		switch {
 		case unfinished[application] != "":
@@ -80,7 +82,7 @@ func (inv *invocation) followRelease(cl *client, op operation, all []member) (fa
 				if r, _ := getRollout(inv.ctx, cl, op); phaseOf(r) == service.PhaseProgressing {
 					unfinished[application] = m.name
 				}
-				succeeded = append(succeeded, op)
+				succeeded = append(succeeded, deployedMember{op, application})
 			}
 			if err == nil && verify {
 				err = inv.reportUnverified(m)
@@ -93,16 +95,36 @@ func (inv *invocation) followRelease(cl *client, op operation, all []member) (fa
 			return failed // the rest may wait for it without a limit
 		}
 	}
-	// What has been reported as deployed may now be rolled back with the rest.
 	if failed != nil && len(succeeded) > 0 && retry.Sleep(inv.ctx, rolloutPollInterval) {
-		for _, op := range succeeded {
-			r, _ := getRollout(inv.ctx, cl, op)
-			if phase := phaseOf(r); r.GetGeneration() == op.generation && (phase == service.PhaseRollingBack || phase == service.PhaseRolledBack) {
-				_ = newRolloutFollower(inv, cl, op).follow(&pb.DeploymentResult{Rollout: r}) // the command has already failed
-			}
-		}
+		inv.reportRest(cl, succeeded, errors.Is(failed, exitError{ExitInconclusive}))
 	}
 	return failed
+}
+
+// deployedMember is a workload of an application that has been reported as deployed.
+type deployedMember struct {
+	operation
+	application string
+}
+
+// reportRest says what has become of the deployed workloads of a release that has not succeeded. Some are rolled back
+// with the one that failed, and the others leave the release half live.
+func (inv *invocation) reportRest(cl *client, deployed []deployedMember, inconclusive bool) {
+	kept := map[string][]string{} // by application
+	for _, m := range deployed {
+		r, _ := getRollout(inv.ctx, cl, m.operation)
+		switch phase := phaseOf(r); {
+		case r.GetGeneration() != m.generation:
+		case phase == service.PhaseRollingBack || phase == service.PhaseRolledBack:
+			_ = newRolloutFollower(inv, cl, m.operation).follow(&pb.DeploymentResult{Rollout: r}) // the command has already failed
+		case !inconclusive:
+			kept[m.application] = append(kept[m.application], r.GetRevision())
+		}
+	}
+	for _, application := range slices.Sorted(maps.Keys(kept)) {
+		fmt.Fprintf(inv.env.Stderr, "This part of the release stays live: %s. To undo it too: fairlead rollback --app %s\n",
+			sanitize(strings.Join(kept[application], ", ")), application)
+	}
 }
 
 // reportUnverified makes --verify inconclusive if the release has changed a service whose requests nobody watches.

@@ -21,13 +21,11 @@ func (cmd *confirmCmd) Run(c *invocation, cl *client) error {
 	err = printMessage(c.out, m, func(m *fairleadv1.ConfirmRestoreResponse) {
 		w := m.GetOpened()
 		opened := backupfile.Waiting{Tokens: w.GetTokens(), Services: w.GetServices(), Exclusive: w.GetExclusive()}.String()
-		if opened == "" {
-			c.out.line("Nothing waits for a confirmation.")
-		} else {
-			c.out.line("Confirmed. This no longer waits: %s.", opened)
-		}
+		printIfSet(c.out, "Confirmed. This no longer waits: %s.", opened)
 		if cmd.Names {
-			c.out.line("Users with a scope can add host names and TCP ports.")
+			c.out.line("Users with a scope can now add host names and TCP ports.")
+		} else if opened == "" {
+			c.out.line("Nothing waits for a confirmation.")
 		}
 	})
 	if pending := m.GetPendingGateways(); err == nil && len(pending) > 0 {

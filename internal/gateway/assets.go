@@ -25,12 +25,20 @@ func (a *attempt) seeksAsset(resp *http.Response) bool {
 	}
 	search := append(x.assetSearch, a.backend.queue)
 	if lacks && search.next(x.svc) < 0 || !(*triedRequest)(x).Repeat() {
+		if first := x.lacksAsset; first != nil && first.queue != a.backend.queue {
+			first.outcomes.ok.Add(1)
+			first.outcomes.recordClientError(x.entry.Route)
+		}
 		return false
 	}
 	x.assetSearch = search
 	x.rescue.Course = rescue.Course{} // it says nothing about a release
 	x.rescue.discarded++
-	a.recordResponse(&result{status: resp.StatusCode})
+	if x.lacksAsset == nil {
+		x.lacksAsset = a.backend
+	} else {
+		a.recordResponse(&result{status: resp.StatusCode})
+	}
 	return true
 }
 

@@ -22,6 +22,21 @@ func TestAssets_HideTheErrorsOfAFormerRevision(t *testing.T) {
 	}
 }
 
+func TestAssets_CountAsMissingOnlyIfNoRevisionHasThem(t *testing.T) {
+	t.Parallel()
+	r, _, _ := startTrial(t, withdrawn)
+	w := r.startReporting(sameAddress)
+	for _, query := range []string{"new=404", "new=404", "new=404", "new=404&old=404"} {
+		r.get("hello.localhost", "/app.3f2a1b4c.js?"+query)
+	}
+	until(t, "the reports", func() bool { return w.counts("old")[0] == 4 && w.counts("new")[0] > 0 })
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if got := w.sums["new"].GetClientErrors(); got != 1 {
+		t.Errorf("the new revision is charged with %d client errors, want 1", got)
+	}
+}
+
 func TestAssets_ComeFromAnyRunningRevision(t *testing.T) {
 	t.Parallel()
 	for name, edit := range map[string]func(*routing.Route){

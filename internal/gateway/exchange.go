@@ -46,6 +46,8 @@ type exchange struct {
 	session     *session      // nil without session affinity
 	mirroring   mirroring
 	assetSearch assetSearch
+	// lacksAsset is the instance whose 404 began the search. That counts against it only if no revision has the file.
+	lacksAsset *backend
 	// compressor is nil unless the gateway compresses the response.
 	compressor *compressor
 

@@ -40,8 +40,7 @@ func (a *attempt) recordResponse(r *result) {
 	case r.grpcCode != codes.Canceled:
 		b.outcomes.ok.Add(1)
 		if outcome.IsClientError(r.status, uint32(r.grpcCode)) {
-			b.outcomes.timing.RecordClientErrors(1)
-			b.outcomes.routes.RecordClientError(route)
+			b.outcomes.recordClientError(route)
 		} else if b.outcomes.routes.RecordSuccess(route, a.latency); !a.wait.Reported() {
 			b.outcomes.timing.Record(a.latency, 0)
 		}
@@ -49,6 +48,12 @@ func (a *attempt) recordResponse(r *result) {
 			b.queue.evaluatePenaltiesIfDue()
 		}
 	}
+}
+
+// recordClientError marks one of the successes as a rejection of its request.
+func (c *outcomeCounters) recordClientError(route string) {
+	c.timing.RecordClientErrors(1)
+	c.routes.RecordClientError(route)
 }
 
 // history returns the instance's results for the request's route.
