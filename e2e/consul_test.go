@@ -14,6 +14,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/porttest"
@@ -257,7 +258,7 @@ func TestConsul_SpringCloudRegistersAndDiscovers(t *testing.T) {
 			for _, want := range []string{"db=http://127.0.0.3:5432", "shop=http://" + address} {
 				route{address, address}.waitFor(t, http.StatusOK, want)
 			}
-			app.signal(os.Interrupt)
+			app.signal(syscall.SIGTERM) // Java keeps ignoring SIGINT if the tests run in the background
 			s.await(t, "health/service/shop", http.StatusOK, 1, "[]")
 		})
 	}

@@ -34,7 +34,7 @@ const (
 )
 
 const exitCodesHelp = "Exit codes: 0 success, 1 failure, 2 invalid input (nothing was changed),\n" +
-	"3 API unreachable, 4 inconclusive."
+	"3 API unreachable, 4 inconclusive or partly done."
 
 // Env provides the arguments, I/O streams and environment for [Run].
 type Env struct {
