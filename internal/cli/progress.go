@@ -490,6 +490,9 @@ func printFailure(inv *invocation, op operation, result *fairleadv1.DeploymentRe
 	switch {
 	case result.GetRetryAt() != nil:
 		err.line("Next retry: %s", formatTime(result.GetRetryAt()))
+		if op.verb == "deploy" {
+			err.line("It goes live if a retry succeeds. To give up: fairlead abort %s", op.service)
+		}
 	case result.GetOutcome() == "failed" && result.GetHint() == "":
 		err.line("The operation will not be retried automatically.")
 	}

@@ -59,7 +59,8 @@ func (Roles) Restore(ctx context.Context, o options.Restore) (backupfile.Summary
 		p.logMigrationWarnings(*migrated)
 	}
 	if errors.Is(err, store.ErrInUse) || errors.Is(err, fsutil.ErrLocked) {
-		err = backup.Refuse(backup.ReasonInUse, "stop every control-plane replica first, and leave the other roles running",
+		err = backup.Refuse(backup.ReasonInUse,
+			"stop every control-plane replica first, and leave the other roles running; stop `fairlead up` with SIGUSR2, which keeps its instances",
 			"cannot restore while the control plane is running: %v", err)
 	}
 	return r.Summary, err
