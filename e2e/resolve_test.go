@@ -38,7 +38,7 @@ func toResponse(v *view.Service) *pb.ResolveResponse {
 		m.Zones = append(m.Zones, &pb.ZoneStatus{Group: k.Group, Zone: k.Zone, DegradedConfidence: k.DegradedConfidence, Counted: uint32(k.Counted), InRotation: uint32(k.InRotation)})
 	}
 	for _, s := range v.Shares {
-		m.Shares = append(m.Shares, &pb.RouteShare{Percent: uint32(s.Percent), Revisions: s.Revisions})
+		m.Shares = append(m.Shares, &pb.RouteShare{Percent: uint32(s.Percent), Revisions: s.Revisions, Baseline: s.Baseline, AssetsOnly: s.AssetsOnly})
 	}
 	for _, t := range v.Tags {
 		m.Tags = append(m.Tags, &pb.RouteTag{Name: t.Name, Revisions: t.Revisions})
