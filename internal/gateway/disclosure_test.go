@@ -42,7 +42,7 @@ func TestErrorResponse_DetailsOnlyForLocalClients(t *testing.T) {
 				routing.Route{Service: "secret-idle"}, routing.Route{Service: "secret-old", Deleted: true})
 
 			codes := map[string]string{
-				"other": "unknown-host", "secret-old": "unknown-host", "secret-idle": "no-traffic",
+				"secret-none": "unknown-host", "secret-old": "unknown-host", "secret-idle": "no-traffic",
 				"secret-empty": "deadline", "secret-bad": "bad-response", "secret-eof": "instance-failed",
 			}
 			if tc.details {
