@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/testutil/faultrun"
@@ -13,7 +14,7 @@ import (
 )
 
 const faultMethod = "Real servers run under simulated hosts and clients, and a seeded schedule injects the faults. " +
-	"[ADR 0086](../docs/adr/0086-fault-run.md) gives the rules. A run of this length does not show where the heaps level off."
+	"[ADR 0086](../docs/adr/0086-fault-run.md) gives the rules."
 
 // faultSettings holds the flags of the fault run.
 type faultSettings struct {
@@ -31,7 +32,7 @@ func (s *faultSettings) defineFlags() {
 // benchFault runs a simulated region through a seeded schedule of faults. It fails, and keeps the
 // processes' logs, if a check fails.
 func benchFault(ctx context.Context, b *bench) (*section, error) {
-	cfg := faultrun.Config{Instances: b.fault.instances, Seed: b.fault.seed, CheckMemory: true}
+	cfg := faultrun.Config{Instances: b.fault.instances, Seed: b.fault.seed, CheckMemory: true, ProfileDir: b.profileDir}
 	if cfg.Seed == 0 {
 		cfg.Seed = 1 + rand.Uint64N(1_000_000)
 	}
@@ -79,11 +80,15 @@ func faultSection(cfg faultrun.Config, report *faultrun.Report) *section {
 		}
 		faults.addRow(string(kind), fmt.Sprint(count), total.Round(time.Second).String())
 	}
-	memory := table{head: []string{"first third → last third", "live heap (MiB)", "resident (MiB)", "goroutines"}}
+	memory := table{head: []string{"first third → last third", "live heap (MiB)", "resident (MiB)", "goroutines", "live heap in each sixth (MiB)"}}
 	change := func(early, late float64) string { return fmt.Sprintf("%.0f → %.0f", early, late) }
 	for _, m := range report.Memory {
+		var heaps []string
+		for _, heap := range m.Heaps {
+			heaps = append(heaps, fmt.Sprintf("%.0f", heap/(1<<20)))
+		}
 		memory.addRow(m.Role, change(m.Early.Heap/(1<<20), m.Late.Heap/(1<<20)),
-			change(m.Early.Resident/(1<<20), m.Late.Resident/(1<<20)), change(m.Early.Goroutines, m.Late.Goroutines))
+			change(m.Early.Resident/(1<<20), m.Late.Resident/(1<<20)), change(m.Early.Goroutines, m.Late.Goroutines), strings.Join(heaps, ", "))
 	}
 	return &section{tables: []table{checks, faults, memory}, notes: []string{faultMethod, fmt.Sprintf(
 		"Seed %d, for %s, with %s. There were %d instance changes and %d finished deploys; %d more deploys returned an error.",

@@ -125,7 +125,7 @@ func run(ctx context.Context) error {
 	flag.IntVar(&b.runs, "runs", 0, "runs per measurement (default 5, 3 with -quick)")
 	flag.DurationVar(&b.sampleDuration, "sample", 0, "duration of each load sample, in whole seconds (default 2s, 1s with -quick)")
 	flag.StringVar(&b.fairlead, "fairlead", "", "measure this `binary` instead of building one")
-	flag.StringVar(&b.profileDir, "profile", "", "agent, gateway, kuberoutes, region, rules: save Fairlead's profiles in `DIR`")
+	flag.StringVar(&b.profileDir, "profile", "", "agent, fault, gateway, kuberoutes, region, rules: save Fairlead's profiles in `DIR`")
 	sizesFlag(&b.regionSizes)
 	b.fault.defineFlags()
 	subsetFlag(&b.protocols, "gateway", "protocols", "http1", "http2", "grpc", "download", "upload", "paced")

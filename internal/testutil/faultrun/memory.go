@@ -3,6 +3,8 @@ package faultrun
 import (
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -23,7 +25,13 @@ type Usage struct {
 type Memory struct {
 	Role        string
 	Early, Late Usage
+	// Heaps is the typical heap in each of HeapPeriods parts of the run, which shows whether it levels off. It is empty
+	// if there are fewer samples than parts.
+	Heaps []float64
 }
+
+// HeapPeriods is the length of Memory.Heaps.
+const HeapPeriods = 6
 
 // Usage counts as flat if it grows by at most a quarter plus a constant, which covers buffers that
 // fill up to a limit. Resident memory is not checked, because it depends on the collector's timing.
@@ -59,12 +67,24 @@ func (s memorySamples) compare() (all []Memory, problems []string) {
 			continue
 		}
 		m := Memory{Role: role, Early: typicalUsage(s[role][:third]), Late: typicalUsage(s[role][len(s[role])-third:])}
+		m.Heaps = heapsByPeriod(s[role])
 		if err := m.check(); err != nil {
 			problems = append(problems, err.Error())
 		}
 		all = append(all, m)
 	}
 	return all, problems
+}
+
+func heapsByPeriod(samples []Usage) (heaps []float64) {
+	if len(samples) < HeapPeriods {
+		return nil
+	}
+	for i := range HeapPeriods {
+		period := samples[i*len(samples)/HeapPeriods : (i+1)*len(samples)/HeapPeriods]
+		heaps = append(heaps, typicalUsage(period).Heap)
+	}
+	return heaps
 }
 
 // typicalUsage returns the lower quartile of the heap, and the medians of the rest. A leak raises every
@@ -82,8 +102,8 @@ func typicalUsage(samples []Usage) Usage {
 }
 
 // sampleMemory samples every role until ctx is done. It skips a role while a fault affects it.
-func sampleMemory(ctx context.Context, c *clustertest.Cluster, interval time.Duration) memorySamples {
-	samples := memorySamples{}
+func (r *run) sampleMemory(ctx context.Context, interval time.Duration) memorySamples {
+	c, samples := r.cluster, memorySamples{}
 	for retry.Sleep(ctx, interval) {
 		processes := map[string][]*clustertest.Process{"relays": c.Relays, "gateway": {c.Gateway}}
 		for i, p := range c.Controls {
@@ -92,7 +112,8 @@ func sampleMemory(ctx context.Context, c *clustertest.Cluster, interval time.Dur
 			}
 		}
 		for role, members := range processes {
-			if u, ok := measure(ctx, members); ok {
+			if u, profile, ok := measure(ctx, members); ok {
+				r.saveProfile(fmt.Sprintf("%s-heap-%02d.pprof", role, len(samples[role])), profile)
 				samples[role] = append(samples[role], u)
 			}
 		}
@@ -100,24 +121,36 @@ func sampleMemory(ctx context.Context, c *clustertest.Cluster, interval time.Dur
 	return samples
 }
 
-// measure returns the usage of the processes, if all of them respond.
-func measure(ctx context.Context, processes []*clustertest.Process) (total Usage, ok bool) {
+func (r *run) saveProfile(name string, profile []byte) {
+	if r.ProfileDir == "" {
+		return
+	}
+	if err := os.WriteFile(filepath.Join(r.ProfileDir, name), profile, 0o644); err != nil {
+		r.Logf("%v", err)
+	}
+}
+
+// measure returns the usage of the processes and the profile of the largest heap, if all of them respond.
+func measure(ctx context.Context, processes []*clustertest.Process) (total Usage, largest []byte, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	for _, p := range processes {
 		if !p.Running() {
-			return Usage{}, false
+			return Usage{}, nil, false
 		}
-		if _, err := p.Get(ctx, "/debug/pprof/heap?gc=1"); err != nil {
-			return Usage{}, false
+		profile, err := p.Get(ctx, "/debug/pprof/heap?gc=1")
+		if err != nil {
+			return Usage{}, nil, false
 		}
 		metrics, err := p.Metrics(ctx)
 		if err != nil {
-			return Usage{}, false
+			return Usage{}, nil, false
 		}
-		total.Heap = max(total.Heap, metrics["go_memstats_heap_alloc_bytes"])
+		if heap := metrics["go_memstats_heap_alloc_bytes"]; heap > total.Heap {
+			total.Heap, largest = heap, profile
+		}
 		total.Resident += metrics["process_resident_memory_bytes"]
 		total.Goroutines += metrics["go_goroutines"]
 	}
-	return total, total.Heap > 0
+	return total, largest, total.Heap > 0
 }

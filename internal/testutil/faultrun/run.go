@@ -41,6 +41,8 @@ type Config struct {
 	Duration time.Duration
 	// CheckMemory enables the memory check, which needs a run of several minutes.
 	CheckMemory bool
+	// ProfileDir, if set, receives the heap profile of each sample.
+	ProfileDir string
 	// Logf receives progress messages.
 	Logf func(format string, args ...any)
 }
@@ -137,7 +139,7 @@ func (r *run) injectUnderLoad(ctx context.Context) (memory memorySamples, err er
 	}
 	sampled := make(chan memorySamples, 1)
 	if r.CheckMemory {
-		load.Go(func() { sampled <- sampleMemory(ctx, r.cluster, r.Duration/memorySampleCount) })
+		load.Go(func() { sampled <- r.sampleMemory(ctx, r.Duration/memorySampleCount) })
 	} else {
 		close(sampled)
 	}
