@@ -107,46 +107,6 @@ func (in *intake) addMissingCalls(encoded outcome.EncodedReport) {
 	in.ls.calls.Add(missing)
 }
 
-// reportQueue holds the encoded reports about a service that wait for its shard. It is safe for concurrent use.
-type reportQueue struct {
-	mu      sync.Mutex
-	reports []queuedReport
-	data    []byte
-}
-
-type queuedReport struct {
-	relay reporterID // zero for the leader's own clients
-	at    time.Time
-	end   int // offset in reportQueue.data
-}
-
-func (q *reportQueue) add(from reporterID, data []byte) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.data = append(q.data, data...)
-	q.reports = append(q.reports, queuedReport{from, time.Now(), len(q.data)})
-}
-
-// drain passes each report to f, and empties the queue.
-func (q *reportQueue) drain(f func(queuedReport, []byte)) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	start := 0
-	for _, r := range q.reports {
-		f(r, q.data[start:r.end])
-		start = r.end
-	}
-	q.reports, q.data = reuse(q.reports), reuse(q.data)
-}
-
-// reuse empties a buffer. It drops one that was less than half full, or each would keep the size of its busiest second.
-func reuse[T any](buffer []T) []T {
-	if cap(buffer) > 2*len(buffer) {
-		return nil
-	}
-	return buffer[:0]
-}
-
 // reportBuffer holds a service's reports while they are applied.
 type reportBuffer struct {
 	report    outcome.ServiceReport

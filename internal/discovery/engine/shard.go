@@ -215,8 +215,9 @@ func (sh *shard) AddProbe(r evidence.ProbeReport) {
 
 // takeProbes passes the waiting probe results to the collector.
 func (sh *shard) takeProbes() {
+	const usualProbes = 8 << 10 // a few seconds of them at 60,000 instances
 	sh.mu.Lock()
-	sh.probeResults, sh.takenProbes = reuse(sh.takenProbes), sh.probeResults
+	sh.probeResults, sh.takenProbes = reuse(sh.takenProbes, usualProbes), sh.probeResults
 	sh.mu.Unlock()
 	for part := range slices.Chunk(sh.takenProbes, 256) {
 		sh.keepRunning()
