@@ -21,6 +21,7 @@ var linkedParts = map[string]string{
 	"kubesync":     "the provider, in the rows for it alone",
 	"kubewithdraw": "the Go resolver",
 	"region":       "the simulated hosts and clients",
+	"regionpeer":   "the simulated hosts and clients",
 	"regions":      "the Go resolver",
 	"routehealth":  "the Go resolver",
 	"xds":          "the view stream server",

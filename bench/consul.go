@@ -75,8 +75,7 @@ func benchConsul(ctx context.Context, b *bench) (*section, error) {
 	targets := newTargetTable()
 	targets.addResult("delivery time, relative to Consul's best", fmt.Sprintf("%.2f", delivery), "≤ 1", delivery <= 1)
 	targets.addResult("CPU, relative to Consul's best", fmt.Sprintf("%.2f", cpu), fmt.Sprint("≤ ", maxConsulCPURatio), cpu <= maxConsulCPURatio)
-	version, err := runCommand(ctx, ".", "consul", "version")
-	version, _, _ = strings.Cut(version, "\n")
+	version, err := consulVersion(ctx)
 	return &section{tables: []table{t, targets}, notes: []string{fmt.Sprintf(
 		"%d changes each, interleaved, of the health of one of %d instances, with %d blocking queries on their own connections. "+
 			"Fairlead's time starts when the view is published to the real view stream server, which runs in the benchmark's process; "+

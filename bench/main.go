@@ -32,6 +32,7 @@ type benchmark struct {
 // benchmarks is in the order of RESULTS.md.
 var benchmarks = []benchmark{
 	{"region", "a whole region of real servers and simulated clients", benchRegion},
+	{"regionpeer", "a region's discovery compared with Consul", benchRegionPeer},
 	{"fault", "a region under faults", benchFault},
 	{"soak", "consecutive deploys while processes are killed", benchSoak},
 	{"platforms", "deploys and failures compared with Nomad and Consul, and with Kubernetes", benchPlatforms},

@@ -15,6 +15,7 @@ import (
 	"runtime/metrics"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -31,6 +32,7 @@ const (
 	burstChanges       = 40_000
 	simulatedRelays    = 9
 	deployInterval     = 30 * time.Second
+	regionSeed         = 1
 )
 
 // regionSize selects a region's size. A divisor above 1 moves subscribers from the real relay to the
@@ -71,6 +73,8 @@ type regionResult struct {
 	size                        regionsim.Size
 	setup                       time.Duration
 	oneRelay, steady            regionPhase
+	moreClients                 regionPhase // like oneRelay, with twice its clients
+	timings                     []timedAction
 	closedPorts, greyFailures   regionPhase
 	burst, contended, storeHung regionPhase
 	rates                       []regionPhase
@@ -106,8 +110,9 @@ func benchRegion(ctx context.Context, b *bench) (*section, error) {
 		if spec.instances > 0 {
 			phases = []regionStep{(*regionRun).measureSteadyState}
 		}
-		for _, step := range overloadSteps { // only the largest is also overloaded and loses its leader
-			if selected, _ := regexp.MatchString(*regionSteps, step.name); selected && i == len(b.regionSizes) {
+		for _, step := range laterSteps {
+			applies := i == len(b.regionSizes) || step.atEverySize && spec.instances > 0
+			if selected, _ := regexp.MatchString(*regionSteps, step.name); selected && applies {
 				phases = append(phases, step.run)
 			}
 		}
@@ -145,18 +150,22 @@ func collectInBackground(ctx context.Context) (stop func()) {
 // regionStep takes one measurement of a running region.
 type regionStep func(*regionRun, context.Context) error
 
-var overloadSteps = []struct {
-	name string
-	run  regionStep
+// laterSteps follow the steady state. Most apply only to the largest region.
+var laterSteps = []struct {
+	name        string
+	run         regionStep
+	atEverySize bool
 }{
-	{"console", (*regionRun).measureConsole},
-	{"failover", (*regionRun).measureFailover},
-	{"small-service", (*regionRun).measureSmallService},
-	{"faults", (*regionRun).measureFaults},
-	{"contention", (*regionRun).measureContention},
-	{"hung-store", (*regionRun).measureHungStore},
-	{"rates", (*regionRun).measureRates},
-	{"burst", (*regionRun).measureBurst}, // last, because it leaves a zone evacuated
+	{name: "commands", run: (*regionRun).measureCommands, atEverySize: true},
+	{name: "console", run: (*regionRun).measureConsole},
+	{name: "failover", run: (*regionRun).measureFailover},
+	{name: "restarts", run: (*regionRun).measureRestarts, atEverySize: true},
+	{name: "small-service", run: (*regionRun).measureSmallService},
+	{name: "faults", run: (*regionRun).measureFaults},
+	{name: "contention", run: (*regionRun).measureContention},
+	{name: "hung-store", run: (*regionRun).measureHungStore},
+	{name: "rates", run: (*regionRun).measureRates},
+	{name: "burst", run: (*regionRun).measureBurst}, // last, because it leaves a zone evacuated
 }
 
 // runRegion starts a region of one size and measures it.
@@ -184,7 +193,7 @@ func (b *bench) runRegion(ctx context.Context, spec regionSize, phases ...region
 	defer r.saveLogs()
 	setup, cancel := context.WithTimeout(ctx, 20*time.Minute)
 	defer cancel()
-	if r.sim, err = regionsim.Start(setup, r.cluster, regionsim.Config{Size: r.result.size, Dir: filepath.Join(dir, "keys"), Seed: 1, Logf: r.logf}); err != nil {
+	if r.sim, err = regionsim.Start(setup, r.cluster, regionsim.Config{Size: r.result.size, Dir: filepath.Join(dir, "keys"), Seed: regionSeed, Logf: r.logf}); err != nil {
 		return nil, err
 	}
 	defer r.sim.Close()
@@ -238,10 +247,26 @@ func (r *regionRun) measureSteadyState(ctx context.Context) (err error) {
 	if r.result.oneRelay, err = r.measureChurn(ctx, "one-relay", steadyChanges, r.period(time.Minute)); err != nil {
 		return err
 	}
+	if err := r.measureMoreClients(ctx); err != nil {
+		return err
+	}
 	if err := errors.Join(r.sim.ConnectRelays(ctx, r.cluster), sleep(ctx, 10*time.Second)); err != nil {
 		return err
 	}
 	r.result.steady, err = r.measureChurn(ctx, "steady", steadyChanges, r.period(2*time.Minute))
+	return err
+}
+
+// measureMoreClients doubles the real relay's clients for a while, to tell their cost from its fixed costs.
+func (r *regionRun) measureMoreClients(ctx context.Context) (err error) {
+	var bystanders sync.WaitGroup
+	defer bystanders.Wait()
+	connected, disconnect := context.WithCancel(ctx)
+	defer disconnect()
+	if err := r.sim.AddBystanders(connected, r.cluster, &bystanders); err != nil {
+		return err
+	}
+	r.result.moreClients, err = r.measureChurn(ctx, "more-clients", steadyChanges, r.period(time.Minute))
 	return err
 }
 
@@ -377,10 +402,7 @@ func (r *regionRun) measureFailover(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	successor := r.cluster.Controls[0]
-	if successor == leader {
-		successor = r.cluster.Controls[1]
-	}
+	successor := r.servers(leader)["standby"]
 	finishProfile := r.profile(ctx, "election", map[string]*clustertest.Process{"leader": successor}, 40*time.Second)
 	start := time.Now()
 	leader.Kill()

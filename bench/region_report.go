@@ -12,10 +12,10 @@ import (
 func reportRegions(empty *regionResult, sizes []*regionResult) *section {
 	full := sizes[len(sizes)-1]
 	steady := full.steady
-	s := &section{tables: []table{regionBudgets(full), regionTargets(empty, full), regionCosts(sizes), regionActivity(sizes), regionUnitCosts(full)}}
+	s := &section{tables: []table{regionBudgets(full), regionTargets(empty, full), regionCosts(sizes), regionActivity(sizes), regionUnitCosts(full), regionTimings(sizes)}}
 	if full.spec.divisor > 1 {
 		s.notes = append(s.notes, fmt.Sprintf("**The real relay had 1/%d of its clients**, because the load generator and the servers did not fit on the machine together. "+
-			"Simulated relays stood for the others, so the leader had its full load. The relay's figures per client include its fixed costs.", full.spec.divisor))
+			"Simulated relays stood for the others, so the leader had its full load.", full.spec.divisor))
 	}
 	if full.failure != nil {
 		s.notes = append(s.notes, fmt.Sprintf("**The run ended early**, so later measurements are missing: %v", full.failure))
@@ -125,6 +125,6 @@ func regionUnitCosts(full *regionResult) table {
 		add("leader: a change in the burst, with all else included", leader(burst), burst.changes, 50)
 	}
 	addCost("leader: resident memory for an instance", float64(steady.processes["leader"].residentKiB)/instances, 0.5, "KiB")
-	add("relay: a client for one second", steady.processes["relay"].cores, float64(full.size.Subscribers), 11)
+	add("relay: one more client for one second", full.moreClients.processes["relay"].cores-one.processes["relay"].cores, float64(full.size.Subscribers), 11)
 	return t
 }

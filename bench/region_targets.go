@@ -70,7 +70,9 @@ func regionTargets(empty, r *regionResult) table {
 	}
 	addCost("leader in steady state", r.steady.processes["leader"], 1, 0.15, 300)
 	addCost("leader in the burst", r.burst.processes["leader"], 1, 0.35, 450)
-	addCost("relay, per 1,000 clients", r.steady.processes["relay"], 1000/float64(r.size.Subscribers), 0.06, 50)
+	fewer, more := r.oneRelay.processes["relay"], r.moreClients.processes["relay"]
+	further := processCost{cores: more.cores - fewer.cores, residentKiB: more.residentKiB - fewer.residentKiB}
+	addCost("relay, each further 1,000 clients", further, 1000/float64(r.size.Subscribers), 0.06, 50)
 	addCost("gateway without requests", r.steady.processes["gateway"], 1, 0.02, 120)
 
 	addExits := func(name string, p regionPhase, limit time.Duration) {

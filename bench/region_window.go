@@ -89,6 +89,16 @@ func (r *regionRun) sample(ctx context.Context, roles map[string]*clustertest.Pr
 	return s, nil
 }
 
+// servers returns the measured processes, by role.
+func (r *regionRun) servers(leader *clustertest.Process) map[string]*clustertest.Process {
+	c := r.cluster
+	roles := map[string]*clustertest.Process{"leader": leader, "standby": c.Controls[0], "relay": c.Relays[0], "gateway": c.Gateway}
+	if leader == c.Controls[0] {
+		roles["standby"] = c.Controls[1]
+	}
+	return roles
+}
+
 // measureWindow measures the region for the duration d, with the given number of changes per minute. An overloaded
 // leader's metrics are slow, so the changes begin after the first scrape and end at the second.
 func (r *regionRun) measureWindow(ctx context.Context, name string, changes int, d time.Duration) (w regionWindow, err error) {
@@ -98,10 +108,7 @@ func (r *regionRun) measureWindow(ctx context.Context, name string, changes int,
 		return w, err
 	}
 	elected := leader.LeadingSince()
-	roles := map[string]*clustertest.Process{"leader": leader, "standby": c.Controls[0], "relay": c.Relays[0], "gateway": c.Gateway}
-	if leader == c.Controls[0] {
-		roles["standby"] = c.Controls[1]
-	}
+	roles := r.servers(leader)
 	pids := map[string][]int{"PostgreSQL": c.PostgresPIDs(), "load generator": {os.Getpid()}}
 	for role, p := range roles {
 		pids[role] = []int{p.PID()}

@@ -7,7 +7,6 @@ package regionsim
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"path/filepath"
 	"slices"
@@ -141,8 +140,7 @@ func (r *Region) plan(cluster *clustertest.Cluster) {
 		s := &service{region: r, name: fmt.Sprintf("svc-%03d", i), size: size, pending: map[changeKey]*change{}}
 		r.serviceList, r.services[s.name] = append(r.serviceList, s), s
 	}
-	random := rand.New(rand.NewPCG(r.cfg.Seed, 0))
-	for i := range r.cfg.Size.Subscribers {
+	for i, services := range r.cfg.Size.Subscriptions(r.cfg.Seed) {
 		sub := &subscriber{region: r, name: fmt.Sprintf("client-%05d", i), zone: Zones[i%len(Zones)]}
 		for j := range cluster.Relays {
 			sub.relays = append(sub.relays, cluster.Relays[(i+j)%len(cluster.Relays)].Addr)
@@ -150,24 +148,13 @@ func (r *Region) plan(cluster *clustertest.Cluster) {
 		if r.cfg.Size.SimulatedRelays > 0 {
 			sub.relays = []string{cluster.Relays[0].Addr}
 		}
-		for _, s := range r.chooseServices(random) {
+		for _, j := range services {
+			s := r.serviceList[j]
 			x := &subscription{service: s, number: len(s.subscriptions)}
 			s.subscriptions, sub.subscriptions = append(s.subscriptions, x), append(sub.subscriptions, x)
 		}
 		r.subscribers = append(r.subscribers, sub)
 	}
-}
-
-// chooseServices returns the services that one subscriber calls. A service's popularity is proportional to the square
-// root of its size, so that large services have both more callers and more instances for each caller.
-func (r *Region) chooseServices(random *rand.Rand) (chosen []*service) {
-	for len(chosen) < min(servicesPerSubscriber, len(r.serviceList)) {
-		s, x := r.serviceList[random.IntN(len(r.serviceList))], random.Float64()
-		if x*x*float64(r.serviceList[0].size) < float64(s.size) && !slices.Contains(chosen, s) {
-			chosen = append(chosen, s)
-		}
-	}
-	return chosen
 }
 
 // forEach calls f with each number below n, a few at a time, and returns the first error.
@@ -243,9 +230,13 @@ func (r *Region) joinNodes(ctx context.Context, cluster *clustertest.Cluster) er
 }
 
 func (r *Region) issueCallers(ctx context.Context, cluster *clustertest.Cluster) error {
+	return issueCertificates(ctx, cluster, r.subscribers)
+}
+
+func issueCertificates(ctx context.Context, cluster *clustertest.Cluster, subscribers []*subscriber) error {
 	client := fairleadv1connect.NewIdentityServiceClient(cluster.API())
-	return forEach(ctx, len(r.subscribers), func(ctx context.Context, i int) error {
-		s := r.subscribers[i]
+	return forEach(ctx, len(subscribers), func(ctx context.Context, i int) error {
+		s := subscribers[i]
 		key, err := credential.NewKey()
 		if err != nil {
 			return err
@@ -287,19 +278,27 @@ func (r *Region) createServices(ctx context.Context, _ *clustertest.Cluster) err
 }
 
 func (r *Region) connectSubscribers(ctx context.Context, _ *clustertest.Cluster) error {
-	// Real applications have their own CPUs. Here, too many that start together would all time out.
+	if err := r.startInTurn(ctx, r.subscribers, func(s *subscriber) { r.zones[s.zone].add(s.run, nil) }); err != nil {
+		return err
+	}
+	return r.AwaitConverged(ctx)
+}
+
+// startInTurn starts a few subscribers at a time. Real applications have their own CPUs. Here, too many that start
+// together would all time out.
+func (r *Region) startInTurn(ctx context.Context, subscribers []*subscriber, start func(*subscriber)) error {
 	const maxConnecting = 20
-	for i, s := range r.subscribers {
-		for i >= maxConnecting && !r.subscribers[i-maxConnecting].hasViews() {
+	for i, s := range subscribers {
+		for i >= maxConnecting && !subscribers[i-maxConnecting].hasViews() {
 			if !retry.Sleep(ctx, 2*time.Millisecond) {
 				return fmt.Errorf("%d subscribers have connected: %w", i-maxConnecting, ctx.Err())
 			}
 		}
-		if r.zones[s.zone].add(s.run, nil); (i+1)%1000 == 0 {
+		if start(s); (i+1)%1000 == 0 {
 			r.cfg.Logf("started %d subscribers; %d streams have ended", i+1, r.Counters().Disconnects)
 		}
 	}
-	return r.AwaitConverged(ctx)
+	return nil
 }
 
 // instance returns the instance with the given ID, or nil if its host has removed it.

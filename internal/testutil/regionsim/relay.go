@@ -155,11 +155,13 @@ type mergedSecond struct {
 
 func newRelayClients(r *Region) *relayClients {
 	c, random := &relayClients{region: r, callers: map[string]uint32{}}, rand.New(rand.NewPCG(r.cfg.Seed, 2))
-	for i := range r.cfg.Size.ClientsPerRelay {
-		c.all = append(c.all, relayClient{outcome.NewStream(fmt.Sprint("caller/relayed-", i), ""), r.chooseServices(random)})
-		for _, s := range c.all[i].services {
-			c.callers[s.name]++
+	for i, chosen := range r.cfg.Size.chooseServices(r.cfg.Size.ClientsPerRelay, random) {
+		var services []*service
+		for _, j := range chosen {
+			services = append(services, r.serviceList[j])
+			c.callers[r.serviceList[j].name]++
 		}
+		c.all = append(c.all, relayClient{outcome.NewStream(fmt.Sprint("caller/relayed-", i), ""), services})
 	}
 	c.last.Store(&mergedSecond{})
 	return c

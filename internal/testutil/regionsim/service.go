@@ -219,7 +219,7 @@ func (s *service) observeLocked(sub *subscription, id string, inRotation bool) {
 		key.kind = addition
 	}
 	c := s.pending[key]
-	if c == nil || c.seen[sub.number] {
+	if c == nil || sub.number == unobserved || c.seen[sub.number] {
 		return
 	}
 	c.seen[sub.number] = true

@@ -1,6 +1,10 @@
 package regionsim
 
-import "fmt"
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+)
 
 // servicesPerSubscriber is the number of views that each subscriber receives.
 const servicesPerSubscriber = 10
@@ -57,4 +61,24 @@ func (s Size) ServiceSizes() []int {
 		sizes[0] = max(len(Zones), left)
 	}
 	return sizes
+}
+
+// Subscriptions returns the services that each subscriber calls, as indices into [Size.ServiceSizes].
+func (s Size) Subscriptions(seed uint64) [][]int {
+	return s.chooseServices(s.Subscribers, rand.New(rand.NewPCG(seed, 0)))
+}
+
+// chooseServices returns the services that each of some clients calls. A service's popularity is proportional to the square
+// root of its size, so that large services have both more callers and more instances for each caller.
+func (s Size) chooseServices(clients int, random *rand.Rand) [][]int {
+	sizes, all := s.ServiceSizes(), make([][]int, clients)
+	for i := range all {
+		for len(all[i]) < min(servicesPerSubscriber, len(sizes)) {
+			service, x := random.IntN(len(sizes)), random.Float64()
+			if x*x*float64(sizes[0]) < float64(sizes[service]) && !slices.Contains(all[i], service) {
+				all[i] = append(all[i], service)
+			}
+		}
+	}
+	return all
 }

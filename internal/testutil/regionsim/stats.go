@@ -62,6 +62,9 @@ type Histogram struct {
 	Count   uint64
 }
 
+// Add counts one duration.
+func (h *Histogram) Add(d time.Duration) { h.add(d, 1) }
+
 func (h *Histogram) add(d time.Duration, n uint64) {
 	if h.buckets == nil {
 		h.buckets = make([]uint64, numBuckets)
@@ -107,12 +110,12 @@ func (l *latencyLog) record(kind changeKind, d time.Duration, reached99 bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if kind == addition {
-		l.current.Additions.add(d, 1)
+		l.current.Additions.Add(d)
 		return
 	}
-	l.current.Withdrawals.add(d, 1)
+	l.current.Withdrawals.Add(d)
 	if reached99 {
-		l.current.WithdrawalsTo99.add(d, 1)
+		l.current.WithdrawalsTo99.Add(d)
 	}
 }
 
