@@ -167,9 +167,10 @@ func (c *connections) openPool(path string, size int, pragmas ...string) (*sql.D
 }
 
 func (c *connections) openWriter(ctx context.Context, o Options) error {
-	db, err := c.openPool(o.Path, 1, "journal_mode(WAL)", "synchronous("+o.synchronous+")", "cache_size(-2000)",
+	pragmas := append(shrinkPragmas(o.Path), "journal_mode(WAL)", "synchronous("+o.synchronous+")", "cache_size(-2000)",
 		"journal_size_limit(8388608)", "temp_store(MEMORY)",
 		fmt.Sprintf("wal_autocheckpoint(%d)", autoCheckpointFactor*o.checkpointPages))
+	db, err := c.openPool(o.Path, 1, pragmas...)
 	if err != nil {
 		return err
 	}

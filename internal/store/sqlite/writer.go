@@ -34,6 +34,7 @@ func (s *Store) runWriter() {
 		} else {
 			s.restoreReserve()
 			s.detectExternalWrites()
+			s.shrink()
 		}
 		s.inDoubt.AddAbandoned(batch)
 	}
