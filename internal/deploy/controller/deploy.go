@@ -237,6 +237,9 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	if err := cmp.Or(err, checkReleased(s, r.Record.Subject)); err != nil {
 		return err
 	}
+	if err := ds.awaitRestoredBaseline(ctx, r); err != nil {
+		return err
+	}
 	others := slices.DeleteFunc(slices.Clone(shares), func(p service.TrafficShare) bool { return p.Revision == r.Record.Subject })
 	if _, err := ds.provisioner.ensureCapacity(ctx, r, others); err != nil {
 		if f, ok := errors.AsType[*saga.Failure](err); ok && service.IsReleaseFailure(f.Code) { // but not of this release
@@ -255,6 +258,20 @@ func (ds *deploySaga) publishRoutes(ctx context.Context, r *saga.Run) error {
 	}
 	r.SetText("%s; %s%s", service.RouteText(route), acks.Text(), noteLostPages(r, acks.LostPages))
 	return nil
+}
+
+// awaitRestoredBaseline keeps a release from taking the traffic while nothing could protect it; see
+// [service.Restoration.BaselineToAwait].
+func (ds *deploySaga) awaitRestoredBaseline(ctx context.Context, r *saga.Run) error {
+	baseline := ds.op.snapshot().Restoration().BaselineToAwait(r.Record.Subject, ds.op.clusterState())
+	if baseline == "" {
+		return nil
+	}
+	_, err := ds.provisioner.ensureCapacity(ctx, r, []service.TrafficShare{{Revision: baseline, Percent: 100}})
+	if f, ok := errors.AsType[*saga.Failure](err); ok && service.IsReleaseFailure(f.Code) {
+		return newFailure(service.FailureNoBaseline, "the release has no baseline, because %s from the backup cannot start: %s", baseline, f.Reason)
+	}
+	return err
 }
 
 // verifyRoutes reports whether the published routes match the desired traffic split.

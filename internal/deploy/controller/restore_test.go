@@ -204,14 +204,47 @@ func TestRestore_DisconnectedGatewaysKeepTheirInstances(t *testing.T) {
 	})
 }
 
-func TestRestore_DeployReplacesRevisionThatNeverBecomesReady(t *testing.T) {
+func TestRestore_ReleaseWaitsForItsBaseline(t *testing.T) {
+	afterRestore(t, false, hosttest.Behaviour{ReadyAfter: 50 * time.Second}, func(r *restoreFixture) {
+		r.startLeader()
+		r.assertServedFor(10 * time.Second)
+		r.deploy("hello", "three")
+		r.assertServedFor(35 * time.Second)
+		if got := r.client.cached.Load().Endpoints[0].Revision; got != "hello-00002" {
+			t.Errorf("the view names %s, although the baseline is not ready", got)
+		}
+		r.awaitServing(time.Minute, "hello", "hello-00003")
+		if rollout := r.catalog("hello").Rollout; rollout.Baseline != "hello-00001" || r.liveCount("hello-00001") != 2 {
+			t.Errorf("rollout = %+v, want the restored revision as a running baseline", rollout)
+		}
+	})
+}
+
+func TestRestore_OnlyAnUnprotectedDeployReplacesRevisionThatNeverBecomesReady(t *testing.T) {
 	afterRestore(t, false, hosttest.Behaviour{NeverListens: true}, func(r *restoreFixture) {
 		r.startLeader()
 		r.assertServedFor(2 * time.Minute)
 		r.deploy("hello", "three")
+		r.assertServedFor(10 * time.Minute)
+		if failed := r.deploySaga("hello"); failed.Code != service.FailureNoBaseline {
+			t.Fatalf("the deploy ended with %q, want %s", failed.Code, service.FailureNoBaseline)
+		}
+		r.write("hello", func(d *service.Desired) {
+			d.Template.Command, d.StrategyOverride.AutoRollback = []string{"four"}, new(false)
+		})
 		r.assertServedFor(20 * time.Second)
-		r.awaitServing(time.Minute, "hello", "hello-00003")
+		r.awaitServing(time.Minute, "hello", "hello-00004")
 		r.awaitStopped("hello-00002")
+	})
+}
+
+func TestRestore_NameOfALostRevisionIsNotReused(t *testing.T) {
+	afterRestore(t, false, hosttest.Behaviour{}, func(r *restoreFixture) {
+		r.startLeader()
+		r.awaitStopped("hello-00002")
+		time.Sleep(5 * time.Minute)
+		r.deploy("hello", "three")
+		r.awaitServing(time.Minute, "hello", "hello-00003")
 	})
 }
 

@@ -265,6 +265,9 @@ func (st *stopper) forgetStopsOnLostHosts(rev service.Revision) service.Revision
 // stopStrays stops processes that are not assigned to any slot, after removing them from the view.
 func (st *stopper) stopStrays(ctx context.Context) error {
 	strays := planner.StraysToStop(st.op.snapshot(), st.op.clusterState())
+	if err := st.reserveRevisionNames(ctx); err != nil {
+		return err
+	}
 	if err := st.withdraw(ctx, nil, strays, "no assignment"); err != nil {
 		return err
 	}
@@ -280,6 +283,18 @@ func (st *stopper) stopStrays(ctx context.Context) error {
 	}
 	st.op.metrics.repairs.WithLabelValues("strays").Add(float64(len(strays)))
 	return nil
+}
+
+// reserveRevisionNames records the highest revision number that a running instance has. After a restore, those instances
+// are the only trace of it, and a new revision with their name would share their logs.
+func (st *stopper) reserveRevisionNames(ctx context.Context) error {
+	s := st.op.snapshot()
+	catalog, highest := s.Catalog, s.HighestRevisionNumber(st.op.clusterState())
+	if !catalog.Exists() || highest <= catalog.Value.LastRevision {
+		return nil
+	}
+	catalog.Value.LastRevision = highest
+	return st.op.commit(ctx, putCatalog(catalog))
 }
 
 // otherRevisions returns the revisions that may be running, except keepRevision.

@@ -27,6 +27,10 @@ const (
 	// is treated alike, because each attempt is an outage.
 	FailureHandoverUndone saga.Code = "HandoverUndone"
 
+	// FailureNoBaseline means that the revision from a backup, which was to protect the release, cannot start. It is not
+	// retried either, because only an operator can decide to do without it.
+	FailureNoBaseline saga.Code = "NoBaseline"
+
 	// These come from other workloads of the application.
 	FailureDependency saga.Code = "DependencyFailed" // one that had to come first failed
 	FailureRelease    saga.Code = "ReleaseFailed"    // one of the same release and program failed
@@ -60,7 +64,7 @@ func IsReleaseFailure(code saga.Code) bool {
 	case FailureReleaseCommand, FailureRehearsal, FailureCannotStart, FailureCrashLoop,
 		FailureNotReady, FailureErrorRate, FailureLatency, FailureUnresponsive, FailureInconclusive:
 		return true
-	case FailureSmokeTest, FailureGate, FailureBreaksCaller:
+	case FailureSmokeTest, FailureGate, FailureBreaksCaller, FailureNoBaseline:
 		return true
 	case FailureTasks, FailureDependency, FailureRelease, FailureHandoverUndone:
 		return true
@@ -70,6 +74,10 @@ func IsReleaseFailure(code saga.Code) bool {
 
 // FailedReleaseHint tells the operator what to do after the deployed program failed with code.
 func FailedReleaseHint(service string, code saga.Code) string {
+	if code == FailureNoBaseline {
+		return "The instances that are newer than the backup keep serving, but cannot be returned to. " +
+			"Deploy a version that you trust with --no-auto-rollback. Later releases are protected again."
+	}
 	check := cmp.Or(podAdvice[code], "`fairlead logs "+service+"`")
 	if code == FailureCannotStart { // nothing ran, so there are no logs
 		check = "the image or command, directory and user"

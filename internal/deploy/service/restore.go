@@ -101,6 +101,19 @@ func (s Restoration) RunsLaterRevision(cs *ClusterState) bool {
 	return latest.UID != "" && slices.ContainsFunc(s.UnrecordedInstances(cs), func(i fleet.Instance) bool { return i.RevisionUID > latest.UID })
 }
 
+// BaselineToAwait returns the revision from the backup that must be ready before the named one gets traffic, or "". Clients
+// are using later revisions, to which the store can neither send a failed request nor roll back.
+func (s Restoration) BaselineToAwait(revision string, cs *ClusterState) string {
+	if !s.Routes.Value.Withheld || len(s.UnrecordedInstances(cs)) == 0 {
+		return ""
+	}
+	rev, baseline := s.Revision(revision).Value, s.Revision(Primary(s.Catalog.Value.Traffic)).Value
+	if !rev.CanShareTraffic(baseline) || !*rev.Strategy.WithDefaults(false).AutoRollback {
+		return ""
+	}
+	return baseline.Name
+}
+
 // UnroutedInstances returns the running instances to which the stored routes send no requests.
 func (s Restoration) UnroutedInstances(cs *ClusterState) []fleet.Instance {
 	slots := s.SlotFinder()

@@ -67,9 +67,8 @@ func (s *Snapshot) Saga(id string) Doc[saga.Record] {
 	return doc
 }
 
-// NextRevisionNumber returns the number for a new revision. It skips numbers that running processes
-// use, so that leftovers of a deleted service or replaced store are not mistaken for that revision.
-func (s *Snapshot) NextRevisionNumber(cs *ClusterState) int32 {
+// HighestRevisionNumber returns the highest number that the records or a running process have used.
+func (s *Snapshot) HighestRevisionNumber(cs *ClusterState) int32 {
 	n := s.Catalog.Value.LastRevision
 	for _, r := range s.Revisions {
 		n = max(n, r.Value.Number)
@@ -77,6 +76,13 @@ func (s *Snapshot) NextRevisionNumber(cs *ClusterState) int32 {
 	for _, i := range cs.InstancesOf(s.Service) {
 		n = max(n, revisionNumber(s.Service, i.Revision))
 	}
+	return n
+}
+
+// NextRevisionNumber returns the number for a new revision. It skips numbers that running processes
+// use, so that leftovers of a deleted service or replaced store are not mistaken for that revision.
+func (s *Snapshot) NextRevisionNumber(cs *ClusterState) int32 {
+	n := s.HighestRevisionNumber(cs)
 	// Rejected reports are untrusted, so they cannot raise the number; only their names are skipped.
 	taken := map[int32]bool{}
 	for _, h := range cs.Hosts {
