@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -38,7 +39,7 @@ func (c *previewClaim) checkResources() error {
 // checkSecretValues refuses a copy of a live secret that the request does not list. A pipeline usually has the live
 // credentials in its environment, from which the same file would take them again.
 func (c *previewClaim) checkSecretValues() error {
-	live, err := c.liveSecretValues()
+	live, hasGuessable, err := c.liveSecretValues()
 	if err != nil {
 		return err
 	}
@@ -50,6 +51,9 @@ func (c *previewClaim) checkSecretValues() error {
 			case own.HoldsMountedFiles(s.GetName()):
 			case slices.Contains(c.req.GetPreview().GetSharedValues(), s.GetName()+"/"+key):
 				live.Allow(string(value))
+			case hasGuessable && preview.IsGuessable(s.GetName()+"_"+key, string(value)):
+				return errNotIsolated(fmt.Sprintf("give the preview a value of %d characters or more, as from `openssl rand -hex 16`", preview.MinUnguessable),
+					"%s in secret %s is too short to be told from a live credential that you may not read", key, s.GetName())
 			default:
 				unlisted[key+" in secret "+s.GetName()] = string(value)
 			}
@@ -86,11 +90,12 @@ func (c *previewClaim) plainVariables() map[string]string {
 	return values
 }
 
-// liveSecretValues returns the values that the live application uses.
-func (c *previewClaim) liveSecretValues() (preview.Credentials, error) {
+// liveSecretValues returns the values that the live application uses. hasGuessable is true if it leaves out a credential
+// that the user may not read. Any short value of the preview's could then be that one.
+func (c *previewClaim) liveSecretValues() (_ preview.Credentials, hasGuessable bool, _ error) {
 	members, err := c.state.Application(c.ctx, c.record.Application)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	live, read := preview.Credentials{}, map[workload.SecretSelector]bool{}
 	for _, m := range members {
@@ -101,17 +106,18 @@ func (c *previewClaim) liveSecretValues() (preview.Credentials, error) {
 			read[selector] = true
 			values, err := c.Secrets.Read(c.ctx, selector)
 			if err != nil && !errors.Is(err, errcode.NotFound) {
-				return nil, err
+				return nil, false, err
 			}
 			isHidden := c.user.check(c.ctx, rbac.ReadSecrets, selector.Name) != nil
-			for _, value := range values {
+			for key, value := range values {
 				if isHidden {
 					live.AddHidden(string(value))
+					hasGuessable = hasGuessable || preview.IsGuessable(selector.Name+"_"+key, string(value))
 				} else {
 					live.Add(selector.Name, string(value))
 				}
 			}
 		}
 	}
-	return live, nil
+	return live, hasGuessable, nil
 }

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/base/authz/rbac"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -160,6 +161,34 @@ func TestPreview_TakesNoNameThatExists(t *testing.T) {
 		w.mustApply(previewOf("shop", "a"))
 		if _, err := w.resources.ApplyResources(w.ctx, live); err == nil {
 			t.Errorf("a live workload has taken the preview's %s", name)
+		}
+	}
+}
+
+// A refusal must not tell a user who cannot read the live secret whether a guess was right.
+func TestPreview_RefusesEveryValueThatCouldBeAHiddenCredential(t *testing.T) {
+	t.Parallel()
+	const long, otherLong = "a live password that is long", "a password of the preview's own"
+	for _, tc := range []struct {
+		live, own string
+		allowed   bool
+	}{
+		{"short", "short", false},
+		{"short", "other", false},
+		{"postgres://app:short@db/shop", "postgres://app:other@db/shop", false},
+		{"short", otherLong, true},
+		{long, long, false},
+		{long, "other", true},
+	} {
+		w := newFixture(t, memory.Open(memory.Options{}))
+		w.cluster.Store(&service.ClusterState{Observer: service.ReportsOnly{}})
+		w.mustApply(webOf("shop", "shop.example.com", tc.live))
+		req := previewOf("shop", "a")
+		req.Secrets[0].Values["value"], req.Deploys[0].HostNames = []byte(tc.own), nil
+		pipeline := fairleadv1connect.NewResourceServiceClient(w.serverFor(rbac.Grant{Role: rbac.Deployer, Services: []string{"shop-a*"}}))
+		_, err := pipeline.ApplyResources(w.ctx, req)
+		if refused := errcode.HasReason(errcode.FromConnect(err), preview.ReasonNotIsolated); refused == tc.allowed || tc.allowed && err != nil {
+			t.Errorf("%q beside the live %q: %v", tc.own, tc.live, err)
 		}
 	}
 }

@@ -5,14 +5,18 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // These are lengths of credentials.
 const (
 	minEmbedded    = 8  // from which one inside another secret is no coincidence
 	minDistinctive = 12 // the same, for any setting
-	minUnguessable = 20 // from which confirming a guess reveals nothing
 )
+
+// MinUnguessable is the length of a credential from which confirming a guess reveals nothing.
+const MinUnguessable = 20
 
 // Credentials maps the live application's credentials to the names of their secrets.
 type Credentials map[string]string
@@ -27,10 +31,23 @@ func (c Credentials) Add(secret, value string) {
 // AddHidden is like Add, for a secret that the preview's author may not read. A refusal confirms a guess, so it takes
 // only what cannot be guessed.
 func (c Credentials) AddHidden(value string) {
-	credentials := credentialsOf(value)
-	if last := len(credentials) - 1; last >= 0 && len(credentials[last]) >= minUnguessable { // of a URL, only the password is secret
-		c[credentials[last]] = "that you may not read"
+	if secret := secretPartOf(value); len(secret) >= MinUnguessable {
+		c[secret] = "that you may not read"
 	}
+}
+
+// IsGuessable reports whether a value with the given name looks like a credential that [Credentials.AddHidden] leaves out.
+func IsGuessable(name, value string) bool {
+	return workload.IsCredential(name, value) && len(secretPartOf(value)) < MinUnguessable
+}
+
+// secretPartOf returns the password of a URL that has one, and otherwise the whole value.
+func secretPartOf(value string) string {
+	credentials := credentialsOf(value)
+	if len(credentials) == 0 {
+		return ""
+	}
+	return credentials[len(credentials)-1]
 }
 
 // Distinctive returns the credentials that no ordinary setting contains by chance.
