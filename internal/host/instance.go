@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/kube"
 	"github.com/fairlead-platform/fairlead/internal/host/logs"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/redact"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
@@ -32,7 +33,7 @@ type instance struct {
 	addr     netip.AddrPort // a pod gets its IP address later, with slotTable.mu held, and before its probes begin
 	output   logs.File
 	log      *logs.Log       // nil if the output is not kept
-	redactor redactor        // applied to all output that is reported
+	redactor redact.Redactor // applied to all output that is reported
 	adopted  bool            // started by an earlier host process
 	proc     driver.Instance // nil if it never started
 	recheck  chan struct{}   // requests an immediate readiness check

@@ -31,6 +31,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/host/statedir"
 	"github.com/fairlead-platform/fairlead/internal/host/users"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/redact"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
@@ -146,9 +147,9 @@ func (l *launcher) newInstance(r instanceRecord) *instance {
 }
 
 // redactorFor returns the redactor for an instance's output, as far as its secrets are cached.
-func (l *launcher) redactorFor(r instanceRecord) redactor {
+func (l *launcher) redactorFor(r instanceRecord) redact.Redactor {
 	redactor := l.secrets.Redactor(r.Assignment.Template)
-	redactor.tokenPrefix = r.ID + "."
+	redactor.TokenPrefix = r.ID + "."
 	return redactor
 }
 

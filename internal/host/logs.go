@@ -56,7 +56,7 @@ func (l *launcher) attachLog(inst *instance) {
 	inst.log = l.logs.Attach(logs.Instance{
 		ID: inst.rec.ID, Service: a.Service, Revision: a.Revision, RevisionUID: a.RevisionUID, WorkloadUID: a.UserNumber.WorkloadUID,
 		IsTask: a.RunsTasks(), Task: inst.rec.Task.Index, Attempt: inst.rec.Task.Attempt,
-	}, logs.Source{File: inst.output, Token: inst.assignmentToken, Redact: inst.redactor.forLogs(), Fetch: inst.site().logFetcher()})
+	}, logs.Source{File: inst.output, Token: inst.assignmentToken, Redact: inst.redactor.ForLogs(), Fetch: inst.site().logFetcher()})
 }
 
 // recordExitInLogLocked ends the log of an exited instance, with the reason unless it was stopped on purpose.

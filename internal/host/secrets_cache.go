@@ -15,6 +15,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/redact"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
@@ -57,32 +58,32 @@ func (c *secretCache) Load(ctx context.Context, t workload.Template) (workload.I
 }
 
 // Redactor returns a redactor for the credentials among t's variables and arguments, and for those of its secrets that are cached.
-func (c *secretCache) Redactor(t workload.Template) (r redactor) {
+func (c *secretCache) Redactor(t workload.Template) (r redact.Redactor) {
 	for _, container := range t.Containers() {
 		for name, value := range container.Env {
 			if workload.IsCredential(name, value) {
-				r.add(value)
+				r.Add(value)
 			}
 		}
 		for _, value := range workload.CredentialsIn(slices.Concat(container.Command, container.Container.Args, container.ReleaseCommand, container.SmokeTest)) {
-			r.add(value)
+			r.Add(value)
 		}
 		for _, v := range container.Volumes {
 			for _, value := range workload.CredentialsIn(strings.Fields(v.BackupCommand)) {
-				r.add(value)
+				r.Add(value)
 			}
 		}
 		for _, probe := range []fleet.Probe{container.Probes.Startup, container.Probes.Readiness, container.Probes.Liveness} {
-			r.addProbeCredentials(probe)
+			r.AddProbeCredentials(probe)
 		}
 	}
 	for _, ref := range t.ResolvedSecrets() {
 		for key, value := range c.cached(ref.Selector()) {
-			r.addAssignedCredentials(string(value))
+			r.AddAssignedCredentials(string(value))
 			// A configuration file is a credential as a whole only if it is one word, and named like one.
 			isValue := ref.Path == "" || len(bytes.Fields(value)) == 1
 			if !t.IsConfiguration(ref) || isValue && workload.IsCredential(cmp.Or(ref.Env, ref.Path+key), string(value)) {
-				r.add(string(value))
+				r.Add(string(value))
 			}
 		}
 	}

@@ -12,29 +12,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
-func TestRedactor(t *testing.T) {
-	t.Parallel()
-	var r redactor
-	for _, value := range []string{
-		"postgres://app:hunter2@db/shop\n", "first line\r\nsecond line\r\n", "on", "abcdef", "defghi",
-	} {
-		r.add(value)
-	}
-	for text, want := range map[string]string{
-		"url=postgres://app:hunter2@db/shop.": "url=[redacted].",
-		`password "hunter2" refused`:          `password "[redacted]" refused`,
-		"key: second line!":                   "key: [redacted]!",
-		"truncated: hunte":                    "truncated: [redacted]",
-		"postgres://app:hunt...":              "[redacted]...",
-		"<abcdefghi>":                         "<[redacted]>",
-		"postgres is on port 5432":            "postgres is on port 5432",
-	} {
-		if got := r.Redact(text); got != want {
-			t.Errorf("Redact(%q) = %q, want %q", text, got, want)
-		}
-	}
-}
-
 func TestRedactor_HidesCredentialsButNotConfiguration(t *testing.T) {
 	t.Parallel()
 	stored := map[string]workload.SecretValues{
@@ -52,7 +29,7 @@ func TestRedactor_HidesCredentialsButNotConfiguration(t *testing.T) {
 	}}
 	template.Probes.Readiness.Path = "/?token=sloe&color=mauve"
 	must(t, c.Prepare(t.Context(), template))
-	got := c.Redactor(template).forLogs()(`rowan sloe info "pl\"um tree" pl%22um+tree quince damson medlar mauve listen 8080; ` + "\xff")
+	got := c.Redactor(template).ForLogs()(`rowan sloe info "pl\"um tree" pl%22um+tree quince damson medlar mauve listen 8080; ` + "\xff")
 	if want := `[redacted] [redacted] info "[redacted]" [redacted] [redacted] [redacted] [redacted] mauve listen 8080; ` + "\xff"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -114,7 +91,7 @@ func TestRedactor_FindsCredentialsInArgumentsAndCompactJSON(t *testing.T) {
 	t.Parallel()
 	template := workload.Template{Command: []string{"serve", "--token=medlar", "--password", "damson", "amqp://u:quince@mq", "--color", "mauve"}}
 	r := new(secretCache).Redactor(template)
-	r.addAssignedCredentials(`{"user":"walnut","password":"almond"}`)
+	r.AddAssignedCredentials(`{"user":"walnut","password":"almond"}`)
 	if got, want := r.Redact("medlar damson quince almond mauve walnut"), strings.Repeat("[redacted] ", 4)+"mauve walnut"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -84,8 +84,7 @@ func writingContainer(t workload.Template, volume string) string {
 	return ""
 }
 
-// The following take a process's directory in /proc. A process that has exited matches nothing.
-
+// isRedis reports whether proc, a process's directory in /proc, is that of a server that still runs.
 func isRedis(proc string) bool {
 	name, _ := os.ReadFile(proc + "/comm")
 	return slices.Contains(redisPrograms, strings.TrimSpace(string(name)))
@@ -189,7 +188,7 @@ func requiredPassword(t workload.Template) (password, variable string) {
 	if m == nil {
 		return "", ""
 	}
-	// Templates write a dollar sign that is meant for a shell twice.
+	// In a template, $$ escapes the expansion of $(NAME), and reaches the program as one $.
 	value := strings.ReplaceAll(m[1], "$$", "$")
 	if reference := variableReference.FindStringSubmatch(value); reference != nil {
 		return "", reference[1]

@@ -1,4 +1,5 @@
-package host
+// Package redact removes secret values from text that others will read, such as logs and audit records.
+package redact
 
 import (
 	"encoding/json"
@@ -19,20 +20,20 @@ const (
 	minFragmentBytes = 16
 )
 
-// redactor removes secret values from text that an instance produced. It recognizes them in JSON and in
+// Redactor removes secret values from text. It recognizes them in JSON and in
 // URLs, but in no other encoding. The zero value removes nothing.
-type redactor struct {
+type Redactor struct {
 	byPrefix map[string][]string // values, by their first minSecretBytes bytes
 	starts   *[1 << 16]bool      // has their first two bytes, which spares most of a log the map
-	// tokenPrefix, if set, begins the instance's token for the host's API. That needs no table, which most instances lack.
-	tokenPrefix string
+	// TokenPrefix, if set, begins the instance's token for the host's API. That needs no table, which most instances lack.
+	TokenPrefix string
 }
 
 // commonWords are settings that often share a secret with credentials. Hiding them would only garble logs.
 var commonWords = strings.Fields("true false null none debug info warn warning error production staging development localhost")
 
-// add registers each line of a value, because output is quoted line by line.
-func (r *redactor) add(value string) {
+// Add registers each line of a value, because output is quoted line by line.
+func (r *Redactor) Add(value string) {
 	for line := range strings.Lines(value) {
 		line = strings.TrimSpace(line)
 		if len(line) < minSecretBytes || slices.Contains(commonWords, strings.ToLower(line)) {
@@ -44,12 +45,12 @@ func (r *redactor) add(value string) {
 		}
 		if u, err := url.Parse(line); err == nil {
 			password, _ := u.User.Password()
-			r.add(password)
+			r.Add(password)
 		}
 	}
 }
 
-func (r *redactor) register(text string) {
+func (r *Redactor) register(text string) {
 	if r.byPrefix == nil {
 		r.byPrefix, r.starts = map[string][]string{}, new([1 << 16]bool)
 	}
@@ -67,17 +68,17 @@ var assignment = naming.LazyRegexp(`(?m)^[ \t]*(?:export )?"?([\w.-]+)"?(?:[ \t]
 // jsonField matches a field with a string anywhere in a line.
 var jsonField = naming.LazyRegexp(`"([\w.-]+)"\s*:\s*"([^"]+)"`)
 
-// addAssignedCredentials registers the credentials within a file of settings, which a program prints without their lines.
-func (r *redactor) addAssignedCredentials(file string) {
+// AddAssignedCredentials registers the credentials within a file of settings, which a program prints without their lines.
+func (r *Redactor) AddAssignedCredentials(file string) {
 	for _, m := range append(assignment().FindAllStringSubmatch(file, -1), jsonField().FindAllStringSubmatch(file, -1)...) {
 		if workload.IsCredential(m[1], m[2]) {
-			r.add(m[2])
+			r.Add(m[2])
 		}
 	}
 }
 
-// addProbeCredentials registers those of a probe, which a program may log with each request.
-func (r *redactor) addProbeCredentials(p fleet.Probe) {
+// AddProbeCredentials registers those of a probe, which a program may log with each request.
+func (r *Redactor) AddProbeCredentials(p fleet.Probe) {
 	_, query, _ := strings.Cut(p.Path, "?")
 	parameters, _ := url.ParseQuery(query) // it returns the valid ones
 	for name, value := range p.Headers {
@@ -86,17 +87,17 @@ func (r *redactor) addProbeCredentials(p fleet.Probe) {
 	for name, values := range parameters {
 		for _, value := range values {
 			if workload.IsCredential(name, value) {
-				r.add(value)
+				r.Add(value)
 			}
 		}
 	}
 	for _, value := range workload.CredentialsIn(p.Command) {
-		r.add(value)
+		r.Add(value)
 	}
 }
 
-// forLogs returns the function that redacts a line of a log, or nil if there is nothing to hide.
-func (r redactor) forLogs() func(string) string {
+// ForLogs returns the function that redacts a line of a log, or nil if there is nothing to hide.
+func (r Redactor) ForLogs() func(string) string {
 	if r.hidesNothing() {
 		return nil
 	}
@@ -104,20 +105,20 @@ func (r redactor) forLogs() func(string) string {
 }
 
 // Redact returns text as valid UTF-8, with each secret replaced by a placeholder.
-func (r redactor) Redact(text string) string {
+func (r Redactor) Redact(text string) string {
 	if r.hidesNothing() {
 		return text
 	}
 	return strings.ToValidUTF8(r.hide(text), "?")
 }
 
-func (r redactor) hidesNothing() bool { return r.byPrefix == nil && r.tokenPrefix == "" }
+func (r Redactor) hidesNothing() bool { return r.byPrefix == nil && r.TokenPrefix == "" }
 
 // signature matches the end of an instance's token.
 var signature = naming.LazyRegexp(`\.[0-9a-f]{32}\b`)
 
-func (r redactor) hide(text string) string {
-	if r.tokenPrefix != "" && strings.Contains(text, r.tokenPrefix) {
+func (r Redactor) hide(text string) string {
+	if r.TokenPrefix != "" && strings.Contains(text, r.TokenPrefix) {
 		text = signature().ReplaceAllLiteralString(text, "."+placeholder)
 	}
 	if r.byPrefix == nil {
@@ -146,7 +147,7 @@ func (r redactor) hide(text string) string {
 }
 
 // RedactLines returns a redacted copy of lines.
-func (r redactor) RedactLines(lines []string) (out []string) {
+func (r Redactor) RedactLines(lines []string) (out []string) {
 	for _, line := range lines {
 		out = append(out, r.Redact(line))
 	}
@@ -155,7 +156,7 @@ func (r redactor) RedactLines(lines []string) (out []string) {
 
 // matchLength returns the length of the longest secret at the start of text, or zero. The secret may
 // be incomplete, because long lines are truncated.
-func (r redactor) matchLength(text string) (longest int) {
+func (r Redactor) matchLength(text string) (longest int) {
 	for _, value := range r.byPrefix[text[:min(len(text), minSecretBytes)]] {
 		n := 0
 		for n < len(value) && n < len(text) && value[n] == text[n] {
