@@ -57,6 +57,14 @@ func inReleaseOrder(all []member) (sorted []member) {
 // isPassive reports whether m is a job that does not run on deploy.
 func (m member) isPassive() bool { return m.job != nil && !m.job.GetSpec().GetRunOnDeploy() }
 
+// getsVerdict reports whether --verify waits for a verdict on m. A pool has no requests by which to judge it.
+func (m member) getsVerdict() bool {
+	return m.verification == awaitVerdict && m.template.GetKind() == ""
+}
+
+// isFailure reports whether the result of a wait is worse than inconclusive.
+func isFailure(err error) bool { return err != nil && !errors.Is(err, exitError{ExitInconclusive}) }
+
 // followRelease waits for each of the workloads. op describes the wait, and is completed for each.
 func (inv *invocation) followRelease(cl *client, op operation, all []member) (failed error) {
 	var succeeded []deployedMember
@@ -65,9 +73,7 @@ func (inv *invocation) followRelease(cl *client, op operation, all []member) (fa
 	for _, m := range inReleaseOrder(all) {
 		application := m.template.GetApplication()
 		op.service, op.generation = m.name, m.deployed.GetGeneration()
-		// A pool gets no requests by which to verify it, and no verdict can save a release that has failed.
-		hasFailed := failed != nil && !errors.Is(failed, exitError{ExitInconclusive})
-		op.verify = verify && m.verification == awaitVerdict && m.template.GetKind() == "" && !hasFailed
+		op.verify = verify && m.getsVerdict() && !isFailure(failed) // no verdict can save a release that has failed
 		var err error
 		switch {
 		case unfinished[application] != "":
@@ -88,15 +94,15 @@ func (inv *invocation) followRelease(cl *client, op operation, all []member) (fa
 				err = inv.reportUnverified(m)
 			}
 		}
-		if err != nil && errors.Is(failed, exitError{ExitInconclusive}) {
-			failed = nil // it must not hide a failure
+		if err != nil && !isFailure(failed) {
+			failed = err
 		}
-		if failed = cmp.Or(failed, err); inv.ctx.Err() != nil || errcode.CodeOf(err) == errcode.Timeout && application != "" {
+		if inv.ctx.Err() != nil || errcode.CodeOf(err) == errcode.Timeout && application != "" {
 			return failed // the rest may wait for it without a limit
 		}
 	}
 	if failed != nil && len(succeeded) > 0 && retry.Sleep(inv.ctx, rolloutPollInterval) {
-		inv.reportRest(cl, succeeded, errors.Is(failed, exitError{ExitInconclusive}))
+		inv.reportRest(cl, succeeded, !isFailure(failed))
 	}
 	return failed
 }

@@ -34,7 +34,8 @@ type Files struct {
 	Key, Cert, Bundle []byte
 	Owner             *Owner // who will own the written files; nil means the current user
 	Managed           bool   // also write the marker file that says another process renews the credential
-	// Disposable is set for the copy of a process that cannot survive a power cut, so that writing need not wait for the disk.
+	// Disposable skips the wait for the disk. It suits an instance's files: a power cut also ends the instance, and its
+	// successor gets new ones.
 	Disposable bool
 }
 

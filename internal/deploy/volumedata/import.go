@@ -64,7 +64,7 @@ func (m *Manager) importVolume(ctx context.Context, req *pb.ImportVolumeRequest,
 		return "", errcode.New(errcode.Conflict, volume.LostDataHint(s.ClusterState, name),
 			"cannot import volume %s without --host: another host may have newer data", name).WithReason(volume.UnusedCopy)
 	}
-	if isMove := s.HasData(name) && old.Host != host && !s.IsRetired(old.Host); isMove && req.GetHost() != "" {
+	if req.GetHost() != "" && s.movesTo(name, host) {
 		if err := m.prepareUsers(ctx, s, name, host); err != nil {
 			return "", err
 		}
@@ -91,6 +91,12 @@ func (m *Manager) importVolume(ctx context.Context, req *pb.ImportVolumeRequest,
 		}
 	}
 	return host, nil
+}
+
+// movesTo reports whether an import on host would take the volume from another that still has it.
+func (s *State) movesTo(name, host string) bool {
+	from := s.Volume(name).Host
+	return s.HasData(name) && from != host && !s.IsRetired(from)
 }
 
 // prepareUsers returns an error unless host can run the workloads that have to follow the volume there.

@@ -17,15 +17,15 @@ func (p *Path) TurnsAway() bool {
 // Closes reports whether one of the entries turns clients away wherever part applies. An open entry below the part
 // is a stated exception, and does not count against that.
 func (all Paths) Closes(part Path) bool {
-	closes := false
-	for _, p := range all {
-		if !p.covers(part) {
-			continue
-		}
-		reopens := func(o Path) bool { return o.Open && !o.TurnsAway() && o.covers(part) && p.covers(o) }
-		closes = closes || p.TurnsAway() && !slices.ContainsFunc(all, reopens)
-	}
-	return closes
+	return slices.ContainsFunc(all, func(p Path) bool { return p.TurnsAway() && p.covers(part) && !all.reopen(part, p) })
+}
+
+// reopen reports whether an entry below closed is an exception to it for all of part.
+func (all Paths) reopen(part, closed Path) bool {
+	return slices.ContainsFunc(all, func(p Path) bool {
+		admitsEveryone := p.Open && !p.TurnsAway()
+		return admitsEveryone && closed.covers(p) && p.covers(part)
+	})
 }
 
 // covers reports whether p matches every request that other does.
