@@ -81,6 +81,18 @@ type lease struct {
 	renewedAt time.Time // by the leader's clock
 	extension time.Duration
 	released  bool // the leader gave up the lease
+	exited    bool // it has missed a renewal, and nothing listens at its address
+}
+
+// duration returns how long after its last renewal and any extension the lease ends.
+func (l lease) duration() time.Duration {
+	switch {
+	case l.released:
+		return 0
+	case l.exited:
+		return overdueAfter
+	}
+	return leaseDuration
 }
 
 func readLease(ctx context.Context, s store.Getter) (lease, error) {
@@ -123,13 +135,14 @@ func (e *Elector) campaign(ctx context.Context) (*Term, error) {
 			}
 			last, since = l, time.Now() // not start: the renewal may have happened during the read
 		}
-		if l.extension > 0 && start.Sub(since) >= leaseDuration && e.hasExited(ctx, l.epoch) {
+		l.exited = start.Sub(since) >= overdueAfter && e.hasExited(ctx, l.epoch)
+		if l.exited || l.epoch.Address == e.cfg.Address { // no process is left that needs more time
 			l.extension = 0
 		}
 		e.mu.Lock()
 		e.knownLeader, e.renewedAt = Info{Holder: l.epoch.Holder, Address: l.epoch.Address}, since.Add(l.extension)
 		unrenewed := min(start.Sub(e.renewedAt), start.Sub(e.promisedAt))
-		yielding := e.clockOffset != 0 && (unrenewed < skewedDelay || !l.released && unrenewed < leaseDuration+skewedDelay)
+		yielding := e.clockOffset != 0 && unrenewed < l.duration()+skewedDelay
 		e.mu.Unlock()
 		if reason := e.reasonToAcquire(l, unrenewed); reason != "" && !yielding {
 			if t, err := e.acquire(ctx, l, reason); store.AsConflict(err) == nil {
@@ -151,12 +164,14 @@ func (e *Elector) compareClocks(leaderTime time.Time) {
 	}
 }
 
-// hasExited reports whether the process that holds a lease is gone, so that its extension need not be waited for.
+// hasExited reports whether another replica that holds a lease refuses connections. A firewall can do that too, so it
+// is evidence only together with a missed renewal.
 func (e *Elector) hasExited(ctx context.Context, holder epochRecord) bool {
-	if own := holder.Address == e.cfg.Address; own || e.cfg.SendClaim == nil {
-		return own
+	if holder.Address == e.cfg.Address || e.cfg.SendClaim == nil {
+		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, pollInterval)
+	const refusalTime = 100 * time.Millisecond // short, because the wait delays the election after a machine has failed
+	ctx, cancel := context.WithTimeout(ctx, refusalTime)
 	defer cancel()
 	_, err := e.cfg.SendClaim(ctx, holder.Address, Claim{})
 	return errors.Is(err, syscall.ECONNREFUSED)
@@ -171,10 +186,12 @@ func (e *Elector) reasonToAcquire(l lease, timeSinceRenewal time.Duration) strin
 		return "LeaseReleased"
 	case e.cfg.ExclusiveStore:
 		return "ExclusiveStore"
-	case timeSinceRenewal >= leaseDuration:
-		return "LeaseExpired"
+	case timeSinceRenewal < l.duration():
+		return ""
+	case l.exited:
+		return "LeaderExited"
 	}
-	return ""
+	return "LeaseExpired"
 }
 
 // acquire makes this replica the leader if the store still holds observedLease. reason is logged.

@@ -419,6 +419,16 @@ func TestLease_StarvedLeaderIsReplaced(t *testing.T) {
 	}
 }
 
+func TestLease_EndsEarlyOnlyIfItsHolderRefusesAndStopsRenewing(t *testing.T) {
+	withCluster(t, "crash", []string{"a", "b"}, func(c *cluster, all []*replica) {
+		all[0].exited.Store(true) // as a firewall can make it seem
+		c.after(time.Minute, all[0])
+		c.set(hung, all[0]) // so it cannot release the lease
+		all[0].stop()
+		c.after(overdueAfter+2*pollInterval+releaseTimeout, all[1])
+	})
+}
+
 func TestOutage_StaysReportedWhenLeaderIsStarved(t *testing.T) {
 	withCluster(t, "hung", []string{"a", "b"}, func(c *cluster, all []*replica) {
 		c.set(hung, all...)
