@@ -48,7 +48,11 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 		Usage:              a.Usage.WorkloadUsage(name)[name],
 	}
 	out.Autoscaling, out.Scaling = workloadpb.AutoscalingProto(d.Autoscaling), conditionsProto(a.Leader.ScalingReasons(name))
-	out.Url, out.Access = a.access.lookup(ctx, name)
+	access, err := a.state.Access(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	out.Url, out.Access = a.access.describe(access)
 	out.NamedBy = conditionsProto(a.routesNaming(ctx, name))
 	out.Regions = conditionsProto(a.failover.conditions(ctx, name))
 	cluster, err := a.state.ClusterState(ctx)
@@ -65,7 +69,7 @@ func (a *serviceAPI) GetStatus(ctx context.Context, req *fairleadv1.GetStatusReq
 	}
 	out.Health = healthProto(a.health.withOtherSources(name, a.health.deployedHealth(&d, catalog, routes, revisions, cluster)))
 	alerts, _ := a.alertsOf(ctx, name)
-	out.Alerts, out.Certificates = conditionsProto(alerts), conditionsProto(a.access.https(ctx, name).States)
+	out.Alerts, out.Certificates = conditionsProto(alerts), conditionsProto(a.access.certificates(access).States)
 	out.Revisions = revisionsProto(revisions, catalog)
 	out.Notes = placementWarnings(revisions, map[string]service.Catalog{name: catalog}, cluster)
 	for _, r := range revisions {

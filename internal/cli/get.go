@@ -235,7 +235,7 @@ func exportWorkloads(c *invocation, cl *client, w *documentWriter, settings []*f
 		if summary.GetGeneration() == 0 || slices.Contains(omitted, summary.GetService()) {
 			continue
 		}
-		s, _, loadErr := loadService(c, cl, summary.GetService())
+		s, loadErr := loadListedService(c, cl, summary)
 		if errors.Is(loadErr, errcode.NotFound) || s.GetDeleted() { // its deletion may have just ended
 			continue
 		} else if loadErr != nil {
@@ -268,6 +268,19 @@ func loadService(inv *invocation, cl *client, name string) (*fairleadv1.Service,
 		return nil, nil, apiError(err)
 	}
 	return settingsToShow(inv, resp, status), status, nil
+}
+
+// loadListedService is like loadService. It omits the status, which is costly, unless that can affect the settings.
+func loadListedService(inv *invocation, cl *client, listed *fairleadv1.ServiceSummary) (*fairleadv1.Service, error) {
+	if listed.GetRollout() == "complete" {
+		resp, err := cl.GetService(inv.ctx, &fairleadv1.GetServiceRequest{Service: listed.GetService()})
+		isSettled := resp.GetService().GetGeneration() == listed.GetGeneration() && resp.GetLastSuccessful() == nil
+		if err == nil && isSettled {
+			return resp.GetService(), nil
+		}
+	}
+	s, _, err := loadService(inv, cl, listed.GetService())
+	return s, err
 }
 
 // showWorkload prints the configuration of a service of any source, a pool or a job.
