@@ -80,6 +80,20 @@ func (rp *repairer) keepReplacements(ctx context.Context) error {
 	return nil
 }
 
+// awaitLostRevisions precedes a service's first deploy after a restore. It gives the hosts time to tell a new leader which
+// revisions they run, because a new revision with the name of one of those would replace its instances at once.
+func (rp *repairer) awaitLostRevisions(ctx context.Context) error {
+	s, cs := rp.op.snapshot(), rp.op.clusterState()
+	deployedSince := cs.LostPeriod.To != "" && s.Revision(s.Catalog.Value.Latest).Value.UID >= cs.LostPeriod.To
+	left := maxArrivalPeriod - time.Since(rp.op.cluster.termStart)
+	if !rp.op.cluster.wasRestored(cs) || deployedSince || left <= 0 {
+		return nil
+	}
+	return rp.op.awaitAtMost(ctx, nil, left, func() (bool, time.Duration, error) {
+		return rp.op.recovery.restoreProgress(rp.op.clusterState()).HostsReported, pollInterval, nil
+	})
+}
+
 // stopStrays stops processes that are not assigned to any slot, and waits briefly for them to exit.
 func (rp *repairer) stopStrays(ctx context.Context, work planner.Work) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout+withdrawTimeout+routing.MaxGraceExtension)

@@ -238,6 +238,20 @@ func TestRestore_OnlyAnUnprotectedDeployReplacesRevisionThatNeverBecomesReady(t 
 	})
 }
 
+func TestRestore_DeployWaitsForHostsBeforeItTakesAName(t *testing.T) {
+	afterRestore(t, false, hosttest.Behaviour{}, func(r *restoreFixture) {
+		r.put(store.Key{Kind: service.KindRestore.Name, Name: service.RestoreName}, 0, service.LostPeriod{From: "0", To: "1"})
+		r.hosts.Disconnect("a")
+		r.hosts.Disconnect("b")
+		r.deploy("hello", "three")
+		r.startLeader()
+		time.Sleep(15 * time.Second)
+		r.hosts.Connect("a")
+		r.hosts.Connect("b")
+		r.awaitServing(2*time.Minute, "hello", "hello-00003")
+	})
+}
+
 func TestRestore_NameOfALostRevisionIsNotReused(t *testing.T) {
 	afterRestore(t, false, hosttest.Behaviour{}, func(r *restoreFixture) {
 		r.startLeader()
