@@ -77,7 +77,7 @@ func (b EjectionBlocker) describe(c *Params, a *assessment) string {
 	case NotSignificant:
 		reason = "the difference from the other instances could still be chance"
 	case SingleClient:
-		reason = "only one client identity reports this; a gateway, a second identity or probes must confirm it"
+		reason = "only one client identity reports enough failures; a gateway, a second identity or probes must confirm it"
 	case FewClientsAffected:
 		reason = "fewer than a quarter of the clients are affected"
 	case ProbesRequired:

@@ -156,6 +156,22 @@ func TestReferenceDoc_MatchesCode(t *testing.T) {
 	}
 }
 
+func TestProberHealth_StaysSuspectUntilItReachesATarget(t *testing.T) {
+	h := NewProberHealth(5)
+	for id, service := range []string{"web", "db", "pay"} {
+		h.Observe(uint32(id), service, TargetUnreachable, 1)
+	}
+	if !h.Suspect(1) {
+		t.Fatal("not suspect with 3 of 3 targets failing")
+	}
+	if h.Observe(2, "pay", TargetDown, 2); !h.Suspect(2) {
+		t.Error("trusted because one of its targets has really failed")
+	}
+	if h.Observe(0, "web", TargetReached, 3); h.Suspect(3) {
+		t.Error("still suspect after it has reached a target")
+	}
+}
+
 func TestProberHealth_ExcusesTargetsThatAreDown(t *testing.T) {
 	for _, tc := range []struct {
 		reached, unreachable, down int

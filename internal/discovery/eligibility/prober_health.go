@@ -10,6 +10,7 @@ type ProberHealth struct {
 	failures map[uint32]targetFailure // the targets that this probe did not reach
 	failed   int                      // unexplained failures
 	prunedAt int64                    // tick at which expired results were last removed
+	cutOff   bool                     // it has been suspect, and has reached no target since
 }
 
 type targetFailure struct {
@@ -42,6 +43,8 @@ func (h *ProberHealth) Observe(instanceID uint32, service string, o TargetOutcom
 	h.forgetFailure(instanceID)
 	if o != TargetReached {
 		h.failures[instanceID] = targetFailure{o, service}
+	} else {
+		h.cutOff = false
 	}
 	if o == TargetUnreachable {
 		h.failed++
@@ -60,8 +63,14 @@ func (h *ProberHealth) excused() int { return len(h.failures) - h.failed }
 
 // Suspect reports whether the prober itself appears faulty: in the last probe interval it could not reach
 // most of the targets that are not known to be down, and at least three. If it has fewer than five targets,
-// those must belong to several services.
+// those must belong to several services. It then stays suspect until it reaches one, because its network has not
+// recovered just because some of its targets have really failed.
 func (h *ProberHealth) Suspect(nowTick int64) bool {
+	h.cutOff = h.failsMostTargets(nowTick) || h.cutOff && h.ReachesNone(nowTick)
+	return h.cutOff
+}
+
+func (h *ProberHealth) failsMostTargets(nowTick int64) bool {
 	if 2*h.failed <= minSuspectTargets && nowTick-h.prunedAt < h.interval {
 		return false // too few failures, whichever results have expired
 	}

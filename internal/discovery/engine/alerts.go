@@ -14,6 +14,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/discovery/assemble"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/evaluate"
+	"github.com/fairlead-platform/fairlead/internal/discovery/scheduler"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/policy"
@@ -204,7 +205,7 @@ func (e *Engine) Alerts() (out condition.Alerts) {
 func (ls *leaderState) proberAlerts() (out condition.Alerts) {
 	const next = " Run `fairlead get probers`."
 	probers, unassigned := ls.probes.Probers()
-	var names []string
+	var names, suspects []string
 	for _, p := range probers {
 		switch {
 		case ls.probes.AllUnreachable():
@@ -214,6 +215,7 @@ func (ls *leaderState) proberAlerts() (out condition.Alerts) {
 				"Prober {prober} in zone {zone} has been unreachable for {duration}."+next,
 				p.Name, p.Zone, p.SinceLastSeen))
 		case !p.SuspectSince.IsZero():
+			suspects = append(suspects, p.Name)
 			out = append(out, condition.ProberSuspect.Raise(
 				"Prober {prober} in zone {zone} may be faulty: {cause}, and no other signal shows that they are down."+next,
 				p.Name, p.Zone, p.SuspectReason))
@@ -239,6 +241,10 @@ func (ls *leaderState) proberAlerts() (out condition.Alerts) {
 		}
 		out = append(out, a)
 	}
+	if len(suspects) > 0 && !slices.ContainsFunc(probers, isTrusted) {
+		out = append(out, condition.AllProbersSuspect.Raise(
+			"No prober reaches most of its targets ({probers}), so failed health checks eject nothing."+next, suspects))
+	}
 	if unassigned > 0 {
 		out = append(out, condition.ProbersAtCapacity.Raise(
 			"All probers are at capacity (instances not probed: {instances}). Start more probers.",
@@ -246,6 +252,8 @@ func (ls *leaderState) proberAlerts() (out condition.Alerts) {
 	}
 	return out
 }
+
+func isTrusted(p scheduler.ProberState) bool { return !p.Unreachable && p.SuspectSince.IsZero() }
 
 // alertSet holds the active alerts of services, and logs when one is raised or resolved.
 type alertSet struct {

@@ -99,6 +99,9 @@ func TestProbers_AllTimingOutAreSuspect(t *testing.T) {
 				t.Errorf("no alert mentions %s: %q", name, f.leader.Alerts())
 			}
 		}
+		if !slices.ContainsFunc(f.leader.Alerts(), func(a condition.Alert) bool { return a.Is(condition.AllProbersSuspect) }) {
+			t.Errorf("nobody is paged: %q", f.leader.Alerts())
+		}
 		f.advance(2 * time.Minute)
 		f.wantNoEjections()
 		if c := f.counts(); c[view.Unknown] != 18 {

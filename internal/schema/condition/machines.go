@@ -176,6 +176,12 @@ var (
 		Details: "`probers`, `unknown`, `total`",
 		Advice:  "Check the probers and their connection to the control plane.",
 	})
+	AllProbersSuspect = probers.declare(declaration{
+		Reason: "AllProbersSuspect", Severity: Critical, Pages: true, Delay: time.Minute, Runbook: "health-is-not-observed",
+		Text:    "Every prober that reports is [suspect](health-contract.md#suspect-probers).",
+		Details: "`probers`",
+		Advice:  "Check the network between the probers and the instances.",
+	})
 	ProbersAtCapacity = probers.declare(declaration{
 		Reason: "ProbersAtCapacity", Severity: Warning, Delay: 5 * time.Minute, Runbook: "health-is-not-observed",
 		Text:    "Some instances are not probed.",
