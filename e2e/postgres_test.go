@@ -23,8 +23,8 @@ func TestFailover_NewLeaderFinishesDeploy(t *testing.T) {
 	r.a.kill()
 	died := time.Now()
 	r.waitLeader(r.b)
-	if elapsed := time.Since(died); elapsed < 4*time.Second {
-		t.Errorf("the standby took over after %s, before the leader's lease expired", elapsed)
+	if elapsed := time.Since(died); elapsed < time.Second {
+		t.Errorf("the standby took over after %s, before the leader had missed a renewal", elapsed)
 	}
 	if err := d.wait(); err != nil {
 		t.Errorf("the new leader did not finish the deploy: %v\n%s", err, d.out)
@@ -54,7 +54,11 @@ func TestFailover_ResumedLeaderIsFenced(t *testing.T) {
 	d := r.start(r.via(r.b, "deploy", "hello", "--env", "A=b")...)
 	d.waitFor("instances")
 	r.a.suspend() // its streams stay open, and it is about to send commands
+	paused := time.Now()
 	r.waitLeader(r.b)
+	if elapsed := time.Since(paused); elapsed < 4*time.Second {
+		t.Errorf("the standby took over after %s, before the leader's lease expired", elapsed)
+	}
 	if err := d.wait(); err != nil {
 		t.Errorf("the new leader did not finish the deploy: %v\n%s", err, d.out)
 	}
