@@ -20,7 +20,6 @@ import (
 	"time"
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
-	"github.com/fairlead-platform/fairlead/api/fairlead/v1/fairleadv1connect"
 	"github.com/fairlead-platform/fairlead/internal/testutil/clustertest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/regionsim"
 )
@@ -363,11 +362,6 @@ func (r *regionRun) settle(ctx context.Context) regionsim.Propagation {
 // measureSmallService times deploys and status requests of a service with three instances.
 func (r *regionRun) measureSmallService(ctx context.Context) error {
 	const name = "small"
-	// Simulated instances answer no requests, so a rehearsal would last until its time limit.
-	resources := fairleadv1connect.NewResourceServiceClient(r.cluster.API())
-	if err := applyResource(ctx, resources, name, &pb.ServiceSettings{Policy: &pb.ServicePolicy{NoRehearsal: true}}); err != nil {
-		return err
-	}
 	r.setLoad(steadyChanges)
 	var deploys, requests []time.Duration
 	for i := range 1 + r.runs {

@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
+	"github.com/fairlead-platform/fairlead/internal/schema/apikind"
 )
 
 // minCrashAge keeps churn away from instances that are still entering rotation.
@@ -138,6 +139,8 @@ func (r *Region) Deploy(ctx context.Context, name string, instances int) error {
 		generation = current.GetService().GetGeneration()
 	} else if connect.CodeOf(err) != connect.CodeNotFound {
 		return fmt.Errorf("cannot read %s: %w", name, err)
+	} else if err := r.turnOffRehearsals(ctx, name); err != nil {
+		return fmt.Errorf("cannot configure %s: %w", name, err)
 	}
 	template := &pb.Template{Command: []string{"/usr/bin/simulated"}, Env: map[string]string{"BUILD": strconv.Itoa(int(generation))}, Concurrency: 80}
 	written, err := r.Services.Deploy(ctx, &pb.DeployRequest{Service: name, ExpectedGeneration: generation, Template: template, Instances: int32(instances)})
@@ -159,6 +162,17 @@ func (r *Region) Deploy(ctx context.Context, name string, instances int) error {
 			return fmt.Errorf("cannot follow the deploy of %s: %v: %w", name, err, ctx.Err())
 		}
 	}
+}
+
+// turnOffRehearsals keeps the real gateway from calling a service's instances. Nothing listens at their addresses, so it
+// would report them as failing.
+func (r *Region) turnOffRehearsals(ctx context.Context, name string) error {
+	settings := &pb.ServiceSettings{Policy: &pb.ServicePolicy{NoRehearsal: true}}
+	_, err := r.resources.ApplyResources(ctx, &pb.ApplyResourcesRequest{Resources: []*pb.Resource{apikind.New(name, settings)}})
+	if connect.CodeOf(err) == connect.CodeInvalidArgument {
+		return nil // a benchmark is comparing with a release that has no rehearsals
+	}
+	return err
 }
 
 // watch returns the result of a generation, or nil and the reason that the stream ended early.

@@ -52,6 +52,8 @@ type Region struct {
 	// Services is a client of the cluster's API.
 	Services fairleadv1connect.ServiceAPIServiceClient
 
+	resources fairleadv1connect.ResourceServiceClient
+
 	cfg      Config
 	started  time.Time
 	controls []string
@@ -96,6 +98,7 @@ func Start(ctx context.Context, cluster *clustertest.Cluster, cfg Config) (_ *Re
 		}
 	}()
 	r.Services = fairleadv1connect.NewServiceAPIServiceClient(cluster.API())
+	r.resources = fairleadv1connect.NewResourceServiceClient(cluster.API())
 	r.violations.byKind = map[ViolationKind]Violation{}
 	r.rowsPerReport.Store(DefaultRowsPerReport)
 	for _, p := range cluster.Controls {
