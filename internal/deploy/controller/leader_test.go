@@ -192,6 +192,10 @@ func TestLeader_AdvancesPastHigherPeerEpoch(t *testing.T) {
 		a := r.start(options{})
 		r.within(time.Second, "replica a is the leader", a.Leading)
 		r.deploy("hello", "one")
+		r.within(time.Second, "the deploy has begun", func() bool { return r.deploySaga("hello").ID != "" })
+		if latest := r.catalog("hello").Latest; latest != "" {
+			t.Fatalf("the deploy of %s is no longer in progress", latest)
+		}
 		peerEpoch := view.Epoch{Incarnation: r.store.Incarnation(), Number: 7, Nonce: "another"}
 		e, err := a.AdmitHost(r.t.Context(), fleet.Host{Name: "c", Zone: "z3"}, peerEpoch)
 		if err != nil || e.Number != 8 {
