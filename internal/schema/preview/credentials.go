@@ -36,7 +36,7 @@ func (c Credentials) AddHidden(value string) {
 	}
 }
 
-// IsGuessable reports whether a value with the given name looks like a credential that [Credentials.AddHidden] leaves out.
+// IsGuessable reports whether a value with the given name looks like a credential, and is shorter than [MinUnguessable].
 func IsGuessable(name, value string) bool {
 	return workload.IsCredential(name, value) && len(secretPartOf(value)) < MinUnguessable
 }

@@ -68,7 +68,7 @@ var assignment = naming.LazyRegexp(`(?m)^[ \t]*(?:export )?"?([\w.-]+)"?(?:[ \t]
 // jsonField matches a field with a string anywhere in a line.
 var jsonField = naming.LazyRegexp(`"([\w.-]+)"\s*:\s*"([^"]+)"`)
 
-// AddAssignedCredentials registers the credentials within a file of settings, which a program prints without their lines.
+// AddAssignedCredentials registers each credential that a settings file assigns. A program may print the value alone.
 func (r *Redactor) AddAssignedCredentials(file string) {
 	for _, m := range append(assignment().FindAllStringSubmatch(file, -1), jsonField().FindAllStringSubmatch(file, -1)...) {
 		if workload.IsCredential(m[1], m[2]) {
@@ -77,7 +77,7 @@ func (r *Redactor) AddAssignedCredentials(file string) {
 	}
 }
 
-// AddProbeCredentials registers those of a probe, which a program may log with each request.
+// AddProbeCredentials registers the credentials in a probe's query and headers. A program may log them with each request.
 func (r *Redactor) AddProbeCredentials(p fleet.Probe) {
 	_, query, _ := strings.Cut(p.Path, "?")
 	parameters, _ := url.ParseQuery(query) // it returns the valid ones
