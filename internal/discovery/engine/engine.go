@@ -275,7 +275,7 @@ type InstanceStatus struct {
 }
 
 // InstanceStatuses returns a service's instances, sorted by ID. It returns false if this replica is
-// not the leader or is still loading its state.
+// not the leader, is still loading its state, or has yet to replace the previous leader's view of the service.
 func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
 	return instanceStatuses(e, name, true)
 }
@@ -317,8 +317,10 @@ func instanceStatuses(e *Engine, name string, explain bool) (out []InstanceStatu
 	t := e.currentLeaderState()
 	var published *view.Service
 	var zoneLimits assemble.ZoneLimits
+	var weightsUnknown bool
 	if t == nil || !t.shardOf(name).query(func(sh *shard) {
 		out, published, zoneLimits = sh.instanceStatuses(name, explain), cmp.Or(sh.eval.View(name), &view.Service{}), sh.eval.ZoneLimits()
+		weightsUnknown = firstViewGate{sh}.withholdsServingInstances(name)
 	}) {
 		return nil, false
 	}
@@ -330,7 +332,7 @@ func instanceStatuses(e *Engine, name string, explain bool) (out []InstanceStatu
 	}
 	explainSkippedSlowStart(out, published)
 	explainEvacuation(out, published, zoneLimits)
-	return out, true
+	return out, !weightsUnknown
 }
 
 func (sh *shard) instanceStatuses(name string, explain bool) []InstanceStatus {

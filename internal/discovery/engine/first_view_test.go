@@ -64,6 +64,28 @@ func TestFailover_FirstViewKeepsInstancesThatWereNotStored(t *testing.T) {
 	}
 }
 
+func TestFailover_StatusesAreUnknownUntilTheFirstView(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(2)
+		first := r.startLeader()
+		time.Sleep(10 * time.Second)
+		first.stop()
+		r.hosts.edit(func() { r.hosts.neverSeen = true })
+		second := r.startLeader()
+		defer second.stop()
+		time.Sleep(confirmTimeout / 2)
+		synctest.Wait()
+		if statuses, known := second.InstanceStatuses("s"); known || len(statuses) != 2 || second.View("s") != nil {
+			t.Errorf("while the host is awaited: %d statuses, known = %t, and the view is %v", len(statuses), known, second.View("s"))
+		}
+		time.Sleep(confirmTimeout)
+		synctest.Wait()
+		if statuses, known := second.InstanceStatuses("s"); !known || statuses[0].PublishedWeight == 0 {
+			t.Errorf("after the wait: known = %t, and the statuses are %+v", known, statuses)
+		}
+	})
+}
+
 func (r *fixture) addIdleHostAfter(delay time.Duration) {
 	host := fleet.HostState{Host: fleet.Host{Name: fmt.Sprint("idle-", delay.Seconds()), Zone: "z"}, Connected: true, Reported: true}
 	time.AfterFunc(delay, func() { r.hosts.edit(func() { r.hosts.idleHosts = append(r.hosts.idleHosts, host) }) })
