@@ -82,9 +82,10 @@ func (a authorizer) WrapStreamingHandler(next connect.StreamingHandlerFunc) conn
 			}
 			return err
 		}
-		return next(a.scopeArtifacts(ctx), &authorizedStream{StreamingHandlerConn: conn, authorize: func(request any) error {
+		err = next(a.scopeArtifacts(ctx), &authorizedStream{StreamingHandlerConn: conn, authorize: func(request any) error {
 			return a.permissions(ctx).authorize(ctx, rule, request)
 		}})
+		return a.permissions(ctx).hideUsers(ctx, err)
 	}
 }
 

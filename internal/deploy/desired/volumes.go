@@ -87,10 +87,11 @@ func (w *Writer) checkOtherWriters(ctx context.Context, name string, mounts []wo
 			if other.Name == name || !slices.ContainsFunc(other.Template.AllVolumes(), v.ConflictsWith) {
 				continue
 			}
-			return errcode.New(errcode.Invalid, "mount it read-only, use another subPath, or remove it from "+other.Name+
+			refusal := errcode.New(errcode.Invalid, "mount it read-only, use another subPath, or remove it from "+other.Name+
 				" and wait for that to finish; "+workload.SharingHint+", in both workloads",
 				"cannot write to volume %s: %s %s writes to it; nothing was changed", v.Name, other.Template.Kind.Noun(), other.Name).
 				WithReason(ReasonVolumeInUse)
+			return &state.InUseError{Refusal: refusal, Object: "volume " + v.Name, Workloads: []string{other.Name}}
 		}
 	}
 	return nil

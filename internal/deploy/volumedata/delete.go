@@ -11,7 +11,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/base/retry"
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/store/records"
@@ -43,13 +42,13 @@ func (m *Manager) DeleteVolume(ctx context.Context, req *pb.DeleteVolumeRequest)
 			hint = "it has no data; to let them start with a new one, add --force"
 		}
 		refusal := errcode.New(errcode.Conflict, hint, "cannot delete volume %s: these workloads mount it: %s", name, strings.Join(s.users[name], ", "))
-		return nil, &state.InUseError{Refusal: refusal.WithReason(desired.ReasonVolumeInUse), Object: "volume " + name, Workloads: s.users[name]}
+		return nil, s.markUsers(name, refusal.WithReason(desired.ReasonVolumeInUse))
 	case !req.GetForce() && (!v.Managed || problem == volume.HostUnreachable):
 		return nil, errcode.New(errcode.Conflict, "to forget the volume and leave its files where they are, add --force",
 			"cannot delete the data of volume %s: its host is not connected, or no longer declares it", name).WithReason(volume.HostUnreachable)
 	case s.Hosts[v.Host].Connected:
 		if err := m.deleteData(ctx, v.Host, name); err != nil {
-			return nil, err
+			return nil, s.markUsers(name, err)
 		}
 	}
 	return &pb.DeleteVolumeResponse{}, m.Forget(context.WithoutCancel(ctx), name)

@@ -51,11 +51,17 @@ func (m *Manager) ImportVolume(ctx context.Context, stream *connect.ClientStream
 
 // importVolume returns the volume's host. input returns the archive's next message, and the data in req is ignored.
 func (m *Manager) importVolume(ctx context.Context, req *pb.ImportVolumeRequest, input func() (*pb.SessionInput, error)) (string, error) {
-	name, force := req.GetVolume(), req.GetForce()
 	s, err := m.Load(ctx)
 	if err != nil {
 		return "", err
 	}
+	host, err := m.replaceData(ctx, s, req, input)
+	return host, s.markUsers(req.GetVolume(), err)
+}
+
+// replaceData is importVolume for a state that has been loaded.
+func (m *Manager) replaceData(ctx context.Context, s *State, req *pb.ImportVolumeRequest, input func() (*pb.SessionInput, error)) (string, error) {
+	name, force := req.GetVolume(), req.GetForce()
 	old, host := s.Volume(name), cmp.Or(req.GetHost(), s.hostForImport(name))
 	if err := s.checkImport(name, host, force); err != nil {
 		return "", err
@@ -107,7 +113,7 @@ func (m *Manager) prepareUsers(ctx context.Context, s *State, name, host string)
 		}
 		if err := m.Prepare(ctx, host, r); err != nil {
 			return errcode.New(errcode.Conflict, "correct that, or select another host; nothing was changed",
-				"cannot move volume %s: host %s cannot run %s: %v", name, host, r.Name, err).WithReason("HostCannotRun")
+				"cannot move volume %s: host %s cannot run %s: %v", name, host, r.Name, err).WithReason(reasonHostCannotRun)
 		}
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/hostrpc"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
@@ -28,6 +29,8 @@ const (
 
 	// ReasonNotManaged is that of an error about a volume which hosts declare.
 	ReasonNotManaged = "VolumeNotManaged"
+	// reasonHostCannotRun refuses to move a volume to a host that cannot run one of its workloads.
+	reasonHostCannotRun = "HostCannotRun"
 )
 
 // Sessions performs actions on hosts; see [hostrpc.Server].
@@ -113,6 +116,15 @@ func (s *State) CheckManaged(name string) error {
 	return nil
 }
 
+// markUsers lets the API hide the volume's workloads in a refusal that may name one of them, such as a host's.
+// It returns other errors as they are.
+func (s *State) markUsers(name string, err error) error {
+	if reason := errcode.ReasonOf(err); reason != desired.ReasonVolumeInUse && reason != reasonHostCannotRun {
+		return err
+	}
+	return &state.InUseError{Refusal: err, Object: "volume " + name, Workloads: s.users[name]}
+}
+
 func errNoVolume(name string) error {
 	return errcode.New(errcode.NotFound, "to list volumes, run: fairlead volume list", "volume %q not found", name)
 }
@@ -163,9 +175,10 @@ func (m *Manager) ExportVolume(ctx context.Context, req *pb.ExportVolumeRequest,
 		return err
 	}
 	cmd := &pb.VolumeCommand{Volume: name, Action: workload.VolumeExport, Force: req.GetForce()}
-	return m.perform(ctx, volume.HostOf(s.ClusterState, name), cmd, nil, func(out *pb.SessionOutput) error {
+	err = m.perform(ctx, volume.HostOf(s.ClusterState, name), cmd, nil, func(out *pb.SessionOutput) error {
 		return stream.Send(&pb.ExportVolumeResponse{Data: out.GetData(), Notice: out.GetNotice()})
 	})
+	return s.markUsers(name, err)
 }
 
 // checkAvailable returns an error unless the volume is managed, and its host can be asked for the data.
