@@ -184,7 +184,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 			return Result{}, errcode.New(errcode.Invalid, "run `fairlead abort "+r.Service+"`, then deploy again",
 				"this release is already being rolled out with other rollout settings; nothing was changed")
 		}
-		const message = "these settings are already being rolled out; nothing was changed"
+		const message = "this release is already being rolled out"
 		return Result{Generation: c.oldState.Generation, Unchanged: true, InProgress: true, Message: message}, nil
 	}
 	c.newState.Attachments = c.newState.Template.Attachments()
@@ -266,8 +266,9 @@ func setTraffic(newState *service.Desired, d Deployment, revisions []service.Rev
 	return err
 }
 
+// noOpDeployMessage speaks only of the revision, because the same request may change the service's other settings.
 func noOpDeployMessage(d service.Desired, catalog service.Catalog) string {
-	text := fmt.Sprintf("%s is already up to date; nothing was changed (use --force to create a new revision)", catalog.Latest)
+	text := fmt.Sprintf("%s is already up to date (use --force to create a new revision)", catalog.Latest)
 	if d.Instances == 0 {
 		text += "; it is stopped until you run `" + d.StartCommand() + "`"
 	} else if usesHostDir(d.Template) {
