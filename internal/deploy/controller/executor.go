@@ -9,7 +9,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
-	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 )
 
 // actions holds the building blocks of one operation, from which each kind of work is composed.
@@ -115,13 +114,9 @@ func (e *executor) runSaga(ctx context.Context, s *service.Snapshot, work planne
 			return err
 		}
 	}
-	if work.SagaVersion == 0 && work.Kind == service.WorkDeploy {
-		if err := (&repairer{e.actions}).awaitLostRevisions(ctx); err != nil {
-			return err
-		}
-		if next := e.op.snapshot().NextRevisionNumber(e.op.clusterState()); work.Revision != workload.RevisionName(s.Service, next) {
-			return nil // it is planned again, under a name that is free
-		}
+	newDeploy := work.SagaVersion == 0 && work.Kind == service.WorkDeploy
+	if rp := (&repairer{e.actions}); newDeploy && rp.mayLearnOfLostRevisions() {
+		return rp.awaitLostRevisions(ctx) // the deploy is then planned again, under a name that is free
 	}
 	rec := work.Saga
 	if work.SagaVersion == 0 {

@@ -80,17 +80,21 @@ func (rp *repairer) keepReplacements(ctx context.Context) error {
 	return nil
 }
 
-// awaitLostRevisions precedes a service's first deploy after a restore. It gives the hosts time to tell a new leader which
-// revisions they run, because a new revision with the name of one of those would replace its instances at once.
-func (rp *repairer) awaitLostRevisions(ctx context.Context) error {
+// mayLearnOfLostRevisions reports whether hosts have yet to tell a new leader which revisions they have run since the restored
+// backup. A new revision with the name of one of those would replace its instances at once.
+func (rp *repairer) mayLearnOfLostRevisions() bool {
 	s, cs := rp.op.snapshot(), rp.op.clusterState()
-	deployedSince := cs.LostPeriod.To != "" && s.Revision(s.Catalog.Value.Latest).Value.UID >= cs.LostPeriod.To
-	left := maxArrivalPeriod - time.Since(rp.op.cluster.termStart)
-	if !rp.op.cluster.wasRestored(cs) || deployedSince || left <= 0 {
-		return nil
+	if !rp.op.cluster.wasRestored(cs) || time.Since(rp.op.cluster.termStart) >= maxArrivalPeriod {
+		return false
 	}
-	return rp.op.awaitAtMost(ctx, nil, left, func() (bool, time.Duration, error) {
-		return rp.op.recovery.restoreProgress(rp.op.clusterState()).HostsReported, pollInterval, nil
+	deployedSince := cs.LostPeriod.To != "" && s.Revision(s.Catalog.Value.Latest).Value.UID >= cs.LostPeriod.To
+	return !deployedSince && !rp.op.recovery.restoreProgress(cs).HostsReported
+}
+
+// awaitLostRevisions waits until [repairer.mayLearnOfLostRevisions] is false.
+func (rp *repairer) awaitLostRevisions(ctx context.Context) error {
+	return rp.op.awaitAtMost(ctx, nil, maxArrivalPeriod, func() (bool, time.Duration, error) {
+		return !rp.mayLearnOfLostRevisions(), pollInterval, nil
 	})
 }
 
