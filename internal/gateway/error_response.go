@@ -19,8 +19,8 @@ const statusClientClosed = 499
 const errorHeader = "Fairlead-Error"
 
 // fail sends a one-line error as plain text or as a gRPC status. It aborts any other response that
-// has already started. The text can name services and instances and quote their output, so only
-// local clients receive it.
+// has already started. The text can name the service's revisions and instances, so only local
+// clients receive it.
 func (x *exchange) fail(status int, code, text string) {
 	if x.overtaken() {
 		return
