@@ -18,8 +18,8 @@ import (
 // MaxTreePathBytes limits the path of a file that [WriteTree] archives.
 const MaxTreePathBytes = 4096
 
-// WriteTree adds root and everything in it to a tar archive, with owners, modes, times and links. It omits sockets,
-// pipes and devices. edit, which may be nil, can change each header.
+// WriteTree adds root and everything in it to a tar archive, with owners, modes, times, links and each [Attribute].
+// It omits sockets, pipes and devices. edit, which may be nil, can change each header.
 //
 // It never leaves root, whatever another process does meanwhile. Files that vanish are omitted, and those that
 // change their size are cut or padded.
@@ -60,6 +60,17 @@ func WriteTree(ctx context.Context, archive *tar.Writer, root *os.Root, edit fun
 				linked[id] = path
 			}
 		}
+		var attributes []Attribute
+		switch h.Typeflag {
+		case tar.TypeReg:
+			attributes, err = attributesOfFile(file)
+		case tar.TypeDir:
+			attributes, err = ReadAttributes(dir, info.Name())
+		}
+		if err != nil {
+			return err
+		}
+		h.PAXRecords = AttributeRecords(attributes)
 		if edit != nil {
 			edit(h)
 		}

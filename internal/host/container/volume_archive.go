@@ -47,6 +47,9 @@ func (t volumeTree) pack(ctx context.Context, w io.Writer) error {
 		if h.Typeflag != tar.TypeDir { // root may unpack the archive, and a workload can create files that appear to be root's
 			h.Mode &^= unix.S_ISUID | unix.S_ISGID
 		}
+		if t.Shift != 0 { // so are the IDs in its ACLs
+			h.PAXRecords = nil
+		}
 	})
 	return cmp.Or(err, archive.Flush(), buffer.Flush())
 }
@@ -162,6 +165,7 @@ type dirAttributes struct {
 	uid, gid int
 	mode     fs.FileMode
 	modified time.Time
+	extended []sourcedir.Attribute
 }
 
 func (x *extraction) add(h *tar.Header, content io.Reader) (err error) {
@@ -178,7 +182,7 @@ func (x *extraction) add(h *tar.Header, content io.Reader) (err error) {
 	}
 	switch h.Typeflag {
 	case tar.TypeDir:
-		attributes := dirAttributes{uid, gid, mode & (fs.ModePerm | fs.ModeSetgid | fs.ModeSticky), h.ModTime}
+		attributes := dirAttributes{uid, gid, mode & (fs.ModePerm | fs.ModeSetgid | fs.ModeSticky), h.ModTime, sourcedir.AttributesOfEntry(h)}
 		err = x.makeDirs(name, 0, attributes)
 		x.dirs[name] = attributes
 		return err
@@ -188,7 +192,7 @@ func (x *extraction) add(h *tar.Header, content io.Reader) (err error) {
 	case tar.TypeSymlink:
 		err = x.root.Symlink(h.Linkname, name)
 	case tar.TypeReg, tar.TypeGNUSparse:
-		err = x.writeFile(name, mode.Perm(), h.ModTime, content) // without setuid and setgid
+		err = x.writeFile(name, h, content)
 	default:
 		err = errors.New("a volume holds only files, directories and links")
 	}
@@ -221,13 +225,15 @@ func (x *extraction) makeDirs(name string, size int64, attributes dirAttributes)
 	return nil
 }
 
-func (x *extraction) writeFile(name string, mode fs.FileMode, modified time.Time, content io.Reader) error {
+// writeFile creates a file, without the setuid and setgid bits.
+func (x *extraction) writeFile(name string, h *tar.Header, content io.Reader) error {
 	f, err := x.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
 	_, err = io.Copy(f, content)
-	return cmp.Or(err, f.Chmod(mode), f.Close(), x.root.Chtimes(name, time.Time{}, modified))
+	err = cmp.Or(err, sourcedir.WriteAttributes(x.root, name, sourcedir.AttributesOfEntry(h)))
+	return cmp.Or(err, f.Chmod(h.FileInfo().Mode().Perm()), f.Close(), x.root.Chtimes(name, time.Time{}, h.ModTime))
 }
 
 func (x *extraction) chown(name string, uid, gid int) error {
@@ -245,6 +251,9 @@ func (x *extraction) finishDirs() error {
 	names := slices.SortedFunc(maps.Keys(x.dirs), func(a, b string) int { return len(path.Join("/", b)) - len(path.Join("/", a)) })
 	for _, name := range names {
 		d := x.dirs[name]
+		if err := sourcedir.WriteAttributes(x.root, name, d.extended); err != nil {
+			return errcode.New(errcode.Invalid, "", "cannot extract %.200q: %w", name, err)
+		}
 		if err := cmp.Or(x.chown(name, d.uid, d.gid), x.root.Chtimes(name, time.Time{}, d.modified), x.root.Chmod(name, d.mode)); err != nil {
 			return err
 		}

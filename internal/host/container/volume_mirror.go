@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 )
 
@@ -44,6 +45,8 @@ type mirrorEntry struct {
 	UID, GID     int
 	Modified     time.Time
 	File         string // the key in mirrorState.Files
+	// Attributes are those of a directory. A file's belong to its inode.
+	Attributes []sourcedir.Attribute
 }
 
 // NewMirror returns an empty mirror of a volume.
@@ -106,11 +109,12 @@ func (m *Mirror) Pack(ctx context.Context, w io.Writer) error {
 		}
 		switch {
 		case e.Type == tar.TypeDir:
-			h.Name += "/"
+			h.Name, h.PAXRecords = h.Name+"/", sourcedir.AttributeRecords(e.Attributes)
 		case e.Type == tar.TypeReg && firstName[e.File] != "":
 			h.Typeflag, h.Linkname = tar.TypeLink, firstName[e.File]
 		case e.Type == tar.TypeReg:
-			h.Size = m.pass.Last.Files[e.File].Size
+			file := m.pass.Last.Files[e.File]
+			h.Size, h.PAXRecords = file.Size, sourcedir.AttributeRecords(file.Attributes)
 			firstName[e.File] = h.Name
 		}
 		if err := cmp.Or(ctx.Err(), archive.WriteHeader(h)); err != nil {

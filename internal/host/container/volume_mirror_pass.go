@@ -46,7 +46,8 @@ type mirrorFile struct {
 	// Settled means that the copy is current for as long as Size and Changed are.
 	Settled bool
 	// Hashes has the hash of each block of the copy, or zero if that is unknown. A clone has none.
-	Hashes []uint64
+	Hashes     []uint64
+	Attributes []sourcedir.Attribute
 }
 
 // mirrorPass brings the mirror in Dir, which Last describes, up to date with Tree.
@@ -96,7 +97,11 @@ func (p mirrorPass) survey(ctx context.Context, root *os.Root) (next mirrorState
 		e.UID, e.GID = p.Tree.owner(int(stat.Uid), int(stat.Gid))
 		switch {
 		case info.IsDir():
-			e.Type, e.Mode = tar.TypeDir, int64(stat.Mode&^unix.S_IFMT)
+			attributes, err := sourcedir.ReadAttributes(dir, info.Name())
+			if err != nil && p.Still { // an earlier pass may find it replaced, and leaves it to the next
+				return err
+			}
+			e.Type, e.Mode, e.Attributes = tar.TypeDir, int64(stat.Mode&^unix.S_IFMT), attributes
 		case info.Mode()&fs.ModeSymlink != 0:
 			target, err := dir.Readlink(info.Name())
 			if errors.Is(err, unix.EINVAL) && !p.Still { // it is no longer a link
@@ -122,9 +127,18 @@ func (p mirrorPass) survey(ctx context.Context, root *os.Root) (next mirrorState
 		}
 		next.Files[e.File] = now
 		stale = append(stale, staleFile{path: path, name: e.File, mirrorFile: now, last: last})
-		return nil
+		return p.readAttributes(dir, info.Name(), now)
 	})
 	return next, stale, err
+}
+
+// readAttributes records a file's attributes. If that fails while the volume may change, it is left to the next pass.
+func (p mirrorPass) readAttributes(dir *os.Root, name string, f *mirrorFile) (err error) {
+	if f.Attributes, err = sourcedir.ReadAttributes(dir, name); err != nil && !p.Still {
+		f.Settled = false
+		return nil
+	}
+	return err
 }
 
 func copyName(stat *syscall.Stat_t) string { return fmt.Sprintf("%x-%x", stat.Dev, stat.Ino) }

@@ -7,13 +7,15 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+
+	"github.com/pkg/xattr"
 )
 
 // scramble makes a random change in dir. Some fail, because their file does not exist.
 func scramble(r *rand.Rand, dir string) {
 	pick := func() string { return filepath.Join(dir, []string{"a", "b", "\xff", "d", "d/a", "d/b"}[r.IntN(6)]) }
 	size := func() int64 { return r.Int64N(4)*mirrorBlockBytes + r.Int64N(2)*r.Int64N(mirrorBlockBytes) }
-	switch path := pick(); r.IntN(10) {
+	switch path := pick(); r.IntN(11) {
 	case 0:
 		_ = os.RemoveAll(path)
 	case 1:
@@ -24,6 +26,8 @@ func scramble(r *rand.Rand, dir string) {
 		_ = os.Mkdir(filepath.Join(dir, "d"), 0o750)
 	case 4:
 		_ = os.Truncate(path, size())
+	case 5:
+		_ = xattr.Set(path, "user.\xff="+string(rune('a'+r.IntN(2))), []byte{byte(r.IntN(256))})
 	default:
 		if f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o640); err == nil {
 			_, _ = f.WriteAt(bytes.Repeat([]byte{byte(r.IntN(3))}, int(size())), size())

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
+	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
 )
 
 // Repack copies a tar archive that a workload has made of a volume, and refuses one that could not be imported. It
@@ -83,6 +84,7 @@ func importableHeader(h *tar.Header) (*tar.Header, error) {
 	out := &tar.Header{
 		Typeflag: h.Typeflag, Name: h.Name, Linkname: h.Linkname, Mode: h.Mode & 0o7777,
 		Uid: h.Uid, Gid: h.Gid, ModTime: h.ModTime, Format: tar.FormatPAX,
+		PAXRecords: sourcedir.AttributeRecords(sourcedir.AttributesOfEntry(h)),
 	}
 	switch h.Typeflag {
 	case tar.TypeXGlobalHeader, tar.TypeFifo:
