@@ -409,6 +409,7 @@ var (
 	KindGuard         = kind.Define(kind.Of[guardedZonesDocument]{Name: "guard", Uncached: true}) // ejections that need approval, by service
 	KindTombstone     = kind.Define(kind.Of[tombstone]{Name: "tombstone", Uncached: true})        // by service
 	KindIDReservation = kind.Define(kind.Of[reservedIDs]{Name: "handles", Uncached: true})        // the numeric instance IDs reserved so far
+	KindUsualErrors   = kind.Define(kind.Of[usualErrors]{Name: "usual-errors", Uncached: true})   // one record
 )
 
 // Readiness describes whether an instance may receive traffic under its health contract.

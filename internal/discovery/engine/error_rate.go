@@ -1,16 +1,21 @@
 package engine
 
 import (
+	"context"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/discovery/history"
 	"github.com/fairlead-platform/fairlead/internal/schema/condition"
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/paging"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // errorWatches knows which services fail more calls than usual. It counts the calls that no instance answered too,
@@ -18,15 +23,47 @@ import (
 type errorWatches struct {
 	mu      sync.Mutex
 	watches map[string]*paging.ErrorWatch // by service
+	stored  usualErrors
+}
+
+// usualErrors has the fraction of each service's requests that usually fails. It is stored, so that a new leader does not
+// take a failure that has already begun for the usual.
+type usualErrors map[string]float64
+
+const usualErrorsName = "services"
+
+// resume continues from the rates that an earlier leader has stored.
+func (w *errorWatches) resume(ctx context.Context, s store.Store) error {
+	stored, _, _, err := records.Get(ctx, s, KindUsualErrors, usualErrorsName)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.stored, w.watches = stored, map[string]*paging.ErrorWatch{}
+	for name, rate := range stored {
+		w.watches[name] = paging.ResumeErrorWatch(rate)
+	}
+	return records.IgnoreCorrupt(err)
+}
+
+// save stores the usual rates, if one has changed by a tenth of a percentage point.
+func (w *errorWatches) save(writer *history.Writer) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	rates := usualErrors{}
+	for name, watch := range w.watches {
+		if rate, known := watch.Usual(); known {
+			rates[name] = math.Round(1000*rate) / 1000
+		}
+	}
+	if !maps.Equal(rates, w.stored) {
+		w.stored = rates
+		writer.StageWrite(records.Replacement(KindUsualErrors, usualErrorsName, rates))
+	}
 }
 
 // tick ends a second of calls. If that ends one of their periods, it passes them to the watches.
 func (w *errorWatches) tick(calls *outcome.CallTable) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.watches == nil {
-		w.watches = map[string]*paging.ErrorWatch{}
-	}
 	sums := map[string]paging.Requests{}
 	ended := calls.Tick(func(c outcome.Calls) {
 		if w.watches[c.Service] == nil && !c.Missing { // a name that never had a service is only the caller's mistake

@@ -116,6 +116,35 @@ func TestAlerts_EveryKindOfFailedCallCounts(t *testing.T) {
 	}
 }
 
+func TestAlerts_NewLeaderKnowsTheUsualErrorRate(t *testing.T) {
+	for name, tc := range map[string]struct {
+		usual outcome.Report
+		want  string
+	}{
+		"usually healthy":     {outOfTen(0, 0, 0), "HighErrorRate"},
+		"usually fails a lot": {outOfTen(1, 1, 1), ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(r *fixture) {
+				r.hosts.run(3)
+				first := r.startLeader()
+				time.Sleep(3 * time.Second)
+				first.reportEachSecond(first.NewClientReceiver("gateway/g"), 100, tc.usual)
+				first.stop()
+				r.startLeader().stop() // one that sees no requests
+
+				l := r.startLeader()
+				defer l.stop()
+				time.Sleep(3 * time.Second)
+				l.reportEachSecond(l.NewClientReceiver("gateway/g"), 90, outOfTen(1, 1, 1))
+				if got := l.alertReasons(t); got != tc.want {
+					t.Errorf("alerts = %q, want %q", got, tc.want)
+				}
+			})
+		})
+	}
+}
+
 func TestAlerts_FailingInstanceIsReportedThroughItsTrials(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.run(3)

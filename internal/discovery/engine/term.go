@@ -98,6 +98,9 @@ func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*lea
 	if err != nil {
 		return nil, fmt.Errorf("cannot reserve instance IDs: %w", err)
 	}
+	if err := t.errors.resume(ctx, e.cfg.Store); err != nil {
+		return nil, fmt.Errorf("cannot read the usual error rates: %w", err)
+	}
 	t.lastTick.Store(h.LastTick)
 	t.lastTickAt.Store(&time.Time{})
 	t.pace.Store(&pace{window: t.pacer.Window()})

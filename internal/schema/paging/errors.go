@@ -174,6 +174,17 @@ func (w *ErrorWatch) Add(r Requests) {
 	}
 }
 
+// ResumeErrorWatch returns a watch that starts from what [ErrorWatch.Usual] returned for an earlier one.
+func ResumeErrorWatch(usual float64) *ErrorWatch {
+	const weight = 1000 // in requests
+	return &ErrorWatch{usual: Requests{Total: weight, Failed: usual * weight}, learned: warmUpPeriods}
+}
+
+// Usual returns the fraction of requests that usually fails. It is valid only once it is known.
+func (w *ErrorWatch) Usual() (rate float64, known bool) {
+	return w.usual.ErrorRate(), w.learned >= warmUpPeriods
+}
+
 // Dismiss forgets the current failures, because their cause is known to be over.
 func (w *ErrorWatch) Dismiss() { w.spell = nil }
 
@@ -210,10 +221,8 @@ func (w *ErrorWatch) Excess() (Excess, bool) {
 	if burst := s.lastBad <= lastingPeriods; burst && s.paused() {
 		return Excess{}, false
 	}
-	return Excess{
-		Rate: s.recent.ErrorRate(), Usual: w.usual.ErrorRate(), UsualKnown: w.learned >= warmUpPeriods,
-		For: time.Duration(s.periods) * Period,
-	}, true
+	usual, known := w.Usual()
+	return Excess{Rate: s.recent.ErrorRate(), Usual: usual, UsualKnown: known, For: time.Duration(s.periods) * Period}, true
 }
 
 // Unused reports whether the service has had no requests for so long that the watch can be dropped.

@@ -346,6 +346,7 @@ func (w *cluster) snapshot() snapshot {
 		switch d.Kind {
 		case service.KindGateway.Name, service.KindHost.Name, leader.Kind.Name, service.KindRoutes.Name, engine.KindIDReservation.Name:
 		case history.KindTransition.Name: // remains until it is archived to the bucket
+		case engine.KindUsualErrors.Name: // one for the whole region
 		case engine.KindTombstone.Name: // remains for clients that are offline
 		default:
 			f.remaining++
