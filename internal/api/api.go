@@ -95,6 +95,8 @@ type Leader interface {
 	RetryAt(saga string) time.Time
 	// ClusterState returns the planner's view of the cluster, or nil unless this replica leads.
 	ClusterState() *service.ClusterState
+	// Snapshot returns the leader's copy of a service's records, or nil unless this replica leads.
+	Snapshot(service string) *service.Snapshot
 	// PendingStops lists the instances that cannot stop until clients confirm their removal.
 	PendingStops(service string) []service.PendingStop
 	// ScalingReasons explains the instance count of each autoscaled revision.
@@ -341,6 +343,7 @@ func newDeps(c Config) *deps {
 	d.state = &state.Reader{
 		Store: c.Store, Hosts: c.Hosts, Gateways: c.Gateways, Revocations: c.Revocations, Leader: c.Leader,
 		Standby: func() bool { return !c.Leader.Leading() },
+		Decoded: func(name string) *service.Snapshot { return c.Leader.Snapshot(name) },
 	}
 	d.authorizer.state = d.state
 	d.artifacts = &artifact.Store{

@@ -152,6 +152,8 @@ func (w *fixture) Logs(_ context.Context, q workload.LogQuery, emit func(workloa
 	return emit(workload.LogBatch{Lines: w.lines})
 }
 
+func (*fixture) Snapshot(string) *service.Snapshot { return nil }
+
 func (w *fixture) ClusterState() *service.ClusterState { return w.cluster.Load() }
 func (w *fixture) Leading() bool                       { return true }
 func (w *fixture) Epoch() view.Epoch                   { return view.Epoch{Incarnation: w.st.Incarnation(), Number: 3} }

@@ -456,6 +456,8 @@ func (p *fakeServer) Rollout(string) (service.RolloutStatus, bool) {
 	return service.RolloutStatus{}, false
 }
 
+func (p *fakeServer) Snapshot(string) *service.Snapshot { return nil }
+
 func (p *fakeServer) ClusterState() *service.ClusterState { return nil }
 func (p *fakeServer) Leading() bool                       { return true }
 func (p *fakeServer) Epoch() view.Epoch {

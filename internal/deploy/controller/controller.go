@@ -170,6 +170,15 @@ func (c *Controller) ClusterState() *service.ClusterState {
 	return &o.state
 }
 
+// Snapshot returns the leader's copy of a service's records, or nil unless this replica is the leader. It may lack the latest
+// writes, and must not be modified.
+func (c *Controller) Snapshot(name string) *service.Snapshot {
+	if t := c.term.Load(); t != nil {
+		return t.cache.snapshot(name)
+	}
+	return nil
+}
+
 // Place calls place with the current state of the cluster, so that another controller can choose hosts
 // and store its choice. No service can reserve memory until place returns.
 func (c *Controller) Place(ctx context.Context, place func(*service.ClusterState) error) error {

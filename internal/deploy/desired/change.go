@@ -7,7 +7,6 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/planner"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
-	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 // Limits of the description of a change, which is stored with the desired state.
@@ -15,17 +14,6 @@ const (
 	maxDiffFields = 16
 	maxDiffValue  = 120 // characters
 )
-
-// settled returns d with the outcomes of the changes that have ended. If the records that show them cannot be read, a later
-// command stores them, so that a recovery is not held up.
-func (w *Writer) settled(ctx context.Context, d service.Desired) service.Desired {
-	catalog, _, _, catalogErr := records.Get(ctx, w.Store, service.KindCatalog, d.Service)
-	sagas, sagasErr := w.State.Sagas(ctx, d.Service)
-	if catalogErr != nil || sagasErr != nil {
-		return d
-	}
-	return service.ChangeLog{Desired: &d, Catalog: &catalog, Sagas: sagas}.Settled()
-}
 
 // describe completes the record of the change that c makes.
 func (w *Writer) describe(c *change) {

@@ -33,7 +33,7 @@ func (w *Writer) Compare(ctx context.Context, name string, d Deployment, mask Ma
 	if err != nil {
 		return c, err
 	}
-	s, _, err := w.readRollout(ctx, name)
+	s, err := w.readRollout(ctx, name)
 	if err != nil {
 		return c, err
 	}

@@ -131,7 +131,7 @@ func (w *Writer) tryDeploy(ctx context.Context, r Request, d Deployment) (Result
 		return Result{}, err
 	}
 	c.tenant = r.Author.Tenant
-	s, _, err := w.readRollout(ctx, r.Service)
+	s, err := w.readRollout(ctx, r.Service)
 	if err != nil {
 		return Result{}, err
 	}

@@ -25,23 +25,18 @@ import (
 func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.Autoscaling) (int32, error) {
 	return w.update(ctx, r, "scale", func(c *change) (service.Desired, error) {
 		// The count also applies to revisions with other templates, if they serve or are about to.
-		catalog, _, _, err := records.Get(ctx, w.Store, service.KindCatalog, r.Service)
-		if err != nil {
-			return service.Desired{}, err
-		}
-		revisions, err := w.State.Revisions(ctx, r.Service)
-		for _, rev := range revisions {
-			if catalog.Serves(rev.Name) || c.oldState.TargetsRevision(rev.Name) {
+		s, err := c.rollout, c.rolloutErr
+		for _, rev := range s.revisions {
+			if s.catalog.Serves(rev.Name) || c.oldState.TargetsRevision(rev.Name) {
 				err = cmp.Or(err, service.Desired{Instances: instances, Autoscaling: a}.CheckInstanceCount(rev.Template))
 			}
 		}
-		sagas, sagasErr := w.State.Sagas(ctx, r.Service)
-		switch err = cmp.Or(err, sagasErr); {
+		switch {
 		case err != nil:
 			return service.Desired{}, err
 		case repeatsOpenScale(*c.oldState, instances, a):
 			return *c.oldState, nil
-		case !a.Enabled() && isScalingTo(*c.oldState, sagas, instances):
+		case !a.Enabled() && isScalingTo(*c.oldState, s.sagas, instances):
 			return *c.oldState, nil // a new generation would count as applied, because its instances are assigned
 		case !a.Enabled():
 			return c.oldState.Scale(instances, r.Author)
@@ -261,8 +256,11 @@ func (w *Writer) update(ctx context.Context, r Request, action string, modify fu
 		case r.ExpectedGeneration != 0 && r.ExpectedGeneration != old.Generation:
 			return 0, generationConflictError(old, fmt.Sprintf("check `fairlead status %s`, then retry", r.Service))
 		}
-		old = w.settled(ctx, old)
 		c := &change{oldState: &old, version: version, action: action, tenant: r.Author.Tenant}
+		// If these records cannot be read, a later command stores the outcomes, so that a recovery is not held up.
+		if c.rollout, c.rolloutErr = w.readRollout(ctx, r.Service); c.rolloutErr == nil {
+			old = service.ChangeLog{Desired: &old, Catalog: &c.rollout.catalog, Sagas: c.rollout.sagas}.Settled()
+		}
 		if c.newState, err = modify(c); err != nil || c.newState.Generation == old.Generation {
 			return old.Generation, err
 		}
@@ -278,9 +276,10 @@ func (w *Writer) update(ctx context.Context, r Request, action string, modify fu
 
 // rolloutState holds the records in which the controller tracks a service's revisions and deploys.
 type rolloutState struct {
-	catalog   service.Catalog
-	revisions []service.Revision
-	sagas     []saga.Record
+	catalog        service.Catalog
+	catalogVersion uint64
+	revisions      []service.Revision
+	sagas          []saga.Record
 }
 
 // checkTrafficInEffect returns an error if something keeps d's split from taking effect. Repeating the
@@ -309,13 +308,12 @@ func (s rolloutState) rolledBackAutomatically(d service.Desired) bool {
 // returns the resulting generation. If the catalog changes meanwhile, it calls modify again. action
 // names the change in the event log.
 func (w *Writer) updateRollout(ctx context.Context, r Request, action string, modify func(*change, rolloutState) (service.Desired, error)) (int32, error) {
-	return w.update(ctx, r, action, func(c *change) (next service.Desired, err error) {
-		s, version, err := w.readRollout(ctx, r.Service)
-		if err != nil {
-			return next, err
+	return w.update(ctx, r, action, func(c *change) (service.Desired, error) {
+		if c.rolloutErr != nil {
+			return service.Desired{}, c.rolloutErr
 		}
-		c.RequireVersion(service.KindCatalog, r.Service, version)
-		return modify(c, s)
+		c.RequireVersion(service.KindCatalog, r.Service, c.rollout.catalogVersion)
+		return modify(c, c.rollout)
 	})
 }
 
@@ -335,15 +333,14 @@ func formatTraffic(d service.Desired) string {
 	return strings.Join(parts, ", ")
 }
 
-// readRollout also returns the version of the catalog.
-func (w *Writer) readRollout(ctx context.Context, name string) (s rolloutState, version uint64, err error) {
-	if s.catalog, version, _, err = records.Get(ctx, w.Store, service.KindCatalog, name); err != nil {
-		return s, 0, err
+func (w *Writer) readRollout(ctx context.Context, name string) (s rolloutState, err error) {
+	if s.catalog, s.catalogVersion, _, err = records.Get(ctx, w.Store, service.KindCatalog, name); err != nil {
+		return s, err
 	}
 	if s.revisions, err = w.State.Revisions(ctx, name); err == nil {
 		s.sagas, err = w.State.Sagas(ctx, name)
 	}
-	return s, version, err
+	return s, err
 }
 
 // EnableMTLS deploys a service again with mutual TLS, and otherwise unchanged.

@@ -79,7 +79,7 @@ func (w *Writer) inheritedRuntime(ctx context.Context, name string, kind workloa
 			return j.Spec.Template.Runtime, err
 		}
 	} else if d, _, found, err := records.Get(ctx, w.Store, service.KindDesired, name); found && !d.Deleted || err != nil {
-		s, _, readErr := w.readRollout(ctx, name)
+		s, readErr := w.readRollout(ctx, name)
 		return d.LastSuccessful(s.catalog, s.revisions).Template.Runtime, cmp.Or(err, readErr)
 	}
 	r, _, _, err := records.Get(ctx, w.Store, KindDefaultRuntime, apikind.Singleton)

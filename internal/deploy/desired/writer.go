@@ -76,6 +76,10 @@ type change struct {
 	action   string // names the change in the event log, such as "scale"
 	tenant   string // see [service.Author]
 
+	// Only [Writer.update] sets these. rolloutErr says why rollout could not be read.
+	rollout    rolloutState
+	rolloutErr error
+
 	needsIsolation bool // see [workload.UserNumber]
 }
 

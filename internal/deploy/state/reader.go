@@ -3,6 +3,7 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -43,6 +44,8 @@ type Reader struct {
 	Leader interface{ ClusterState() *service.ClusterState }
 	// Standby, if set, reports whether this replica is a standby, to which hosts and gateways do not connect.
 	Standby func() bool
+	// Decoded, if set, returns the leader's copy of a service's records, or nil. It only saves decoding them again.
+	Decoded func(name string) *service.Snapshot
 }
 
 // Desired returns a service's desired state, even if it is marked deleted, and its store version.
@@ -60,9 +63,22 @@ func (rd *Reader) Revisions(ctx context.Context, name string) ([]service.Revisio
 	return slices.DeleteFunc(all, func(r service.Revision) bool { return r.Service != name }), err
 }
 
-// Sagas returns a service's sagas, oldest first. It omits those that clean up unused revisions.
+// Sagas returns a service's sagas, oldest first. It omits corrupt ones, and those that clean up unused revisions.
+// Their steps and effects must not be modified.
 func (rd *Reader) Sagas(ctx context.Context, name string) ([]saga.Record, error) {
-	all, err := records.List(ctx, rd.Store, service.KindSaga, name+".")
+	docs, _, err := rd.Store.List(ctx, store.Query{Kind: service.KindSaga.Name, Prefix: name + "."})
+	decoded := &service.Snapshot{}
+	if rd.Decoded != nil {
+		decoded = cmp.Or(rd.Decoded(name), decoded)
+	}
+	var all []saga.Record
+	for _, d := range docs {
+		if known := decoded.Saga(d.Name); known.Version == d.Version {
+			all = append(all, known.Value)
+		} else if r, err := service.KindSaga.Decode(d.Body); err == nil {
+			all = append(all, r)
+		}
+	}
 	all = slices.DeleteFunc(all, func(r saga.Record) bool { return r.Owner != name || r.Kind == service.WorkCollect })
 	slices.SortFunc(all, saga.Record.Compare)
 	return all, err
