@@ -18,9 +18,14 @@ type Attribute struct {
 	Name, Value []byte // not strings, which JSON restricts to UTF-8
 }
 
-func isKeptAttribute(name string) bool {
-	return strings.HasPrefix(name, "user.") || name == "system.posix_acl_access" || name == "system.posix_acl_default"
+// IsACL reports whether a is an ACL, either of the file itself or for the files that are created in a directory.
+func (a Attribute) IsACL() bool { return isACL(string(a.Name)) }
+
+func isACL(name string) bool {
+	return name == "system.posix_acl_access" || name == "system.posix_acl_default"
 }
+
+func isKeptAttribute(name string) bool { return strings.HasPrefix(name, "user.") || isACL(name) }
 
 // attributePrefix begins the PAX record of an attribute, as with `tar --xattrs`. A record's key cannot contain "=".
 const attributePrefix = "SCHILY.xattr."
@@ -67,7 +72,7 @@ func WriteAttributes(dir *os.Root, name string, attributes []Attribute) error {
 	if len(attributes) == 0 {
 		return nil
 	}
-	// An ACL may take away the write permission that the others need, so the namespace "system" comes last.
+	// In descending order, "user" precedes "system". An ACL may take away the write permission that setting the others needs.
 	slices.SortFunc(attributes, func(a, b Attribute) int { return bytes.Compare(b.Name, a.Name) })
 	f, err := dir.OpenFile(name, openFlags, 0)
 	if err != nil {
@@ -76,7 +81,8 @@ func WriteAttributes(dir *os.Root, name string, attributes []Attribute) error {
 	defer f.Close()
 	for _, a := range attributes {
 		if err := xattr.FSet(f, string(a.Name), a.Value); err != nil {
-			return fmt.Errorf("the file system refuses the extended attribute %.100q: %w", a.Name, errors.Unwrap(err))
+			// The cause is not wrapped, because ENOSPC here means that the attribute is too large, not that the disk is full.
+			return fmt.Errorf("the file system refuses the extended attribute %.100q: %v", a.Name, errors.Unwrap(err))
 		}
 	}
 	return nil

@@ -47,9 +47,7 @@ func (t volumeTree) pack(ctx context.Context, w io.Writer) error {
 		if h.Typeflag != tar.TypeDir { // root may unpack the archive, and a workload can create files that appear to be root's
 			h.Mode &^= unix.S_ISUID | unix.S_ISGID
 		}
-		if t.Shift != 0 { // so are the IDs in its ACLs
-			h.PAXRecords = nil
-		}
+		h.PAXRecords = sourcedir.AttributeRecords(t.attributesOf(h))
 	})
 	return cmp.Or(err, archive.Flush(), buffer.Flush())
 }
@@ -63,6 +61,10 @@ func (t volumeTree) owner(uid, gid int) (int, int) {
 		return 0, 0
 	}
 	return uid, gid
+}
+
+func (t volumeTree) attributesOf(h *tar.Header) []sourcedir.Attribute {
+	return t.containerAttributes(sourcedir.AttributesOfEntry(h))
 }
 
 // treeSize describes the contents of a directory.
@@ -182,7 +184,7 @@ func (x *extraction) add(h *tar.Header, content io.Reader) (err error) {
 	}
 	switch h.Typeflag {
 	case tar.TypeDir:
-		attributes := dirAttributes{uid, gid, mode & (fs.ModePerm | fs.ModeSetgid | fs.ModeSticky), h.ModTime, sourcedir.AttributesOfEntry(h)}
+		attributes := dirAttributes{uid, gid, mode & (fs.ModePerm | fs.ModeSetgid | fs.ModeSticky), h.ModTime, x.tree.attributesOf(h)}
 		err = x.makeDirs(name, 0, attributes)
 		x.dirs[name] = attributes
 		return err
@@ -232,7 +234,7 @@ func (x *extraction) writeFile(name string, h *tar.Header, content io.Reader) er
 		return err
 	}
 	_, err = io.Copy(f, content)
-	err = cmp.Or(err, sourcedir.WriteAttributes(x.root, name, sourcedir.AttributesOfEntry(h)))
+	err = cmp.Or(err, sourcedir.WriteAttributes(x.root, name, x.tree.attributesOf(h)))
 	return cmp.Or(err, f.Chmod(h.FileInfo().Mode().Perm()), f.Close(), x.root.Chtimes(name, time.Time{}, h.ModTime))
 }
 

@@ -11,21 +11,47 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/moby/sys/user"
 	"github.com/pkg/xattr"
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 )
 
-// readOnlyACL returns an ACL in the kernel's format, in which the owner may read, and the mask exceeds the group's rights.
-func readOnlyACL() string {
+// readOnlyACL returns an ACL in the kernel's form, in which the owner and some users may read, but not the group.
+func readOnlyACL(users ...uint32) string {
 	const owner, group, mask, other, noID = 0x01, 0x04, 0x10, 0x20, 1<<32 - 1
 	acl := binary.LittleEndian.AppendUint32(nil, 2)
-	for _, entry := range [][2]uint16{{owner, 0o5}, {group, 0}, {mask, 0o5}, {other, 0}} {
-		acl = binary.LittleEndian.AppendUint16(binary.LittleEndian.AppendUint16(acl, entry[0]), entry[1])
-		acl = binary.LittleEndian.AppendUint32(acl, noID)
+	add := func(tag, rights uint16, id uint32) {
+		acl = binary.LittleEndian.AppendUint16(binary.LittleEndian.AppendUint16(acl, tag), rights)
+		acl = binary.LittleEndian.AppendUint32(acl, id)
 	}
+	add(owner, 0o5, noID)
+	for _, id := range users {
+		add(aclNamedUser, 0o5, id)
+	}
+	add(group, 0, noID)
+	add(mask, 0o5, noID)
+	add(other, 0, noID)
 	return string(acl)
+}
+
+func TestContainerACL_NamesOnlyTheIDsOfContainers(t *testing.T) {
+	const unmapped, block = 1<<32 - 1, 1 << 20
+	subordinate := userns.Mapping{Rootless: true, UIDs: user.SubID{Count: 1000}, GIDs: user.SubID{Count: 1000}}
+	for name, tc := range map[string]struct {
+		tree        volumeTree
+		users, want []uint32
+	}{
+		"root":            {volumeTree{}, []uint32{0, 999, 1234567}, []uint32{0, 999}},
+		"shifted image":   {volumeTree{Shift: block}, []uint32{5, block + 999}, []uint32{999}},
+		"subordinate IDs": {volumeTree{IDs: subordinate}, []uint32{999, 2000, unmapped}, []uint32{999}},
+		"single ID":       {volumeTree{IDs: userns.Mapping{Rootless: true}}, []uint32{0, 999}, nil},
+	} {
+		if got, want := string(tc.tree.containerACL([]byte(readOnlyACL(tc.users...)))), readOnlyACL(tc.want...); got != want {
+			t.Errorf("%s: ACL = %x, want %x", name, got, want)
+		}
+	}
 }
 
 // attributesIn returns the records of each entry's extended attributes, by the entry's name and the record's key.

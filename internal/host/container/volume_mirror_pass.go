@@ -101,7 +101,7 @@ func (p mirrorPass) survey(ctx context.Context, root *os.Root) (next mirrorState
 			if err != nil && p.Still { // an earlier pass may find it replaced, and leaves it to the next
 				return err
 			}
-			e.Type, e.Mode, e.Attributes = tar.TypeDir, int64(stat.Mode&^unix.S_IFMT), attributes
+			e.Type, e.Mode, e.Attributes = tar.TypeDir, int64(stat.Mode&^unix.S_IFMT), p.Tree.containerAttributes(attributes)
 		case info.Mode()&fs.ModeSymlink != 0:
 			target, err := dir.Readlink(info.Name())
 			if errors.Is(err, unix.EINVAL) && !p.Still { // it is no longer a link
@@ -133,11 +133,13 @@ func (p mirrorPass) survey(ctx context.Context, root *os.Root) (next mirrorState
 }
 
 // readAttributes records a file's attributes. If that fails while the volume may change, it is left to the next pass.
-func (p mirrorPass) readAttributes(dir *os.Root, name string, f *mirrorFile) (err error) {
-	if f.Attributes, err = sourcedir.ReadAttributes(dir, name); err != nil && !p.Still {
+func (p mirrorPass) readAttributes(dir *os.Root, name string, f *mirrorFile) error {
+	attributes, err := sourcedir.ReadAttributes(dir, name)
+	if err != nil && !p.Still {
 		f.Settled = false
 		return nil
 	}
+	f.Attributes = p.Tree.containerAttributes(attributes)
 	return err
 }
 
