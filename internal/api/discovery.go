@@ -41,7 +41,7 @@ func (a *discoveryAPI) ListInstances(ctx context.Context, req *fairleadv1.ListIn
 		return nil, err
 	}
 	out := &fairleadv1.ListInstancesResponse{
-		Service: name, Observing: observing, Health: healthProto(a.health.snapshotHealth(snapshot, w)),
+		Service: name, Observing: observing && knowsWeights(all), Health: healthProto(a.health.snapshotHealth(snapshot, w)),
 	}
 	selected, omitted := selectInstances(all, req.GetSearch(), int(req.GetLimit()))
 	for _, s := range selected {
@@ -103,7 +103,7 @@ func (a *discoveryAPI) ExplainInstance(ctx context.Context, req *fairleadv1.Expl
 		return nil, err
 	}
 	all, observing := a.Discovery.InstanceStatuses(name)
-	if !observing {
+	if !observing || !knowsWeights(all) {
 		return nil, errcode.New(errcode.Unavailable, "retry in a few seconds", "instance health is not available yet: the control plane is still starting")
 	}
 	if x, err := overrides.FindInstance(name, all, id); err == nil {

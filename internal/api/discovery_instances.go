@@ -42,6 +42,11 @@ func selectInstances(all []engine.InstanceStatus, search string, limit int) (sel
 	return selected[:min(limit, len(selected))], max(len(selected)-limit, 0)
 }
 
+// knowsWeights reports whether the published weights are those that clients apply.
+func knowsWeights(all []engine.InstanceStatus) bool {
+	return !slices.ContainsFunc(all, func(s engine.InstanceStatus) bool { return s.WeightUnknown })
+}
+
 // countByZone counts the instances that are neither stopping nor gone.
 func countByZone(all []engine.InstanceStatus) []*fairleadv1.ZoneInstances {
 	zones := map[[2]string]*fairleadv1.ZoneInstances{}

@@ -257,7 +257,8 @@ func (w *Writer) update(ctx context.Context, r Request, action string, modify fu
 			return 0, generationConflictError(old, fmt.Sprintf("check `fairlead status %s`, then retry", r.Service))
 		}
 		c := &change{oldState: &old, version: version, action: action, tenant: r.Author.Tenant}
-		// If these records cannot be read, a later command stores the outcomes, so that a recovery is not held up.
+		// Each command also stores how earlier changes have ended. If the controller's records cannot be read, that is
+		// left to a later command, so that a recovery is not held up.
 		if c.rollout, c.rolloutErr = w.readRollout(ctx, r.Service); c.rolloutErr == nil {
 			old = service.ChangeLog{Desired: &old, Catalog: &c.rollout.catalog, Sagas: c.rollout.sagas}.Settled()
 		}

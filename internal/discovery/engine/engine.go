@@ -266,6 +266,9 @@ type InstanceStatus struct {
 	EnabledSignals eligibility.SignalSet
 	// PublishedWeight is the routing weight sent to clients, in thousandths; 0 if it is not listed.
 	PublishedWeight int
+	// WeightUnknown is set if it has served, and a new leader has yet to publish its service. Clients may then be using it,
+	// with the weight that the previous leader gave it.
+	WeightUnknown bool
 	// FailingRoutes is as published in the instance's [view.Endpoint].
 	FailingRoutes string
 	// RequestStats summarizes the instance's recent requests.
@@ -275,7 +278,7 @@ type InstanceStatus struct {
 }
 
 // InstanceStatuses returns a service's instances, sorted by ID. It returns false if this replica is
-// not the leader, is still loading its state, or has yet to replace the previous leader's view of the service.
+// not the leader or is still loading its state.
 func (e *Engine) InstanceStatuses(name string) ([]InstanceStatus, bool) {
 	return instanceStatuses(e, name, true)
 }
@@ -317,10 +320,10 @@ func instanceStatuses(e *Engine, name string, explain bool) (out []InstanceStatu
 	t := e.currentLeaderState()
 	var published *view.Service
 	var zoneLimits assemble.ZoneLimits
-	var weightsUnknown bool
+	var awaitsFirstView bool
 	if t == nil || !t.shardOf(name).query(func(sh *shard) {
 		out, published, zoneLimits = sh.instanceStatuses(name, explain), cmp.Or(sh.eval.View(name), &view.Service{}), sh.eval.ZoneLimits()
-		weightsUnknown = firstViewGate{sh}.withholdsServingInstances(name)
+		awaitsFirstView = sh.eval.View(name) == nil && sh.isSettling()
 	}) {
 		return nil, false
 	}
@@ -329,10 +332,11 @@ func instanceStatuses(e *Engine, name string, explain bool) (out []InstanceStatu
 		endpoint, _ := published.Endpoint(out[i].ID)
 		out[i].ChangedAt, out[i].PublishedWeight = changedAt[out[i].NumericID], endpoint.Weight
 		out[i].FailingRoutes = endpoint.FailingRoutes
+		out[i].WeightUnknown = awaitsFirstView && out[i].EverReady && !out[i].Gone
 	}
 	explainSkippedSlowStart(out, published)
 	explainEvacuation(out, published, zoneLimits)
-	return out, !weightsUnknown
+	return out, true
 }
 
 func (sh *shard) instanceStatuses(name string, explain bool) []InstanceStatus {

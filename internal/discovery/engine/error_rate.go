@@ -27,7 +27,7 @@ type errorWatches struct {
 }
 
 // usualErrors has the fraction of each service's requests that usually fails. It is stored, so that a new leader does not
-// take a failure that has already begun for the usual.
+// mistake an ongoing failure for the usual rate.
 type usualErrors map[string]float64
 
 const usualErrorsName = "services"
@@ -44,16 +44,31 @@ func (w *errorWatches) resume(ctx context.Context, s store.Store) error {
 	return records.IgnoreCorrupt(err)
 }
 
-// save stores the usual rates, if one has changed by a tenth of a percentage point.
-func (w *errorWatches) save(writer *history.Writer) {
+// save stores the usual rates of the services that exist, to a tenth of a percentage point.
+func (w *errorWatches) save(writer *history.Writer, services *summaryTable) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	rates := usualErrors{}
 	for name, watch := range w.watches {
-		if rate, known := watch.Usual(); known {
+		if rate, known := watch.Usual(); known && services.handle(name) != nil {
 			rates[name] = math.Round(1000*rate) / 1000
 		}
 	}
+	w.storeLocked(writer, rates)
+}
+
+// forgetStored deletes the stored rate of a service that no longer exists. Its watch remains, for its callers' failures.
+func (w *errorWatches) forgetStored(writer *history.Writer, service string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if _, stored := w.stored[service]; stored {
+		rates := maps.Clone(w.stored)
+		delete(rates, service)
+		w.storeLocked(writer, rates)
+	}
+}
+
+func (w *errorWatches) storeLocked(writer *history.Writer, rates usualErrors) {
 	if !maps.Equal(rates, w.stored) {
 		w.stored = rates
 		writer.StageWrite(records.Replacement(KindUsualErrors, usualErrorsName, rates))

@@ -16,6 +16,8 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/schema/outcome"
 	"github.com/fairlead-platform/fairlead/internal/schema/paging"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
+	"github.com/fairlead-platform/fairlead/internal/store"
+	"github.com/fairlead-platform/fairlead/internal/store/records"
 )
 
 func TestAlerts_HighErrorRate(t *testing.T) {
@@ -143,6 +145,23 @@ func TestAlerts_NewLeaderKnowsTheUsualErrorRate(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAlerts_UsualErrorRateIsStoredOnlyWhileItsServiceExists(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		r.hosts.run(3)
+		seed := records.Replacement(KindUsualErrors, usualErrorsName, usualErrors{"s": 0.02, "deleted": 0.05})
+		if _, err := r.store.Apply(t.Context(), store.Transaction{ID: "seed", Writes: []store.Write{seed}}); err != nil {
+			t.Fatal(err)
+		}
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(2 * cleanupInterval * time.Second)
+		stored, _, _, err := records.Get(t.Context(), r.store, KindUsualErrors, usualErrorsName)
+		if d := cmp.Diff(usualErrors{"s": 0.02}, stored); d != "" || err != nil {
+			t.Error(d, err)
+		}
+	})
 }
 
 func TestAlerts_FailingInstanceIsReportedThroughItsTrials(t *testing.T) {

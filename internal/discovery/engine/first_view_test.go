@@ -64,7 +64,7 @@ func TestFailover_FirstViewKeepsInstancesThatWereNotStored(t *testing.T) {
 	}
 }
 
-func TestFailover_StatusesAreUnknownUntilTheFirstView(t *testing.T) {
+func TestFailover_WeightsAreUnknownUntilTheFirstView(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.run(2)
 		first := r.startLeader()
@@ -75,13 +75,13 @@ func TestFailover_StatusesAreUnknownUntilTheFirstView(t *testing.T) {
 		defer second.stop()
 		time.Sleep(confirmTimeout / 2)
 		synctest.Wait()
-		if statuses, known := second.InstanceStatuses("s"); known || len(statuses) != 2 || second.View("s") != nil {
-			t.Errorf("while the host is awaited: %d statuses, known = %t, and the view is %v", len(statuses), known, second.View("s"))
+		if statuses, _ := second.InstanceStatuses("s"); len(statuses) != 2 || !statuses[0].WeightUnknown {
+			t.Errorf("while the host is awaited, the statuses are %+v", statuses)
 		}
 		time.Sleep(confirmTimeout)
 		synctest.Wait()
-		if statuses, known := second.InstanceStatuses("s"); !known || statuses[0].PublishedWeight == 0 {
-			t.Errorf("after the wait: known = %t, and the statuses are %+v", known, statuses)
+		if statuses, _ := second.InstanceStatuses("s"); statuses[0].WeightUnknown || statuses[0].PublishedWeight == 0 {
+			t.Errorf("after the wait, the statuses are %+v", statuses)
 		}
 	})
 }

@@ -238,20 +238,6 @@ func (g firstViewGate) defers(name string) bool {
 	return g.awaitsFirstVerdict(name) || g.lacksInstances(name) || g.failover.awaitsEvidence(name)
 }
 
-// withholdsServingInstances reports whether a new leader has yet to publish a service whose instances have been ready.
-// Clients then use them with the weights of the previous leader's view, which this one does not know.
-func (g firstViewGate) withholdsServingInstances(name string) bool {
-	if g.eval.View(name) != nil || !g.isSettling() {
-		return false
-	}
-	for x := range g.eval.Health(name).Records {
-		if x.EverReady && !x.Gone {
-			return true
-		}
-	}
-	return false
-}
-
 // lacksInstances reports whether a routed revision has had fewer ready instances than it should have. The
 // previous leader may have put the others in rotation without being able to store them, and their hosts
 // may not have reconnected yet.

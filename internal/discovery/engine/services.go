@@ -251,6 +251,7 @@ func (sh *shard) forgetIfUnused(name string) {
 		sh.publisher.pending.Done(name)
 		sh.latency.forget(name)
 		sh.calls.Forget(name)
+		sh.errors.forgetStored(sh.records, name)
 		sh.guards.setZones(name, nil)
 	}
 }

@@ -75,7 +75,7 @@ func (ls *leaderState) tick(ctx context.Context) {
 	ls.reservedIDs.extend(ctx, ls)
 	if number%cleanupInterval == 0 {
 		ls.concurrency.prune(time.Now())
-		ls.errors.save(ls.records)
+		ls.errors.save(ls.records, &ls.summaries)
 	}
 	load := cfg.Acks.SampleLoad()
 	load.TickDuration = time.Since(start)

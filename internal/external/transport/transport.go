@@ -128,7 +128,8 @@ func (k *Checker) splitInstances(c Change) (kept, dropped []trialTarget, observi
 	}
 	instances, observing := k.Discovery.InstanceVerdicts(c.Service)
 	for _, s := range instances {
-		t := trialTarget{name: s.StableName(), address: s.Address, serving: s.PublishedWeight > 0, deployed: s.Source == registry.Host}
+		mayServe := s.PublishedWeight > 0 || s.WeightUnknown && s.Verdict.InRotation()
+		t := trialTarget{name: s.StableName(), address: s.Address, serving: mayServe, deployed: s.Source == registry.Host}
 		switch {
 		case s.Gone, s.Terminating:
 		case stays(s):
