@@ -75,9 +75,6 @@ func TestManagedVolumes_KeepExtendedAttributes(t *testing.T) {
 	const access, inherited = "SCHILY.xattr.system.posix_acl_access", "SCHILY.xattr.system.posix_acl_default"
 	m, acl := ManagedVolumes(t.TempDir()), readOnlyACL()
 	t.Cleanup(func() { _ = userns.RemoveAll(string(m)) })
-	if err := xattr.Set(t.TempDir(), "user.test", nil); errors.Is(err, errors.ErrUnsupported) {
-		t.Skip("the file system has no extended attributes")
-	}
 	archive := tarOf(t,
 		tar.Header{Typeflag: tar.TypeDir, Name: "./", Mode: 0o755, PAXRecords: map[string]string{"SCHILY.xattr.user.top": "1"}},
 		tar.Header{Typeflag: tar.TypeDir, Name: "./d/", Mode: 0o550, PAXRecords: map[string]string{access: acl, inherited: acl, "SCHILY.xattr.user.d": ""}},
