@@ -35,6 +35,16 @@ func TestWorkloadEnv_HasServiceIdentity(t *testing.T) {
 	if env["FAIRLEAD_SERVERS"] != api || env["FAIRLEAD_ZONE"] != "north" || env["FAIRLEAD_INSTANCE"] == "" {
 		t.Errorf("wrong servers, zone or instance in environment %v", env)
 	}
+	// An instance starts without its certificate if that is slow to arrive, and gets it later.
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	arrived := func() bool {
+		_, err := credential.Open(env["FAIRLEAD_IDENTITY"])
+		return err == nil
+	}
+	if err := pollUntil(ctx, arrived); err != nil {
+		t.Error("the instance got no certificate")
+	}
 	f, err := credential.Open(env["FAIRLEAD_IDENTITY"])
 	if err != nil || f.ID() != "spiffe://fairlead/service/web" || !f.Managed() {
 		t.Fatalf("identity in %s = %q, managed = %v, error = %v; want managed service/web", env["FAIRLEAD_IDENTITY"], f.ID(), f.Managed(), err)
