@@ -72,7 +72,7 @@ func WriteAttributes(dir *os.Root, name string, attributes []Attribute) error {
 	if len(attributes) == 0 {
 		return nil
 	}
-	// In descending order, "user" precedes "system". An ACL may take away the write permission that setting the others needs.
+	// Set ACLs last, because one can remove the write permission that user.* attributes need. They are named system.*.
 	slices.SortFunc(attributes, func(a, b Attribute) int { return bytes.Compare(b.Name, a.Name) })
 	f, err := dir.OpenFile(name, openFlags, 0)
 	if err != nil {

@@ -44,7 +44,8 @@ type Reader struct {
 	Leader interface{ ClusterState() *service.ClusterState }
 	// Standby, if set, reports whether this replica is a standby, to which hosts and gateways do not connect.
 	Standby func() bool
-	// Decoded, if set, returns the leader's copy of a service's records, or nil. It only saves decoding them again.
+	// Decoded, if set, returns the leader's copy of a service's records, or nil. It is a cache: a record from it is used
+	// only if its version equals the store's.
 	Decoded func(name string) *service.Snapshot
 }
 

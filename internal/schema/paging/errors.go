@@ -180,7 +180,7 @@ func ResumeErrorWatch(usual float64) *ErrorWatch {
 	return &ErrorWatch{usual: Requests{Total: weight, Failed: usual * weight}, learned: warmUpPeriods}
 }
 
-// Usual returns the fraction of requests that usually fails. It is valid only once it is known.
+// Usual returns the fraction of requests that usually fails. The rate is meaningful only if known is true.
 func (w *ErrorWatch) Usual() (rate float64, known bool) {
 	return w.usual.ErrorRate(), w.learned >= warmUpPeriods
 }

@@ -68,7 +68,7 @@ var assignment = naming.LazyRegexp(`(?m)^[ \t]*(?:export )?"?([\w.-]+)"?(?:[ \t]
 // jsonField matches a field with a string anywhere in a line.
 var jsonField = naming.LazyRegexp(`"([\w.-]+)"\s*:\s*"([^"]+)"`)
 
-// AddAssignedCredentials registers each credential that a settings file assigns. A program may print the value alone.
+// AddAssignedCredentials parses a settings file and registers each credential's value, which a program may print alone.
 func (r *Redactor) AddAssignedCredentials(file string) {
 	for _, m := range append(assignment().FindAllStringSubmatch(file, -1), jsonField().FindAllStringSubmatch(file, -1)...) {
 		if workload.IsCredential(m[1], m[2]) {
