@@ -23,7 +23,7 @@ type cache struct {
 	log *slog.Logger
 
 	mu       sync.Mutex
-	indexed  *table.Snapshot
+	indexed  table.Position
 	byToken  map[string]*User // by token ID
 	nextRead *sequenceRead    // scheduled but not started
 	lastRead time.Time
@@ -53,7 +53,7 @@ func (c *cache) lookup(tokenID string) (*User, *OIDC) {
 			}
 		}
 	}
-	c.indexed = s
+	c.indexed = s.Position()
 	return c.byToken[tokenID], table.Get(s, KindOIDC, oidcRecord).Value
 }
 

@@ -162,8 +162,8 @@ type term struct {
 	// stepMu serializes evaluations and reloads. It is held during store operations, but never while
 	// waiting for a receiver. Changing tracker or outboxes needs both locks, and reading them either.
 	stepMu   sync.Mutex
-	loaded   *table.Snapshot // that the outboxes match
-	obsolete []string        // stored episodes to delete
+	loaded   table.Position // that the outboxes match
+	obsolete []string       // stored episodes to delete
 	releases releaseLog
 
 	mu             sync.Mutex
@@ -204,7 +204,7 @@ func (t *term) reload(s *table.Snapshot, episodes map[string][]*episode) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	removed := t.outboxes
-	t.outboxes, t.loaded = map[string]*outbox{}, s
+	t.outboxes, t.loaded = map[string]*outbox{}, s.Position()
 	for d := range table.All(s, KindReceiver, "") {
 		o := removed[d.Name]
 		if delete(removed, d.Name); o == nil {

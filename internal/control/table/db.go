@@ -203,9 +203,14 @@ func (db *DB) Written() uint64 { return db.written.Load() }
 // given kinds has changed, until ctx is done. A slow consumer skips snapshots.
 func (db *DB) Changes(ctx context.Context, kinds ...kind.Any) iter.Seq[*Snapshot] {
 	return func(yield func(*Snapshot) bool) {
-		for last := (*Snapshot)(nil); ctx.Err() == nil; {
+		var last Position
+		for ctx.Err() == nil {
 			s, err := db.Await(ctx, func(s *Snapshot) bool { return s.ChangedSince(last, kinds...) })
-			if last = s; err != nil || !yield(s) {
+			if err != nil {
+				return
+			}
+			last = s.Position()
+			if !yield(s) {
 				return
 			}
 		}

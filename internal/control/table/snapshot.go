@@ -104,10 +104,22 @@ func (s *Snapshot) Sequence() uint64 { return s.sequence }
 // Loaded is false for the empty snapshot that a [DB] has until it has read the store.
 func (s *Snapshot) Loaded() bool { return s.loads > 0 }
 
-// ChangedSince reports whether a record of the given kinds may differ from that in old, an earlier
-// snapshot of the same [DB]. It returns true if old is nil.
-func (s *Snapshot) ChangedSince(old *Snapshot, kinds ...kind.Any) bool {
-	if old == nil || old.loads != s.loads {
+// Position identifies a snapshot of a [DB]. Keep it instead of the snapshot, which holds the old contents of every record.
+type Position struct {
+	valid    bool
+	loads    int
+	sequence uint64
+}
+
+// Position returns the snapshot's [Position].
+func (s *Snapshot) Position() Position {
+	return Position{valid: true, loads: s.loads, sequence: s.sequence}
+}
+
+// ChangedSince reports whether a record of the given kinds may differ from that in an earlier
+// snapshot of the same [DB]. It returns true for the zero Position.
+func (s *Snapshot) ChangedSince(old Position, kinds ...kind.Any) bool {
+	if !old.valid || old.loads != s.loads {
 		return true
 	}
 	for _, k := range kinds {

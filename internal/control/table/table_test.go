@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"reflect"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/fairlead-platform/fairlead/internal/base/kind"
 	"github.com/fairlead-platform/fairlead/internal/control/table"
@@ -204,20 +206,41 @@ func TestSnapshot_ShowsCorruptRecords(t *testing.T) {
 
 func TestSnapshot_ChangedSince(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		expect := func(what string, s, old *table.Snapshot, want bool) {
+		expect := func(what string, s *table.Snapshot, old table.Position, want bool) {
 			if got := s.ChangedSince(old, plain); got != want {
 				f.Errorf("%s: ChangedSince = %t, want %t", what, got, want)
 			}
 		}
-		old := f.put(plain, "a", 1)
-		expect("no earlier snapshot", old, nil, true)
-		expect("same snapshot", old, old, false)
+		old := f.put(plain, "a", 1).Position()
+		expect("no earlier snapshot", f.Snapshot(), table.Position{}, true)
+		expect("same snapshot", f.Snapshot(), old, false)
 		expect("other kind", f.put(sticky, "a", 1), old, false)
 		expect("deletion", f.put(plain, "a", nil), old, true)
 		expect("deletion, then other kind", f.put(sticky, "a", 2), old, true)
-		old = f.Snapshot()
+		old = f.Snapshot().Position()
 		f.store.loseWatch()
 		expect("reload", f.Snapshot(), old, true) // commits may have been missed
+	})
+}
+
+func TestChanges_KeepsNoOldSnapshotWhileItWaits(t *testing.T) {
+	withFixture(t, func(f *fixture) {
+		f.put(plain, "a", 1)
+		var yielded []weak.Pointer[table.Snapshot]
+		go func() {
+			for s := range f.Changes(f.Context(), plain) {
+				yielded = append(yielded, weak.Make(s))
+			}
+		}()
+		synctest.Wait()
+		f.put(sticky, "a", 1)
+		runtime.GC()
+		if len(yielded) != 1 {
+			f.Fatalf("Changes yielded %d snapshots, want 1", len(yielded))
+		}
+		if yielded[0].Value() != nil {
+			f.Error("the yielded snapshot is still in memory after another kind has changed")
+		}
 	})
 }
 

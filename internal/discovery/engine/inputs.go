@@ -144,7 +144,7 @@ func (ls *leaderState) readInputs(old *inputs, beforeTick bool) *inputs {
 	cfg, next, snapshot := &ls.engine.cfg, *old, ls.leader.Snapshot()
 	if beforeTick {
 		next.settings = next.settings.reload(snapshot, ls.settingsRead, ls.log)
-		if ls.settingsRead, next.epoch = snapshot, ls.leader.Epoch(); next.epoch != old.epoch {
+		if ls.settingsRead, next.epoch = snapshot.Position(), ls.leader.Epoch(); next.epoch != old.epoch {
 			cfg.Publisher.BeginTerm(next.epoch)
 		}
 	}
@@ -153,7 +153,7 @@ func (ls *leaderState) readInputs(old *inputs, beforeTick bool) *inputs {
 		next.noProbers = noProbers
 	}
 	ls.engine.settings.Store(next.settings)
-	next.overrides, ls.overridesRead = next.overrides.reload(snapshot, ls.overridesRead, ls.log), snapshot
+	next.overrides, ls.overridesRead = next.overrides.reload(snapshot, ls.overridesRead, ls.log), snapshot.Position()
 	if next.federation, _ = cfg.Federation.Get(); cfg.Revocations != nil && (ls.revocationsChanged == nil || notify.IsClosed(ls.revocationsChanged)) {
 		var revoked []string
 		revoked, ls.revocationsChanged = cfg.Revocations()

@@ -28,7 +28,7 @@ type overrideRecords map[string]table.Row[policy.OverrideRecord]
 
 // reload returns the overrides in a snapshot. It returns r, which may be nil, if they are as in the one from which r
 // was read.
-func (r *overrideRecords) reload(snapshot, read *table.Snapshot, log *slog.Logger) *overrideRecords {
+func (r *overrideRecords) reload(snapshot *table.Snapshot, read table.Position, log *slog.Logger) *overrideRecords {
 	if r != nil && !snapshot.ChangedSince(read, policy.KindOverride) {
 		return r
 	}

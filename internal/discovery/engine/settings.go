@@ -41,7 +41,7 @@ func loadSettings(snapshot *table.Snapshot, log *slog.Logger) *settings {
 }
 
 // reload returns the settings in a snapshot. It returns s if they are as in the one from which s was read.
-func (s *settings) reload(snapshot, read *table.Snapshot, log *slog.Logger) *settings {
+func (s *settings) reload(snapshot *table.Snapshot, read table.Position, log *slog.Logger) *settings {
 	if !snapshot.ChangedSince(read, KindContract, policy.Kind, policy.KindSources, authz.KindMode, rules.Kind) {
 		return s
 	}

@@ -43,7 +43,7 @@ type leaderState struct {
 
 	// These are semaphores. syncing guards the fields after it.
 	ticking, syncing             chan struct{}
-	settingsRead, overridesRead  *table.Snapshot
+	settingsRead, overridesRead  table.Position
 	revocationsChanged, lastSync <-chan struct{}
 	inputsRead                   *inputs
 	routesRead                   uint64 // store sequence
@@ -92,7 +92,7 @@ func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*lea
 	t := &leaderState{
 		shared: &shared{engine: e, leader: l, log: e.log, flushWanted: make(chan struct{}, 1), syncWanted: make(chan struct{}, 1)},
 		ctx:    ctx, archiveDue: make(chan struct{}, 1), ticking: make(chan struct{}, 1), syncing: make(chan struct{}, 1),
-		firstTick: h.LastTick + 1, settingsRead: l.Snapshot(), retrySync: time.NewTimer(0),
+		firstTick: h.LastTick + 1, retrySync: time.NewTimer(0),
 	}
 	firstID, err := t.reservedIDs.resume(ctx, t, h.MaxID+1)
 	if err != nil {
@@ -112,8 +112,10 @@ func (e *Engine) newLeaderState(ctx context.Context, l Leader, r *replica) (*lea
 		Discarded: &t.counters.Discarded, Log: e.log, Now: e.cfg.Now, Epoch: l.Epoch, Commit: l.Commit,
 		ReadinessCheck: l.ReadinessCheck, OnAvailability: func() { notify.Signal(t.syncWanted) },
 	}, docs[scheduler.KindProber.Name], h.LastTick)
+	tables := l.Snapshot()
+	t.settingsRead = tables.Position()
 	t.inputs.Store(t.readInputs(&inputs{
-		settings: loadSettings(t.settingsRead, e.log), revoked: new([]string), gateways: &routing.GatewayListeners{}, epoch: l.Epoch(),
+		settings: loadSettings(tables, e.log), revoked: new([]string), gateways: &routing.GatewayListeners{}, epoch: l.Epoch(),
 	}, false))
 	t.index = registry.NewIndex(firstID, h.NumericIDs)
 	t.intake.init(t)

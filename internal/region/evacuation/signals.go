@@ -75,7 +75,7 @@ func (m *SignalManager) Collector() prometheus.Collector { return m.Follower }
 type index struct {
 	cfg    SignalConfig
 	term   *leader.Term
-	copied *table.Snapshot
+	copied table.Position
 }
 
 func (*index) Load(*table.Snapshot)                {}
@@ -90,7 +90,7 @@ func (x *index) Updated() {
 		}
 		x.cfg.Holder.Update(func(s *federation.State) { s.SignalSources, s.Signal = r.Value.Sources, r.Value.Signal })
 	}
-	x.copied = tables
+	x.copied = tables.Position()
 }
 
 // errSuperseded means that the record changed after the caller read it.

@@ -131,8 +131,8 @@ type term struct {
 	tasks    sync.WaitGroup
 	unsaved  chan struct{} // wakes runSaver
 
-	writeMu sync.Mutex      // serializes writes to the store and reloads
-	loaded  *table.Snapshot // that config reflects
+	writeMu sync.Mutex     // serializes writes to the store and reloads
+	loaded  table.Position // that config reflects
 	stopped bool
 	config  atomic.Pointer[config]
 }
@@ -197,7 +197,7 @@ func (t *term) reloadLocked() {
 		next.peers[region] = p
 	}
 	t.config.Store(next)
-	t.loaded = s
+	t.loaded = s.Position()
 	for region, p := range old.peers {
 		if current := next.peers[region]; current == nil || current.link != p.link {
 			p.remove()

@@ -35,6 +35,7 @@ type term struct {
 	mu       sync.Mutex // acquired before the sink's lock
 	loaded   bool
 	snapshot *table.Snapshot                        // that was last applied
+	position table.Position                         // of snapshot
 	declared *source.Declarations                   // changed only by adopt
 	watchers map[string]*watcher                    // by source name
 	claims   map[string]table.Row[claim]            // by service
@@ -90,8 +91,9 @@ func (t *term) reload(ctx context.Context, ownWrites bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	s := t.leader.Snapshot()
-	changed := s.ChangedSince(t.snapshot, Kind, kindClaim, ownership.Kind)
-	if t.snapshot = s; !changed || t.ctx.Err() != nil {
+	changed := s.ChangedSince(t.position, Kind, kindClaim, ownership.Kind)
+	t.snapshot, t.position = s, s.Position()
+	if !changed || t.ctx.Err() != nil {
 		return
 	}
 	sources := table.Map(s, Kind) // a corrupt record does not count as deleted
