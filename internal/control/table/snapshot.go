@@ -104,20 +104,21 @@ func (s *Snapshot) Sequence() uint64 { return s.sequence }
 // Loaded is false for the empty snapshot that a [DB] has until it has read the store.
 func (s *Snapshot) Loaded() bool { return s.loads > 0 }
 
-// Position identifies a snapshot of a [DB]. Keep it instead of the snapshot, which holds the old contents of every record.
+// Position marks a point in a [DB]'s history. Store it instead of a [Snapshot], which keeps old records from being
+// garbage collected.
 type Position struct {
 	valid    bool
 	loads    int
 	sequence uint64
 }
 
-// Position returns the snapshot's [Position].
+// Position returns the snapshot's point in the DB's history, for a later call to [Snapshot.ChangedSince].
 func (s *Snapshot) Position() Position {
 	return Position{valid: true, loads: s.loads, sequence: s.sequence}
 }
 
-// ChangedSince reports whether a record of the given kinds may differ from that in an earlier
-// snapshot of the same [DB]. It returns true for the zero Position.
+// ChangedSince reports whether any record of the given kinds may have changed since old, a position in the same [DB].
+// It returns true for the zero Position.
 func (s *Snapshot) ChangedSince(old Position, kinds ...kind.Any) bool {
 	if !old.valid || old.loads != s.loads {
 		return true

@@ -72,7 +72,8 @@ func WriteAttributes(dir *os.Root, name string, attributes []Attribute) error {
 	if len(attributes) == 0 {
 		return nil
 	}
-	// Set ACLs last, because one can remove the write permission that user.* attributes need. They are named system.*.
+	// Sort in descending order, so that user.* precedes the ACLs (system.*). An ACL can remove the write permission
+	// that setting user.* needs.
 	slices.SortFunc(attributes, func(a, b Attribute) int { return bytes.Compare(b.Name, a.Name) })
 	f, err := dir.OpenFile(name, openFlags, 0)
 	if err != nil {

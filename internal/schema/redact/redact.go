@@ -68,7 +68,8 @@ var assignment = naming.LazyRegexp(`(?m)^[ \t]*(?:export )?"?([\w.-]+)"?(?:[ \t]
 // jsonField matches a field with a string anywhere in a line.
 var jsonField = naming.LazyRegexp(`"([\w.-]+)"\s*:\s*"([^"]+)"`)
 
-// AddAssignedCredentials parses a settings file and registers each credential's value, which a program may print alone.
+// AddAssignedCredentials parses a settings file and redacts each credential's value, because a program may log it
+// without its key.
 func (r *Redactor) AddAssignedCredentials(file string) {
 	for _, m := range append(assignment().FindAllStringSubmatch(file, -1), jsonField().FindAllStringSubmatch(file, -1)...) {
 		if workload.IsCredential(m[1], m[2]) {
