@@ -42,6 +42,9 @@ type controlClient struct {
 	shutdown  shutdownState
 	duplicate chan error // receives the leader's refusal if another process has the host's identity
 	welcomed  bool       // a leader has judged the slots from the disk; only run uses it
+	// lastAnnounced is the greatest instance ID in any report so far. Sessions do not overlap, and write it
+	// under their reportMu.
+	lastAnnounced string
 
 	supervisor *supervisor
 	launcher   *launcher
@@ -174,7 +177,7 @@ func (c *controlClient) handshake(stream controlStream) error {
 	err := stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: &pb.HostHello{
 		Name: c.cfg.Name, Zone: c.cfg.Zone, Session: c.sessionID, Epoch: wire.EpochProto(c.fence.lastAcceptedEpoch()),
 		RunsAsRoot: os.Geteuid() == 0, Library: c.cfg.Version, Leaving: notify.IsClosed(c.shutdown.leaving), Capacity: c.supervisor.capacity(),
-		Ip: ip, StoredSlots: stored, Kubernetes: c.launcher.pods != nil,
+		Ip: ip, StoredSlots: stored, Kubernetes: c.launcher.pods != nil, LastAnnounced: c.lastAnnounced,
 	}}})
 	if err != nil && !errors.Is(err, io.EOF) {
 		return fmt.Errorf("cannot send the handshake to the control plane: %w", err)

@@ -57,6 +57,9 @@ func (s *session) flushReport() (sent bool, err error) {
 	if m == nil {
 		return false, nil
 	}
+	for _, instance := range m.GetInstances() {
+		s.client.lastAnnounced = max(s.client.lastAnnounced, instance.GetId())
+	}
 	return true, s.send(&pb.AttachRequest{Message: &pb.AttachRequest_Report{Report: m}})
 }
 

@@ -173,7 +173,10 @@ type HostHello struct {
 	// answered this host process.
 	StoredSlots []*StoredSlot `protobuf:"bytes,10,rep,name=stored_slots,json=storedSlots,proto3" json:"stored_slots,omitempty"`
 	// Set if the host is a Kubernetes runtime: it runs slots as pods, each of which has its own address.
-	Kubernetes    bool `protobuf:"varint,11,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`
+	Kubernetes bool `protobuf:"varint,11,opt,name=kubernetes,proto3" json:"kubernetes,omitempty"`
+	// The greatest instance ID that this host process has reported on earlier streams, or empty. An instance
+	// with a greater ID is unknown to earlier leaders, and so is in none of their views.
+	LastAnnounced string `protobuf:"bytes,12,opt,name=last_announced,json=lastAnnounced,proto3" json:"last_announced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -283,6 +286,13 @@ func (x *HostHello) GetKubernetes() bool {
 		return x.Kubernetes
 	}
 	return false
+}
+
+func (x *HostHello) GetLastAnnounced() string {
+	if x != nil {
+		return x.LastAnnounced
+	}
+	return ""
 }
 
 // StoredSlot is an assignment from before the host process started.
@@ -3749,7 +3759,7 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	"\x06result\x18\x03 \x01(\v2\x1a.fairlead.v1.CommandResultH\x00R\x06result\x12:\n" +
 	"\theartbeat\x18\x04 \x01(\v2\x1a.fairlead.v1.HostHeartbeatH\x00R\theartbeat\x124\n" +
 	"\aleaving\x18\x05 \x01(\v2\x18.fairlead.v1.HostLeavingH\x00R\aleavingB\t\n" +
-	"\amessage\"\xf0\x02\n" +
+	"\amessage\"\x97\x03\n" +
 	"\tHostHello\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x18\n" +
@@ -3765,7 +3775,8 @@ const file_fairlead_v1_host_proto_rawDesc = "" +
 	" \x03(\v2\x17.fairlead.v1.StoredSlotR\vstoredSlots\x12\x1e\n" +
 	"\n" +
 	"kubernetes\x18\v \x01(\bR\n" +
-	"kubernetes\"\x93\x01\n" +
+	"kubernetes\x12%\n" +
+	"\x0elast_announced\x18\f \x01(\tR\rlastAnnounced\"\x93\x01\n" +
 	"\n" +
 	"StoredSlot\x12\x12\n" +
 	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x18\n" +

@@ -122,6 +122,21 @@ func TestStepDown_DisconnectsHosts(t *testing.T) {
 	p.await(t, "reconnection", func(st fleet.HostState) bool { return st.Connected && st.Reported })
 }
 
+func TestAttach_HostSaysWhichInstancesEarlierLeadersKnew(t *testing.T) {
+	p := newFixture(t, nil)
+	p.start(t, "alpha")
+	known := p.run(t, hosttest.TemplateOf(hosttest.Serves))
+	if got := p.States()[0].LastAnnounced; got != "" {
+		t.Errorf("on the first stream, LastAnnounced = %q, want none", got)
+	}
+	p.StepDown("leadership lost")
+	p.BecomeLeader()
+	st := p.await(t, "reconnection", func(st fleet.HostState) bool { return st.Connected && st.Reported })
+	if st.LastAnnounced != known.ID {
+		t.Errorf("LastAnnounced = %q, want %q", st.LastAnnounced, known.ID)
+	}
+}
+
 func TestStepDown_RejectsHostBeingAdmitted(t *testing.T) {
 	p := newFixture(t, nil)
 	p.admit = func(fleet.Host, view.Epoch) (view.Epoch, error) {

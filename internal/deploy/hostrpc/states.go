@@ -31,6 +31,7 @@ type hostEntry struct {
 	listing     atomic.Pointer[listing] // replaced with Server.mu held
 	duplicateAt time.Time               // see [fleet.HostState.DuplicateAt]
 	duplicateIP string
+	announced   string // see [fleet.HostState.LastAnnounced]
 
 	version  uint64        // of the server at the host's last change
 	position *list.Element // in Server.byVersion
@@ -127,6 +128,7 @@ func (s *Server) addConn(h fleet.Host, hello *pb.HostHello, stepDownCount int) *
 		a.duplicateAt = time.Time{}
 	}
 	a.leaving, a.left, c.entry = hello.GetLeaving(), false, a
+	a.announced = hello.GetLastAnnounced()
 	if s.gateways != nil {
 		c.sendQueue <- gatewaysMessage(s.gateways) // cannot block: the queue is empty
 	}
@@ -360,7 +362,7 @@ func (e *hostEntry) state(now time.Time) fleet.HostState {
 		WrittenVolumes: capacity.GetWrittenVolumes(), ManagedVolumes: capacity.GetManagedVolumes(), VolumeWriters: volumeWriters(capacity),
 		FullReports: e.fullReports, ConnectedAt: e.connectedAt, ClockOffset: time.Duration(e.contact.clockOffset.Load()),
 		Instances: slices.Clip(l.instances), Tasks: slices.Clip(l.tasks), RecentlyExited: slices.Clip(l.exitedIDs),
-		Rejected: slices.Clone(l.rejected), DuplicateAt: e.duplicateAt, DuplicateIP: e.duplicateIP,
+		Rejected: slices.Clone(l.rejected), DuplicateAt: e.duplicateAt, DuplicateIP: e.duplicateIP, LastAnnounced: e.announced,
 	}
 	if e.conn != nil && e.contact.verifying.Load() {
 		st.SinceLastSeen = 0

@@ -64,6 +64,54 @@ func TestFailover_FirstViewKeepsInstancesThatWereNotStored(t *testing.T) {
 	}
 }
 
+func TestFailover_FirstViewOmitsReplacementsThatNoLeaderKnew(t *testing.T) {
+	for name, tc := range map[string]struct {
+		crashed        int // of four instances
+		lastAnnounced  string
+		wantInRotation int
+	}{
+		"one has crashed":                       {crashed: 1, lastAnnounced: "i4", wantInRotation: 3},
+		"half have crashed":                     {crashed: 2, lastAnnounced: "i4", wantInRotation: 2},
+		"most have crashed":                     {crashed: 3, lastAnnounced: "i4", wantInRotation: 4},
+		"the first leader knew the replacement": {crashed: 1, lastAnnounced: "j1", wantInRotation: 4},
+		"the host does not say":                 {crashed: 1, wantInRotation: 4},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFixture(t, func(r *fixture) {
+				r.desired = 4
+				r.hosts.run(4)
+				first := r.startLeader()
+				time.Sleep(10 * time.Second)
+				first.stop()
+				r.hosts.edit(func() {
+					r.hosts.lastAnnounced = tc.lastAnnounced
+					for i := range tc.crashed {
+						replacement := r.hosts.all[i]
+						replacement.ID = fmt.Sprint("j", i+1)
+						r.hosts.all[i].State = fleet.InstanceExited
+						r.hosts.all = append(r.hosts.all, replacement)
+					}
+				})
+				second := r.startLeader()
+				defer second.stop()
+				for deadline := time.Now().Add(confirmTimeout); second.View("s") == nil; time.Sleep(10 * time.Millisecond) {
+					if time.Now().After(deadline) {
+						t.Fatal("the second leader has published no view")
+					}
+				}
+				v := second.View("s")
+				if crashed, _ := v.Endpoint("i1"); v.InRotation() != tc.wantInRotation || crashed.InRotation() {
+					t.Errorf("the first view = %+v, want %d in rotation, without i1", v.Endpoints, tc.wantInRotation)
+				}
+				time.Sleep(confirmTimeout)
+				if n := second.View("s").InRotation(); n != 4 {
+					t.Errorf("later, %d instances are in rotation, want 4", n)
+				}
+			})
+		})
+	}
+}
+
 func TestFailover_WeightsAreUnknownUntilTheFirstView(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		r.hosts.run(2)

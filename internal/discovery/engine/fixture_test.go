@@ -390,6 +390,7 @@ type fakeHost struct {
 	fullReports   uint64
 	exited        []string // instances reported as exited
 	left          bool
+	lastAnnounced string
 	idleHosts     []fleet.HostState // others, which run nothing
 }
 
@@ -399,7 +400,7 @@ func (h *fakeHost) States() []fleet.HostState {
 	if h.neverSeen {
 		return slices.Clone(h.idleHosts)
 	}
-	return append([]fleet.HostState{{Host: fleet.Host{Name: "a", Zone: "z"}, Connected: h.sinceLastSeen == 0, Reported: true, SinceLastSeen: h.sinceLastSeen, Instances: hosttest.Pointers(h.all), FullReports: h.fullReports, RecentlyExited: h.exited, Left: h.left}}, h.idleHosts...)
+	return append([]fleet.HostState{{Host: fleet.Host{Name: "a", Zone: "z"}, Connected: h.sinceLastSeen == 0, Reported: true, SinceLastSeen: h.sinceLastSeen, Instances: hosttest.Pointers(h.all), FullReports: h.fullReports, RecentlyExited: h.exited, Left: h.left, LastAnnounced: h.lastAnnounced}}, h.idleHosts...)
 }
 
 func (h *fakeHost) Changed() <-chan struct{} {

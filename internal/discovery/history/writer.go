@@ -263,7 +263,7 @@ func (w instanceWrite) toStoreWrite(instanceID string) store.Write {
 // WhenStored returns x without the fields that a new leader recomputes instead of loading.
 func WhenStored(x registry.Instance) registry.Instance {
 	x.Listening = x.Listening && (x.Source == registry.Lease || x.Source == registry.Static) // it cannot change for these
-	x.Expired, x.RevisionUID = false, ""
+	x.Expired, x.Unannounced, x.RevisionUID = false, false, ""
 	return x
 }
 

@@ -70,6 +70,8 @@ type Instance struct {
 	// asked to stop.
 	Listening   bool `json:"listening,omitempty"`
 	Terminating bool `json:"terminating,omitempty"`
+	// Unannounced is true if its host is certain that no earlier leader has heard of it. It is not stored.
+	Unannounced bool `json:"-"`
 	// EverReady is set permanently when the instance first enters rotation.
 	EverReady bool `json:"everReady,omitempty"`
 	// Gone is true if the process has exited or its removal is confirmed.

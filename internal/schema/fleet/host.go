@@ -59,6 +59,8 @@ type HostState struct {
 	DuplicateIP string
 	// Reported is true if the host has listed its instances since it connected.
 	Reported bool
+	// LastAnnounced is the greatest instance ID that the host had reported before it connected, or empty if unknown.
+	LastAnnounced string
 	// Instances is immutable, and so are its elements. One that has not changed keeps its pointer.
 	Instances []*Instance
 	// Tasks lists the processes of jobs. They are not in Instances.

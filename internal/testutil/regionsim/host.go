@@ -44,6 +44,8 @@ type host struct {
 	ports    int                  // the number of ports that have been allocated
 	toLeader *outbox[pb.AttachRequest]
 	gateways map[string]*gatewayLink // by name
+
+	lastAnnounced string // the greatest instance ID that was sent to a leader
 }
 
 // instance is a simulated process. host.mu guards the fields that are not atomic.
@@ -87,6 +89,7 @@ func (h *host) attach(ctx context.Context, conn *grpc.ClientConn, idle *time.Tim
 	capacity := &pb.HostCapacity{FreeBytes: 1 << 40, MemoryBytes: 256 << 30}
 	h.mu.Lock()
 	hello := &pb.HostHello{Name: h.name, Zone: h.zone, Session: h.name, Epoch: h.epoch, Library: library, Capacity: capacity, Ip: h.ip.String()}
+	hello.LastAnnounced = h.lastAnnounced
 	h.mu.Unlock()
 	_ = stream.Send(&pb.AttachRequest{Message: &pb.AttachRequest_Hello{Hello: hello}}) // Recv returns the error
 	defer h.detach()
@@ -144,6 +147,12 @@ func (h *host) detach() {
 }
 
 func (h *host) reportLocked(r *pb.HostReport) {
+	if h.toLeader == nil {
+		return
+	}
+	for _, instance := range r.GetInstances() {
+		h.lastAnnounced = max(h.lastAnnounced, instance.GetId())
+	}
 	h.toLeader.add(&pb.AttachRequest{Message: &pb.AttachRequest_Report{Report: r}})
 }
 

@@ -137,6 +137,7 @@ func convert(h *fleet.HostState, instances []*fleet.Instance) []source.Instance 
 				Listening:   i.State == fleet.InstanceLive,
 				Terminating: i.State == fleet.InstanceDraining,
 				Gone:        !i.State.HasProcess(),
+				Unannounced: h.LastAnnounced != "" && i.ID > h.LastAnnounced,
 			},
 			Readiness: source.Readiness{State: i.State, SelfReport: i.SelfReport, Detail: i.Detail},
 		})
