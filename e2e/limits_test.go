@@ -43,6 +43,23 @@ func TestLimits_AreEnforced(t *testing.T) {
 	}
 }
 
+func TestLimits_ServerKeepsItsHeapBelowItsOwnLimit(t *testing.T) {
+	t.Parallel()
+	w := newFixture(t)
+	up := w.up("--min-ready", "100ms")
+	// Deploying a server is the simplest way to run it in a cgroup with a limit.
+	server := fmt.Sprintf(`exec %s control --data %s --api %s --ops "127.0.0.1:$PORT"`, fairlead, t.TempDir(), porttest.Free(t))
+	w.must("deploy", "inner", "--memory", "500Mi", "--", "sh", "-c", server)
+	_, metrics, _ := w.get("inner", "/metrics")
+	if want := fmt.Sprintf("\ngo_gc_gomemlimit_bytes %g\n", float64(450<<20)); !strings.Contains(metrics, want) {
+		t.Errorf("the metrics lack %q:\n%s", want, metrics)
+	}
+	up.signal(os.Interrupt) // removes the cgroups
+	if err := up.wait(); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestIsolate_ProtectsKeysAndOtherServices(t *testing.T) {
 	t.Parallel()
 	visible := hosttest.InstanceDir(t) // the temporary directory is not
