@@ -124,7 +124,7 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 	defer sv.table.mu.Unlock()
 	sv.table.awaitReleaseLocked(r)
 	for _, other := range sv.table.volumeUsersLocked() {
-		for k, mount := range sv.hostMounts(other) {
+		for _, mount := range sv.hostMounts(other) {
 			i := slices.IndexFunc(own, func(v workload.VolumeMount) bool {
 				return v.ConflictsWith(mount) && !writesBeside(r, v, other) && !writesBeside(other, mount, r)
 			})
@@ -135,8 +135,12 @@ func (sv *supervisor) claimVolumes(r instanceRecord) error {
 			if s := sv.table.slots[a.Slot]; s != nil && s.rec.Stop == nil && !a.RunsTasks() && a.Service != r.Assignment.Service {
 				cause = errVolumeTaken
 			}
-			return fmt.Errorf("cannot mount volume %s: instance %s writes to the same directory as volume %s, and %w",
-				r.Assignment.Template.AllVolumes()[i].Name, a.Slot, a.Template.AllVolumes()[k].Name, cause)
+			writer := "another workload" // whoever may read this workload gets the error, and may not know of others
+			if a.Service == r.Assignment.Service {
+				writer = "instance " + a.Slot
+			}
+			return fmt.Errorf("cannot mount volume %s: %s writes to the same directory, possibly under another name, and %w",
+				r.Assignment.Template.AllVolumes()[i].Name, writer, cause)
 		}
 	}
 	sv.table.claims = append(sv.table.claims, r)

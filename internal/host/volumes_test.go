@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
@@ -106,6 +107,8 @@ func TestClaimVolumes_TellsWhetherWaitingHelps(t *testing.T) {
 		err := sv.claimVolumes(instanceRecord{Assignment: assignment("job", "alias")})
 		if !errors.Is(err, errVolumeInUse) || errors.Is(err, errVolumeTaken) != tc.taken {
 			t.Errorf("%s: error = %v, want a refusal with taken = %v", name, err, tc.taken)
+		} else if strings.Contains(err.Error(), "db") || strings.Contains(err.Error(), "data") {
+			t.Errorf("%s: the error %q names another workload or its volume", name, err)
 		}
 	}
 }

@@ -241,7 +241,7 @@ func (st *starter) pinVolumes(ctx context.Context, rev service.Revision) (again 
 // controller is about to assign to it. It fails if the data is on another host, or as
 // [volume.CheckWriters] does.
 func (c *Controller) BindVolumes(ctx context.Context, run service.Revision, host string) error {
-	return c.bindVolumes(ctx, run.Template, host, func(w fleet.VolumeWriter) bool {
+	return c.bindVolumes(ctx, run.Service, run.Template, host, func(w fleet.VolumeWriter) bool {
 		return w.RevisionUID == run.UID || service.IsCommandOf(run.Service, w)
 	})
 }
@@ -249,17 +249,18 @@ func (c *Controller) BindVolumes(ctx context.Context, run service.Revision, host
 // BindOneOffVolumes is [Controller.BindVolumes] for a one-off instance of r, which does not write the mounts in
 // readOnly. Its host decides whether it may run beside the workload's other instances there.
 func (c *Controller) BindOneOffVolumes(ctx context.Context, r service.Revision, readOnly []string, host string) error {
-	return c.bindVolumes(ctx, r.Template.WithReadOnly(readOnly), host, func(w fleet.VolumeWriter) bool { return w.Service == r.Service })
+	return c.bindVolumes(ctx, r.Service, r.Template.WithReadOnly(readOnly), host, func(w fleet.VolumeWriter) bool { return w.Service == r.Service })
 }
 
 // bindVolumes disregards the writers on host for which isOwn is true.
-func (c *Controller) bindVolumes(ctx context.Context, t workload.Template, host string, isOwn func(fleet.VolumeWriter) bool) error {
+func (c *Controller) bindVolumes(ctx context.Context, workloadName string, t workload.Template, host string, isOwn func(fleet.VolumeWriter) bool) error {
 	term, err := c.term.Await(ctx, c.elector)
 	if err != nil {
 		return err
 	}
 	cs := term.cluster.clusterState()
-	if err := volume.CheckWriters(cs, t, func(writerHost string, w fleet.VolumeWriter) bool { return writerHost == host && isOwn(w) }); err != nil {
+	isOwnOnHost := func(writerHost string, w fleet.VolumeWriter) bool { return writerHost == host && isOwn(w) }
+	if err := volume.CheckWriters(cs, workloadName, t, isOwnOnHost); err != nil {
 		return err
 	}
 	return term.writer.bindVolumes(ctx, t, host, cs)

@@ -419,8 +419,9 @@ func TestVolume_SurvivesTheLossOfItsRecords(t *testing.T) {
 			r.restore()
 			r.mount("other", networkVolume)
 			r.expect("db@b")
-			if code := r.deploySaga("other").Code; code != service.FailureVolumeInUse {
-				r.t.Errorf("the deploy failed with %q", code)
+			failed := r.deploySaga("other")
+			if failed.Code != service.FailureVolumeInUse || strings.Contains(failed.Error, "db") {
+				r.t.Errorf("the deploy failed with %s (%s), want VolumeInUse without the other service's name", failed.Code, failed.Error)
 			}
 		},
 		"restored writer waits for the newer one": func(r *volumeFixture) {

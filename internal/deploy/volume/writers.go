@@ -41,10 +41,10 @@ func CheckKnown(cs *service.ClusterState, v workload.VolumeMount) error {
 	return nil
 }
 
-// CheckWriters returns an error if an instance of t could give a volume a second writer, or miss its
-// data. It relies on hosts' reports, because a restored store does not know every writer. It disregards
+// CheckWriters returns an error if an instance of the named workload with the template t could give a volume a second
+// writer, or miss its data. It relies on hosts' reports, because a restored store does not know every writer. It disregards
 // the writers for which isOwn is true. Another writer is a [saga.Failure] with [service.FailureVolumeInUse].
-func CheckWriters(cs *service.ClusterState, t workload.Template, isOwn func(host string, w fleet.VolumeWriter) bool) error {
+func CheckWriters(cs *service.ClusterState, workloadName string, t workload.Template, isOwn func(host string, w fleet.VolumeWriter) bool) error {
 	for _, v := range t.AllVolumes() {
 		if err := CheckKnown(cs, v); err != nil {
 			return err
@@ -59,7 +59,7 @@ func CheckWriters(cs *service.ClusterState, t workload.Template, isOwn func(host
 		}
 		if len(rivals) > 0 {
 			host := slices.Min(slices.Collect(maps.Keys(rivals)))
-			return inUseError(cs, host, rivals[host])
+			return inUseError(cs, workloadName, host, rivals[host])
 		}
 	}
 	return nil
@@ -72,8 +72,13 @@ func mayWrite(cs *service.ClusterState, host string, w fleet.VolumeWriter, v wor
 	return !gone && v.ConflictsWith(workload.VolumeMount{Name: w.Volume, SubPath: w.SubPath, Shared: w.Shared})
 }
 
-func inUseError(cs *service.ClusterState, host string, w fleet.VolumeWriter) error {
-	advice := fmt.Sprintf("run `fairlead delete %s`, or keep it and delete this workload", w.Service)
+// inUseError names the writer only if it belongs to the refused workload. The text is stored with that workload, whose
+// readers may not be allowed to know of others.
+func inUseError(cs *service.ClusterState, refused, host string, w fleet.VolumeWriter) error {
+	writer, advice := "another workload", "delete one of the two; `fairlead status` lists the workloads that a restore has orphaned"
+	if w.Service == refused {
+		writer, advice = w.Revision, fmt.Sprintf("run `fairlead delete %s` to stop it", w.Service)
+	}
 	if !cs.Hosts[host].Connected {
 		advice = fmt.Sprintf("reconnect the host, or shut it down and run `fairlead cluster hosts retire %s`", host)
 	} else if w.Task {
@@ -81,14 +86,14 @@ func inUseError(cs *service.ClusterState, host string, w fleet.VolumeWriter) err
 	}
 	return &saga.Failure{
 		Code:   service.FailureVolumeInUse,
-		Reason: fmt.Sprintf("cannot write to volume %s: %s on host %s writes to it; %s", w.Volume, w.Revision, host, advice),
+		Reason: fmt.Sprintf("cannot write to volume %s: %s on host %s writes to it; %s", w.Volume, writer, host, advice),
 	}
 }
 
 // CheckWritersOf is [CheckWriters] for an instance of the service that is to start on host
 // now. If host is "", the exclusive handover is still to come, and will stop the service's other writers.
 func CheckWritersOf(s *service.Snapshot, t workload.Template, host string, cs *service.ClusterState) error {
-	return CheckWriters(cs, t, func(writerHost string, w fleet.VolumeWriter) bool {
+	return CheckWriters(cs, s.Service, t, func(writerHost string, w fleet.VolumeWriter) bool {
 		writer := s.Revision(w.Revision).Value
 		recorded := writer.UID == w.RevisionUID
 		isReleaseCommand := w.Task && recorded && writer.Release.Slot.Host == writerHost
