@@ -18,6 +18,7 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/base/fsutil"
+	"github.com/fairlead-platform/fairlead/internal/deploy/sourcedir"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/quota"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -302,7 +303,7 @@ func (b *bundle) seedVolume(v workload.VolumeMount) error {
 		entries, err := os.ReadDir(seed)
 		seeded, user := err == nil, b.Spec.Process.User
 		if seeded {
-			err = unix.Stat(seed, &stat)
+			err = cmp.Or(unix.Stat(seed, &stat), b.ManagedDir.copySeedAttributes(v.Name))
 		} else if errors.Is(err, fs.ErrNotExist) {
 			err = unix.Stat(data, &stat)
 		}
@@ -329,6 +330,20 @@ func (b *bundle) seedVolume(v workload.VolumeMount) error {
 		}
 		return true, os.RemoveAll(seed)
 	})
+}
+
+// copySeedAttributes gives the volume's directory the ACLs and extended attributes of the image's directory.
+func (m ManagedVolumes) copySeedAttributes(name string) error {
+	home, err := os.OpenRoot(m.home(name))
+	if err != nil {
+		return err
+	}
+	defer home.Close()
+	attributes, err := sourcedir.ReadAttributes(home, volumeSeed)
+	if err != nil {
+		return err
+	}
+	return sourcedir.WriteAttributes(home, volumeData, attributes)
 }
 
 // copyImageDir atomically creates target as a copy of a directory of the mounted image.

@@ -8,6 +8,8 @@ import (
 	"os"
 	"testing"
 
+	"github.com/pkg/xattr"
+
 	"github.com/fairlead-platform/fairlead/internal/base/errcode"
 	"github.com/fairlead-platform/fairlead/internal/host/container/userns"
 	"github.com/fairlead-platform/fairlead/internal/host/driver"
@@ -64,7 +66,9 @@ func TestDriver_Volumes(t *testing.T) {
 }
 
 func TestDriver_SeedsManagedVolumes(t *testing.T) {
-	files := imagetest.Layer{imagetest.Dir("db", 0o750, 999), imagetest.File("db/f", "text"), imagetest.Dir("roots", 0o755, 0)}
+	db := imagetest.Dir("db", 0o750, 999)
+	db.PAXRecords = map[string]string{"SCHILY.xattr.user.origin": "image"}
+	files := imagetest.Layer{db, imagetest.File("db/f", "text"), imagetest.Dir("roots", 0o755, 0)}
 	d, tmpl := newDriver(t, imagetest.Image(t, imagetest.Config{}, imagetest.Busybox(t), files))
 	d.ManagedDir = ManagedVolumes(t.TempDir())
 	t.Cleanup(func() { must(t, userns.RemoveAll(string(d.ManagedDir))) })
@@ -84,6 +88,9 @@ func TestDriver_SeedsManagedVolumes(t *testing.T) {
 	)("grep text /db/f", `test "$(busybox stat -c %a /db)" = 750`, "touch /db/new /roots/new /absent/new /part/new /shared/new", "busybox rm /db/f")
 	start("1000", workload.VolumeMount{Name: "db", Path: "/db"}, shared)("touch /shared/other")
 	reader("test -e /early/new", "! test -e /early/f", "test -e /shared/other")
+	if value, err := xattr.Get(d.ManagedDir.Path("db"), "user.origin"); string(value) != "image" {
+		t.Errorf("the volume's directory has the attribute %q (%v), want that of the image's", value, err)
+	}
 }
 
 func TestDriver_RejectsMountsRedirectedByOtherMounts(t *testing.T) {
