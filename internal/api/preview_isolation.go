@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -53,13 +54,21 @@ func (c *previewClaim) checkSecretValues() error {
 				live.Allow(string(value))
 			case hasGuessable && preview.IsGuessable(s.GetName()+"_"+key, string(value)):
 				return errNotIsolated(fmt.Sprintf("give the preview a value of %d characters or more, as from `openssl rand -hex 16`", preview.MinUnguessable),
-					"%s in secret %s is too short to be told from a live credential that you may not read", key, s.GetName())
+					"%s is too short to be told from a live credential that you may not read", describeValue(s.GetName(), key))
 			default:
-				unlisted[key+" in secret "+s.GetName()] = string(value)
+				unlisted[describeValue(s.GetName(), key)] = string(value)
 			}
 		}
 	}
 	return cmp.Or(refuseCredentials(live, unlisted), refuseCredentials(live.Distinctive(), c.plainVariables()))
+}
+
+// describeValue names a secret's value in the terms of the file from which it came.
+func describeValue(secret, key string) string {
+	if position, isArgument := strings.CutPrefix(key, workload.ArgumentVariablePrefix); isArgument {
+		return "a variable in argument " + position + " of the command of " + strings.TrimSuffix(secret, ".env")
+	}
+	return key + " in secret " + secret
 }
 
 // refuseCredentials returns an error if one of the described values has a live credential.

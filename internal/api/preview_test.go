@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -106,6 +107,11 @@ func TestPreview_CannotTouchTheLiveApplication(t *testing.T) {
 		if _, err := w.resources.ApplyResources(w.ctx, req); errcode.CodeOf(errcode.FromConnect(err)) != errcode.Invalid {
 			t.Errorf("a preview that %s: %v", name, err)
 		}
+	}
+	inCommand := previewOf("shop", "a")
+	inCommand.Secrets[0].Values["COMPOSE_ARG_2"] = []byte("--password=live password")
+	if _, err := w.resources.ApplyResources(w.ctx, inCommand); err == nil || !strings.Contains(err.Error(), "argument 2 of the command") {
+		t.Errorf("a preview with the live secret in its command: %v", err)
 	}
 	if all := w.previews(); len(all) > 0 {
 		t.Fatalf("refused requests have stored %v", all)

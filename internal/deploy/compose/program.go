@@ -114,7 +114,7 @@ func (t *translator) addCommandAndVariables(w *draft, container object) {
 	var line []text
 	for i, word := range slices.Concat(entrypoint, args) {
 		if i > 0 && t.hasCredential(word) {
-			name := fmt.Sprint("COMPOSE_ARG_", i)
+			name := fmt.Sprint(workload.ArgumentVariablePrefix, i)
 			secret[name], word = []byte(word), "$("+name+")"
 		} else if i > 0 || len(entrypoint) == 0 { // hosts do not expand the program's name
 			word = escape(word)

@@ -127,6 +127,10 @@ func (t Template) HoldsMountedFiles(secret string) bool {
 	return ofApplication && slices.Contains([]string{".files", ".config"}, path.Ext(secret))
 }
 
+// ArgumentVariablePrefix begins the name of a variable that holds a word of a Compose service's command, because that
+// word has a credential.
+const ArgumentVariablePrefix = "COMPOSE_ARG_"
+
 // InstanceSecrets holds the secret values that an instance receives.
 type InstanceSecrets struct {
 	Env   map[string]string
