@@ -14,7 +14,7 @@ import (
 )
 
 // followMemoryLimit makes the garbage collector keep the process below 90% of its cgroup's memory limit, unless
-// GOMEMLIMIT sets another. The kernel would otherwise kill a process whose heap is half garbage.
+// GOMEMLIMIT sets another. Otherwise the kernel could kill the process for memory that a collection would have freed.
 func followMemoryLimit(log *slog.Logger) {
 	if _, err := memlimit.Set(); err != nil {
 		log.Debug("cannot read the memory limit of this process", "error", err)
@@ -32,7 +32,8 @@ const controlGCPercent = 100
 // requests.
 const agentGCPercent = 25
 
-// A large heap grows by less than its role's percentage: by gcHeadroom bytes, but at least by minGCPercent.
+// Between collections, a large heap may grow by gcHeadroom bytes or by minGCPercent, whichever is more, but never by more
+// than the role's GOGC.
 const (
 	gcHeadroom   = 64 << 20
 	minGCPercent = 100

@@ -14,8 +14,8 @@ import (
 // instances in the store. After that they are published, since an unreachable host may still run them.
 const confirmTimeout = 5 * time.Second
 
-// The wait continues while hosts keep arriving, for arrivalTicks after the last, and until their instances have been
-// probed, up to maxConfirmTicks. It counts ticks, because a leader that is short of CPU time needs longer for all that.
+// A new leader keeps withholding views until no host has connected for arrivalTicks and the hosts' instances have been
+// probed, but for at most maxConfirmTicks. These are ticks, not seconds, because a leader that is short of CPU time needs longer.
 const (
 	arrivalTicks    = 3
 	maxConfirmTicks = 20
@@ -81,13 +81,39 @@ func (g firstViewGate) defers(name string) bool {
 	if g.eval.View(name) != nil {
 		return false
 	}
-	s := g.services.get(name)
-	if s.awaitsSources || !s.routed && g.leader.HasService(name) && (settling || !s.sources.External()) {
-		return true // the controller has no route yet, or withholds it
+	switch g.routeState(name) {
+	case routeUnknown:
+		return true
+	case routeLacksDeployedPart:
+		return settling
 	}
-	if !settling {
-		return false
+	return settling && g.awaitsInstances(name)
+}
+
+// A routeState says how much a leader knows of where a service's traffic should go.
+type routeState int
+
+const (
+	routeKnown routeState = iota
+	// routeLacksDeployedPart means that the controller has no route yet, or withholds it, but other sources could serve.
+	routeLacksDeployedPart
+	routeUnknown
+)
+
+func (g firstViewGate) routeState(name string) routeState {
+	switch s := g.services.get(name); {
+	case s.awaitsSources:
+		return routeUnknown
+	case s.routed || !g.leader.HasService(name):
+		return routeKnown
+	case s.sources.External():
+		return routeLacksDeployedPart
 	}
+	return routeUnknown
+}
+
+// awaitsInstances reports whether the previous leader may have published instances that this one cannot publish yet.
+func (g firstViewGate) awaitsInstances(name string) bool {
 	if g.leader.HasInstancesOnExcludedHosts(name) && g.eval.Health(name).Len() == 0 {
 		return true // a host may yet report replacements that the store lacks
 	}
