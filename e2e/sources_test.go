@@ -99,6 +99,10 @@ func TestSources_ServiceSpansTwoClustersAndECS(t *testing.T) {
 	}
 	admin, haproxy := porttest.Free(t), route{porttest.Free(t), "web"}
 	c.startCommand(exec.Command("haproxy", "-f", c.writeTemp("haproxy.cfg", fmt.Sprintf(haproxyConfig, admin, haproxy.address))))
+	eventually(t, "HAProxy listens", func() bool {
+		conn, err := net.Dial("tcp", admin)
+		return err == nil && conn.Close() == nil
+	})
 	manifest := c.writeTemp("web.yaml", fmt.Sprintf(spanningManifest, tasks.QueueURL, admin))
 	c.must("apply", "-f", manifest)
 	c.must("diff", "-f", manifest)
