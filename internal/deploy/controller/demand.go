@@ -105,7 +105,7 @@ func (o *operation) countForTraffic(rev service.Revision, percent int) int {
 	s := o.snapshot()
 	d, applied := s.EffectiveDesired(), service.PercentOf(s.Catalog.Value.Traffic, rev.Name)
 	if !d.Autoscaling.Enabled() {
-		return s.Scaling().FixedCount(rev.Name, percent)
+		return d.CountForTraffic(&s.Catalog.Value, s.Scaling().FixedCount(rev.Name, percent))
 	}
 	if applied > 0 && percent <= applied {
 		return s.Scaling().InstanceCount(rev)

@@ -416,8 +416,8 @@ func describeInstance(s service.Slot, i fleet.Instance) string {
 	return text
 }
 
-// hasCapacity reports whether share.Revision has enough live instances to take its traffic. One is
-// enough for a revision that already serves, because scaling and repair add the rest.
+// hasCapacity reports whether share.Revision has enough live instances to take its traffic. Unless a rollout has sized it
+// for a smaller share, one is enough for a revision that already serves, because scaling and repair add the rest.
 func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 	s, w := rd.op.snapshot(), rd.op.clusterState()
 	rev := s.Revision(share.Revision).Value

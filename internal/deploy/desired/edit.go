@@ -36,8 +36,6 @@ func (w *Writer) Scale(ctx context.Context, r Request, instances int, a service.
 			return service.Desired{}, err
 		case repeatsOpenScale(*c.oldState, instances, a):
 			return *c.oldState, nil
-		case !a.Enabled() && isScalingTo(*c.oldState, s.sagas, instances):
-			return *c.oldState, nil // a new generation would count as applied, because its instances are assigned
 		case !a.Enabled():
 			return c.oldState.Scale(instances, r.Author)
 		case instances != 0:
@@ -53,16 +51,6 @@ func repeatsOpenScale(d service.Desired, instances int, a service.Autoscaling) b
 	last := d.LastChange()
 	open := last != nil && last.Kind == service.ChangeScale && last.Outcome.State == ""
 	return open && d.Autoscaling == a && (a.Enabled() && instances == 0 || !a.Enabled() && d.Instances == instances)
-}
-
-// isScalingTo reports whether the latest change is an unfinished scale to a fixed count.
-func isScalingTo(d service.Desired, sagas []saga.Record, instances int) bool {
-	if d.Autoscaling.Enabled() || d.Instances != instances {
-		return false
-	}
-	return slices.ContainsFunc(sagas, func(r saga.Record) bool {
-		return r.Kind == service.WorkScale && r.Open() && d.StandingOf(r.Generation) == service.Current
-	})
 }
 
 // Restart requests the replacement of a service's instances and returns the new generation.

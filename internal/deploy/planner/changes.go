@@ -69,7 +69,7 @@ func (p planner) deployReplacesTrafficCommand() bool {
 	return deployCameLater && !p.snapshot.CurrentRollout().StartedTrafficChange() && p.planDeploy().Kind == service.WorkDeploy
 }
 
-// planScale plans a saga if an active revision needs another count, or must leave a host.
+// planScale plans a saga if an active revision needs another count or must leave a host, or if the last one is unfinished.
 func (p planner) planScale() Work {
 	if p.hasWaitingSaga(service.WorkScale) {
 		return Work{}
@@ -84,6 +84,9 @@ func (p planner) planScale() Work {
 			return Work{Kind: service.WorkScale, Reason: fmt.Sprintf("%s has %d instances, but %d are desired", r.Name, len(r.Slots), goal.Count)}
 		}
 	}
+	if !p.snapshot.Desired.Value.IsApplied(&p.snapshot.Catalog.Value) && p.wasInterrupted(service.WorkScale) {
+		return Work{Kind: service.WorkScale, Reason: "the added instances may not be ready yet"}
+	}
 	return Work{}
 }
 
@@ -96,17 +99,17 @@ func (p planner) planRestart() Work {
 	}
 	for _, r := range p.snapshot.ActiveRevisions() {
 		pending := p.snapshot.Operations().PendingRestart()
-		if (r.Value.RestartGeneration < pending || pending > 0 && p.restartInterrupted()) && !p.hasWaitingSaga(service.WorkRestart) {
+		if (r.Value.RestartGeneration < pending || pending > 0 && p.wasInterrupted(service.WorkRestart)) && !p.hasWaitingSaga(service.WorkRestart) {
 			return Work{Kind: service.WorkRestart, Reason: "a restart was requested"}
 		}
 	}
 	return Work{}
 }
 
-// restartInterrupted reports whether the last restart gave way to a change that leaves it requested, such as scaling.
-// It reads the sagas, because an exclusive revision is marked as restarted before its new instances are ready.
-func (p planner) restartInterrupted() bool {
-	last, _ := p.snapshot.Operations().LastSaga(func(r saga.Record) bool { return r.Kind == service.WorkRestart })
+// wasInterrupted reports whether the last scaling or restart gave way to something that leaves it requested, such as a
+// pause or a rollout's check. It reads the sagas, because slots are stored before their new instances are ready.
+func (p planner) wasInterrupted(kind string) bool {
+	last, _ := p.snapshot.Operations().LastSaga(func(r saga.Record) bool { return r.Kind == kind })
 	return last.State == saga.Superseded && p.snapshot.Desired.Value.StandingOf(last.Generation).SameRelease()
 }
 

@@ -68,7 +68,7 @@ const (
 type changeRule struct {
 	// A change is about some subjects, and ends the open changes that are about any subject that it replaces.
 	about, replaces subjects
-	// inherits has the subjects whose settings it keeps, although it ends the changes that requested them.
+	// inherits has the subjects whose settings its command keeps. It only tells the authors of the ended changes so.
 	inherits subjects
 	// saga is the kind of saga that carries it out alone, beside any deploy. Otherwise it needs whichever the planner finds.
 	saga  string

@@ -24,9 +24,11 @@ func (s Operations) AbortReason(r saga.Record) string {
 	return fmt.Sprintf("requested by an operator in generation %d", d.abortGeneration())
 }
 
+func isPausable(r saga.Record) bool { return r.Kind == WorkDeploy || r.Kind == WorkTraffic }
+
 // PauseReason returns a message if saga r must wait because an operator paused the rollout, or "".
 func (s Operations) PauseReason(r saga.Record) string {
-	if !s.Desired.Value.Paused || r.Kind != WorkDeploy && r.Kind != WorkTraffic {
+	if !s.Desired.Value.Paused || !isPausable(r) {
 		return ""
 	}
 	switch at := r.CurrentStep(); {
@@ -64,7 +66,7 @@ func (s Operations) SupersededReason(r saga.Record) string {
 			return fmt.Sprintf("generation %d does not wait for the rollback", d.Generation)
 		}
 	case WorkScale, WorkRestart:
-		if d.StandingOf(r.Generation) != Current { // one that is still wanted is planned again
+		if d.StandingOf(r.Generation) != Current { // the planner starts another if the release is still the same
 			return fmt.Sprintf("generation %d changed the service", d.Generation)
 		}
 	}

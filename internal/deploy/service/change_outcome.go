@@ -73,6 +73,9 @@ func (l ChangeLog) Outcome(c Change) (Outcome, saga.Record) {
 	if c.Outcome.State != "" {
 		return c.Outcome, p.saga
 	}
+	if p.isPauseInEffect() {
+		return p.outcome(ChangeDone), p.saga
+	}
 	if o, decided := p.bySaga(); decided {
 		return o, p.saga
 	}
@@ -192,6 +195,13 @@ func (p changeProgress) abortsRollout() bool {
 // awaitsRollback reports whether the change has aborted a rollout, whose traffic is still moving back.
 func (p changeProgress) awaitsRollback() bool { return p.abortsRollout() && p.Catalog.Rollout.Active() }
 
+// isPauseInEffect reports whether the change is a pause, and the controller has either stopped for it, or gone on to work
+// that no pause holds.
+func (p changeProgress) isPauseInEffect() bool {
+	wentOn := p.own && !isPausable(p.saga)
+	return p.Kind == ChangePause && !p.ended && (p.saga.PauseReason != "" || wentOn)
+}
+
 func (p changeProgress) sagaIsOpen() bool { return p.saga.ID != "" && p.saga.Open() }
 
 func (p changeProgress) sagaIsActive() bool {
@@ -257,8 +267,6 @@ func (p changeProgress) tookEffect() bool {
 		return !p.sagaIsOpen()
 	case p.Kind == ChangeAbort && !p.ended:
 		return !slices.ContainsFunc(p.Sagas, func(r saga.Record) bool { return r.Open() && p.waitsFor(r) })
-	case p.Kind == ChangePause && !p.ended && p.saga.PauseReason != "":
-		return true
 	case p.Desired.Deleted && !p.ended, p.sagaIsOpen():
 		return false
 	}

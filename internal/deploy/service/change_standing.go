@@ -1,6 +1,9 @@
 package service
 
-import "cmp"
+import (
+	"cmp"
+	"slices"
+)
 
 // Sagas, revisions, rollouts and the catalog each record the generation in which they were made. Code outside the
 // change*.go files never compares those numbers. It asks what the later changes mean for the record.
@@ -68,6 +71,17 @@ func (d *Desired) SplitStanding() Standing { return d.StandingOf(d.TrafficGenera
 
 // IsApplied reports whether the catalog records that every change has taken effect.
 func (d *Desired) IsApplied(c *Catalog) bool { return c.ObservedGeneration >= d.Generation }
+
+// CountForTraffic returns how many of the n instances that a revision should have must run before it gains traffic. While a
+// scale-up is unfinished, that is the count from before it. The scale-up may never succeed, and must not hold up a rollback.
+func (d *Desired) CountForTraffic(c *Catalog, n int) int {
+	resizes := func(x Change) bool { return x.Generation > c.ObservedGeneration && (x.isAbout(size) || x.SameRelease) }
+	hadFixedCount := c.Instances > 0 && !c.Autoscaling.Enabled()
+	if hadFixedCount && slices.ContainsFunc(d.Changes, resizes) {
+		return min(n, c.Instances)
+	}
+	return n
+}
 
 // lastRequest returns the generation of the last change that replaces the release.
 func (d *Desired) lastRequest() int32 { return cmp.Or(d.RequestedGeneration, d.Generation) }

@@ -294,11 +294,11 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (Rollb
 	}
 	if older, percent := c.busiestOlderRevision(current, revs); percent > 0 {
 		reason := fmt.Sprintf("it still serves %s of traffic alongside %s", percentText(percent), current.Name)
-		return RollbackChoice{Revision: older.Name, Code: "StillServing", Reason: reason, Warm: older.isWarm(d)}, nil
+		return RollbackChoice{Revision: older.Name, Code: "StillServing", Reason: reason, Warm: older.hasSlotsForAllTraffic(d, c)}, nil
 	}
 	if d.deployUnfinished(c, revs) && c.Rollout.Phase != PhaseRollingBack {
 		const reason = "it served before the deploy in progress, which the rollback cancels"
-		return RollbackChoice{Revision: current.Name, Code: "StillServing", Reason: reason, Warm: current.isWarm(d)}, nil
+		return RollbackChoice{Revision: current.Name, Code: "StillServing", Reason: reason, Warm: current.hasSlotsForAllTraffic(d, c)}, nil
 	}
 	for _, e := range c.PastPrimaries {
 		r, ok := findRevision(revs, e.Revision)
@@ -307,7 +307,7 @@ func ChooseRollback(d Desired, c Catalog, revs []Revision, target string) (Rollb
 			continue
 		}
 		reason := fmt.Sprintf("it served until %s, before %s", e.Ended.UTC().Format("2006-01-02 15:04:05 MST"), current.Name)
-		return RollbackChoice{Revision: r.Name, Code: "ServedBefore", Reason: reason, Warm: r.isWarm(d)}, nil
+		return RollbackChoice{Revision: r.Name, Code: "ServedBefore", Reason: reason, Warm: r.hasSlotsForAllTraffic(d, c)}, nil
 	}
 	return RollbackChoice{}, naming.Invalidf("choose a revision with --to; to list them, run: fairlead rollout history "+d.Service,
 		"cannot roll back: found no revision that served before %s", current.Name)
@@ -345,12 +345,11 @@ func chooseNamedRollback(d Desired, c Catalog, revs []Revision, target string) (
 	case !served:
 		code, reason = "RequestedNeverServed", reason+", although it has never served traffic"
 	}
-	return RollbackChoice{Revision: target, Code: code, Reason: reason, Warm: r.isWarm(d)}, nil
+	return RollbackChoice{Revision: target, Code: code, Reason: reason, Warm: r.hasSlotsForAllTraffic(d, c)}, nil
 }
 
-// isWarm reports whether the revision still has enough instances to take all traffic immediately.
-func (r Revision) isWarm(d Desired) bool {
-	return r.State == RevisionServing && len(r.Slots) >= max(d.Instances, 1)
+func (r Revision) hasSlotsForAllTraffic(d Desired, c Catalog) bool {
+	return r.State == RevisionServing && len(r.Slots) >= max(d.CountForTraffic(&c, d.Instances), 1)
 }
 
 // busiestOlderRevision returns the revision that has the most traffic among those older than current.

@@ -375,14 +375,15 @@ func (v RolloutView) NextPercent() int {
 	}
 	total := max(v.fullCount(gains), v.fullCount(loses))
 	room := total + surge.instances(total) - max(v.countAt(loses, 100-has), len(v.s.Revision(loses).Value.Slots))
-	if !forward {
-		room = max(room, len(v.s.Revision(gains).Value.Slots))
+	reachable := func(room int) int { return min(max(100*room/v.fullCount(gains), has+1), target) }
+	if forward {
+		return reachable(room)
 	}
-	share := min(max(100*room/v.fullCount(gains), has+1), target)
-	if !forward {
-		return 100 - share
+	room = max(room, len(v.s.Revision(gains).Value.Slots))
+	if room >= v.s.Desired.Value.CountForTraffic(&v.s.Catalog.Value, v.fullCount(gains)) {
+		return 0
 	}
-	return share
+	return 100 - reachable(room)
 }
 
 // Resized reports whether both revisions have their instance counts, so that more may be started.

@@ -1,0 +1,92 @@
+package controller_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/workload"
+	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
+)
+
+// stuckScaleUps are the ways in which a scale-up from 4 instances can fail to finish.
+var stuckScaleUps = map[string]func(r *rolloutFixture){
+	"no room": func(r *rolloutFixture) {
+		r.hosts.SetMemory("a", 8*gibibyte)
+		r.hosts.SetMemory("b", 8*gibibyte)
+		r.fixture.scaleTo("hello", 100)
+	},
+	"never ready": func(r *rolloutFixture) {
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		r.fixture.scaleTo("hello", 12)
+	},
+}
+
+func requestMemory(d *service.Desired) { d.Template.Resources.MemoryRequestBytes = gibibyte }
+
+func TestRollback_DoesNotWaitForAScaleUp(t *testing.T) {
+	releases := map[string]service.Strategy{
+		"switch":      {},
+		"canary":      {Canary: []int{10}, StepDuration: time.Hour},
+		"surge limit": {Canary: []int{10}, StepDuration: time.Hour, MaxSurge: "1"},
+	}
+	rollbacks := map[string]func(r *rolloutFixture){
+		"automatic": func(r *rolloutFixture) { r.set(rolloutHealth{bad: rev2}) },
+		"command": func(r *rolloutFixture) {
+			if choice, err := r.rollback("hello", ""); err != nil || !choice.Warm {
+				r.t.Fatalf("the rollback chose %+v: %v", choice, err)
+			}
+		},
+	}
+	for release, strategy := range releases {
+		for problem, scaleUp := range stuckScaleUps {
+			for kind, rollBack := range rollbacks {
+				t.Run(release+"/"+problem+"/"+kind, func(t *testing.T) {
+					withRollout(t, 4, requestMemory, func(r *rolloutFixture) {
+						r.release("two", strategy)
+						r.within(time.Minute, "the release has traffic", func() bool { return r.share(rev2) > 0 })
+						time.Sleep(15 * time.Second)
+						scaleUp(r)
+						time.Sleep(10 * time.Second)
+
+						rollBack(r)
+						r.awaitShare(10*time.Second, rev1, 100)
+						if live := len(r.live(rev1)); live != 4 {
+							t.Errorf("the baseline has %d live instances, want its 4\n%s", live, r.dump())
+						}
+					})
+				})
+			}
+		}
+	}
+}
+
+func TestScale_IsNotDoneBecauseAPauseInterruptsIt(t *testing.T) {
+	for problem, scaleUp := range stuckScaleUps {
+		t.Run(problem, func(t *testing.T) {
+			withRollout(t, 4, requestMemory, func(r *rolloutFixture) {
+				r.release("two", service.Strategy{Canary: []int{25}, StepDuration: time.Hour})
+				r.awaitShare(time.Minute, rev2, 25)
+				scaleUp(r)
+				scaleGeneration := r.desired("hello").Generation
+				time.Sleep(5 * time.Second)
+				r.update("hello", service.Pause)
+				resultAfter := func(d time.Duration, target state.Target) *state.Result {
+					result := r.watch(r.leader, target)
+					time.Sleep(d)
+					return result()
+				}
+
+				pause := resultAfter(5*time.Second, state.Target{Service: "hello", Generation: r.desired("hello").Generation})
+				if pause == nil || pause.Outcome != "done" {
+					t.Errorf("the pause's result = %+v, want done", pause)
+				}
+				scale := resultAfter(10*time.Minute, state.Target{Service: "hello", Generation: scaleGeneration, Kind: service.WorkScale})
+				if scale == nil || scale.Outcome != "failed" {
+					t.Errorf("the scale's result = %+v, want failed\n%s", scale, r.dump())
+				}
+			})
+		})
+	}
+}
