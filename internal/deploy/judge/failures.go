@@ -31,7 +31,7 @@ func impactText(e Evidence) (text string) {
 	case c.Unrescued > 0:
 		return text + fmt.Sprintf("; clients saw %d of the failures", c.Unrescued)
 	case e.AllGatewaysCounted:
-		return text + "; no client of a gateway saw an error"
+		return text + "; until then, no client of a gateway saw an error"
 	}
 	return text
 }

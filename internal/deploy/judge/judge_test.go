@@ -355,7 +355,7 @@ func TestConviction_SaysWhatClientsSaw(t *testing.T) {
 		allGateways        bool
 		want               string
 	}{
-		{21, 0, true, "; web-1 answered 21 of the failed requests instead; no client of a gateway saw an error"},
+		{21, 0, true, "; web-1 answered 21 of the failed requests instead; until then, no client of a gateway saw an error"},
 		{21, 0, false, "; web-1 answered 21 of the failed requests instead"},
 		{0, 8, true, "; clients saw 8 of the failures"},
 	} {
