@@ -1,11 +1,14 @@
 package controller_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
 )
@@ -18,9 +21,13 @@ var stuckScaleUps = map[string]func(r *rolloutFixture){
 		r.fixture.scaleTo("hello", 100)
 	},
 	"never ready": func(r *rolloutFixture) {
-		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{NeverListens: true} })
+		r.hosts.SetBehaviour(neverListen)
 		r.fixture.scaleTo("hello", 12)
 	},
+}
+
+func neverListen(string, workload.Assignment) hosttest.Behaviour {
+	return hosttest.Behaviour{NeverListens: true}
 }
 
 func requestMemory(d *service.Desired) { d.Template.Resources.MemoryRequestBytes = gibibyte }
@@ -89,4 +96,64 @@ func TestScale_IsNotDoneBecauseAPauseInterruptsIt(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAbort_CancelsTheScaleUpAndRestartOfACanary(t *testing.T) {
+	for problem, scaleUp := range stuckScaleUps {
+		t.Run(problem, func(t *testing.T) {
+			withRollout(t, 4, requestMemory, func(r *rolloutFixture) {
+				r.release("two", service.Strategy{Canary: []int{25}, StepDuration: time.Hour})
+				r.awaitShare(time.Minute, rev2, 25)
+				before := r.live(rev1)
+				r.hosts.SetBehaviour(neverListen)
+				scaleUp(r)
+				time.Sleep(5 * time.Second)
+				r.restart("hello")
+				time.Sleep(5 * time.Second)
+
+				if err := r.abort("hello"); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(30 * time.Second)
+				r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+				r.awaitSettled(time.Minute, rev1, 4)
+				after := r.hosts.Running()
+				for _, old := range before {
+					if !slices.ContainsFunc(after, func(i fleet.Instance) bool { return i.ID == old.ID }) {
+						t.Errorf("%s was replaced after the abort\n%s", old.Slot, r.dump())
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestHistory_StuckScaleUpFailsNoOtherChange(t *testing.T) {
+	withRollout(t, 4, requestMemory, func(r *rolloutFixture) {
+		r.release("two", service.Strategy{Canary: []int{25}, StepDuration: time.Hour})
+		r.awaitShare(time.Minute, rev2, 25)
+		for _, step := range []func(){
+			func() { stuckScaleUps["no room"](r) },
+			func() { r.update("hello", service.Pause) },
+			func() { r.update("hello", service.Resume) },
+			func() { r.set(rolloutHealth{bad: rev2}) },
+			func() { r.restart("hello") },
+		} {
+			step()
+			time.Sleep(15 * time.Second)
+		}
+
+		d, c := r.desired("hello"), r.catalog("hello")
+		history := service.ChangeLog{Desired: &d, Catalog: &c, Sagas: list[saga.Record](r.fixture, service.KindSaga.Name, "hello")}
+		states := map[service.ChangeKind]service.ChangeState{}
+		for _, change := range d.Changes {
+			outcome, _ := history.Outcome(change)
+			states[change.Kind] = outcome.State
+		}
+		for _, kind := range []service.ChangeKind{service.ChangePause, service.ChangeResume, service.ChangeAutoRollback} {
+			if states[kind] != service.ChangeDone {
+				t.Errorf("the %s is %q, want done\n%s", kind, states[kind], r.dump())
+			}
+		}
+	})
 }

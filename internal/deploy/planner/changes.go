@@ -69,7 +69,7 @@ func (p planner) deployReplacesTrafficCommand() bool {
 	return deployCameLater && !p.snapshot.CurrentRollout().StartedTrafficChange() && p.planDeploy().Kind == service.WorkDeploy
 }
 
-// planScale plans a saga if an active revision needs another count or must leave a host, or if the last one is unfinished.
+// planScale plans a saga if an active revision needs another count, or must leave a host.
 func (p planner) planScale() Work {
 	if p.hasWaitingSaga(service.WorkScale) {
 		return Work{}
@@ -84,6 +84,11 @@ func (p planner) planScale() Work {
 			return Work{Kind: service.WorkScale, Reason: fmt.Sprintf("%s has %d instances, but %d are desired", r.Name, len(r.Slots), goal.Count)}
 		}
 	}
+	return Work{}
+}
+
+// planInterruptedScale resumes the wait for instances whose slots an earlier saga has stored.
+func (p planner) planInterruptedScale() Work {
 	if !p.snapshot.Desired.Value.IsApplied(&p.snapshot.Catalog.Value) && p.wasInterrupted(service.WorkScale) {
 		return Work{Kind: service.WorkScale, Reason: "the added instances may not be ready yet"}
 	}

@@ -53,7 +53,7 @@ func (p planner) nextWork() Work {
 	needs := ""
 	for _, next := range []func() Work{
 		p.planFollowVolumes, p.planLostExclusive, p.planRollout, p.planDeployAfterCleanup, p.planTrafficChange, p.planScaleIfPossible,
-		p.planExpireWarm, p.planSlots(placement.OpPlace), p.planRestart, p.planMarkApplied, p.planRepairRoutes, p.planRejectedRoute,
+		p.planExpireWarm, p.planSlots(placement.OpPlace), p.planRestart, p.planInterruptedScale, p.planMarkApplied, p.planRepairRoutes, p.planRejectedRoute,
 		p.planSlots(placement.OpStart), p.planSlots(placement.OpEndRestart), p.planExitEvents, p.planSlots(placement.OpWithdraw), p.planSlots(placement.OpStop),
 		p.planStopRelease, p.planRevisionCleanup, p.planStopStrays, p.planReleaseHostNames, p.planHistoryCleanup,
 	} {

@@ -40,6 +40,7 @@ func Abort(d Desired, c Catalog, revs []Revision, sagas []saga.Record) (Desired,
 	for _, kind := range kinds {
 		next.resetToApplied(kind, c)
 	}
+	next.withdrawScalesAndRestarts(c)
 	return next, next.Validate()
 }
 
@@ -81,6 +82,15 @@ func (d Desired) hasSizeOf(c Catalog) bool {
 }
 
 func (c Catalog) hasCount() bool { return c.Instances > 0 || c.Latest != "" }
+
+// withdrawScalesAndRestarts resets the settings of those that are open, even if they still wait for another operation.
+func (d *Desired) withdrawScalesAndRestarts(c Catalog) {
+	for _, x := range d.unappliedChanges(&c) {
+		if x.isAbout(size|processes) && x.Outcome.State == "" {
+			d.resetToApplied(changeRules[x.Kind].saga, c)
+		}
+	}
+}
 
 // resetToApplied withdraws the settings that a saga of the given kind would apply.
 func (d *Desired) resetToApplied(kind string, c Catalog) {

@@ -73,7 +73,7 @@ func (l ChangeLog) Outcome(c Change) (Outcome, saga.Record) {
 	if c.Outcome.State != "" {
 		return c.Outcome, p.saga
 	}
-	if p.isPauseInEffect() {
+	if p.needsNoMoreWork() {
 		return p.outcome(ChangeDone), p.saga
 	}
 	if o, decided := p.bySaga(); decided {
@@ -195,11 +195,19 @@ func (p changeProgress) abortsRollout() bool {
 // awaitsRollback reports whether the change has aborted a rollout, whose traffic is still moving back.
 func (p changeProgress) awaitsRollback() bool { return p.abortsRollout() && p.Catalog.Rollout.Active() }
 
-// isPauseInEffect reports whether the change is a pause, and the controller has either stopped for it, or gone on to work
-// that no pause holds.
-func (p changeProgress) isPauseInEffect() bool {
-	wentOn := p.own && !isPausable(p.saga)
-	return p.Kind == ChangePause && !p.ended && (p.saga.PauseReason != "" || wentOn)
+// needsNoMoreWork reports whether a change is done, whatever becomes of the saga that shares its generation.
+func (p changeProgress) needsNoMoreWork() bool {
+	// The planner turns to scaling and restarts only when the rollout needs nothing.
+	wentOn := slices.ContainsFunc(p.Sagas, func(r saga.Record) bool { return p.isCarriedBy(r) && !isPausable(r) })
+	switch p.Kind {
+	case ChangeAutoRollback: // it is recorded when it has finished
+		return true
+	case ChangePause:
+		return wentOn || !p.ended && p.saga.PauseReason != ""
+	case ChangeResume, ChangePromote:
+		return wentOn
+	}
+	return false
 }
 
 func (p changeProgress) sagaIsOpen() bool { return p.saga.ID != "" && p.saga.Open() }
@@ -259,8 +267,6 @@ func (p changeProgress) blocker() (saga.Record, bool) {
 // tookEffect reports whether what the change asks for is true.
 func (p changeProgress) tookEffect() bool {
 	switch {
-	case p.Kind == ChangeAutoRollback:
-		return true
 	case p.awaitsRollback():
 		return false
 	case p.abortsRollout() && p.Catalog.Rollout.Phase == PhaseRolledBack:

@@ -3,6 +3,8 @@ package service
 import (
 	"cmp"
 	"slices"
+
+	"github.com/fairlead-platform/fairlead/internal/base/list"
 )
 
 // Sagas, revisions, rollouts and the catalog each record the generation in which they were made. Code outside the
@@ -72,12 +74,17 @@ func (d *Desired) SplitStanding() Standing { return d.StandingOf(d.TrafficGenera
 // IsApplied reports whether the catalog records that every change has taken effect.
 func (d *Desired) IsApplied(c *Catalog) bool { return c.ObservedGeneration >= d.Generation }
 
+// unappliedChanges returns the changes after the last one that the catalog records as applied.
+func (d *Desired) unappliedChanges(c *Catalog) []Change {
+	return list.Filter(d.Changes, func(x Change) bool { return x.Generation > c.ObservedGeneration })
+}
+
 // CountForTraffic returns how many of the n instances that a revision should have must run before it gains traffic. While a
 // scale-up is unfinished, that is the count from before it. The scale-up may never succeed, and must not hold up a rollback.
 func (d *Desired) CountForTraffic(c *Catalog, n int) int {
-	resizes := func(x Change) bool { return x.Generation > c.ObservedGeneration && (x.isAbout(size) || x.SameRelease) }
+	resizes := func(x Change) bool { return x.isAbout(size) || x.SameRelease }
 	hadFixedCount := c.Instances > 0 && !c.Autoscaling.Enabled()
-	if hadFixedCount && slices.ContainsFunc(d.Changes, resizes) {
+	if hadFixedCount && slices.ContainsFunc(d.unappliedChanges(c), resizes) {
 		return min(n, c.Instances)
 	}
 	return n

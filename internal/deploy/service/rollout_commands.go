@@ -138,6 +138,7 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 	next := d.Next(ChangeAbort, Author{}).revertedTo(baseline)
 	next.Traffic, next.Release.Aborted = slices.Clone(d.Traffic), !d.Release.withdrawn()
 	next.AbortedRollout = r.Revision
+	next.withdrawScalesAndRestarts(c)
 	return next, true, next.Validate()
 }
 
