@@ -161,6 +161,7 @@ func TestChat(t *testing.T) {
 			f.expect("slack", "")
 		},
 		"NewLeaderDeliversARelease": func(f *fixture) {
+			f.release("web-1") // the first evaluation must find it, or it would be news too
 			f.add("s", slack("pay"))
 			f.release("web-1")
 			f.setStatus("slack", 500)
