@@ -19,15 +19,19 @@ func TestCompose_VerifyStopsWaitingOnceAPartHasFailed(t *testing.T) {
 		up.signal(syscall.SIGTERM)
 		_ = up.wait()
 	}()
-	config := imagetest.Config{Cmd: []string{"/testapp", "-listen", ":80"}}
-	image := imagetest.StartRegistry(t).Push(t, "shop:1", imagetest.Image(t, config, imagetest.Program(t, testapp, "/testapp"))).Image
+	registry := imagetest.StartRegistry(t)
+	push := func(name string) string {
+		config := imagetest.Config{Cmd: []string{"/testapp", "-listen", ":80"}, Env: []string{"LABEL=" + name}}
+		return registry.Push(t, name+":1", imagetest.Image(t, config, imagetest.Program(t, testapp, "/testapp"))).Image
+	}
+	admin, web := push("admin"), push("web") // services with the same program are rolled back together
 	release := func(version int, adminFlag string) result {
 		return w.run("apply", "--verify", "-f", writeProgram(t, "compose.yaml", fmt.Sprintf(`
 name: shop
 services:
   admin: {image: '%s', ports: ['80'], command: [/testapp, -listen, ':80', '%s']}
-  web: {image: '%[1]s', ports: ['80'], environment: {V: '%[3]d'}}
-`, image, adminFlag, version)))
+  web: {image: '%s', ports: ['80'], environment: {V: '%d'}}
+`, admin, adminFlag, web, version)))
 	}
 	if r := release(1, "-graceful"); r.code != 0 {
 		t.Fatalf("the first release: %s", r.all())
