@@ -96,19 +96,29 @@ func (p planner) planInterruptedScale() Work {
 }
 
 func (p planner) planRestart() Work {
-	// A restart that a deploy overtook resumes only if the rollout fails. It may hang on the old revision.
-	if r := p.snapshot.Catalog.Value.Rollout; r.Phase == service.PhaseProgressing || r.Phase == service.PhaseConfirming {
-		if p.snapshot.Revision(r.Revision).Value.RestartGeneration >= p.snapshot.Desired.Value.RestartGeneration {
-			return Work{}
-		}
+	if p.restartIsOvertaken() || p.hasWaitingSaga(service.WorkRestart) || !p.restartIsUnfinished() {
+		return Work{}
 	}
-	for _, r := range p.snapshot.ActiveRevisions() {
-		pending := p.snapshot.Operations().PendingRestart()
-		if (r.Value.RestartGeneration < pending || pending > 0 && p.wasInterrupted(service.WorkRestart)) && !p.hasWaitingSaga(service.WorkRestart) {
-			return Work{Kind: service.WorkRestart, Reason: "a restart was requested"}
-		}
+	return Work{Kind: service.WorkRestart, Reason: "a restart was requested"}
+}
+
+// restartIsOvertaken reports whether a revision that was deployed after the last restart is gaining traffic or being
+// checked. The restart may hang on the old revision, so it resumes only if that rollout fails.
+func (p planner) restartIsOvertaken() bool {
+	r := p.snapshot.Catalog.Value.Rollout
+	if r.Phase != service.PhaseProgressing && r.Phase != service.PhaseConfirming {
+		return false
 	}
-	return Work{}
+	return p.snapshot.Revision(r.Revision).Value.RestartGeneration >= p.snapshot.Desired.Value.RestartGeneration
+}
+
+// restartIsUnfinished reports whether an active revision has yet to be restarted, or its restart was interrupted.
+func (p planner) restartIsUnfinished() bool {
+	pending := p.snapshot.Operations().PendingRestart()
+	interrupted := pending > 0 && p.wasInterrupted(service.WorkRestart)
+	return slices.ContainsFunc(p.snapshot.ActiveRevisions(), func(r service.Doc[service.Revision]) bool {
+		return interrupted || r.Value.RestartGeneration < pending
+	})
 }
 
 // wasInterrupted reports whether the last scaling or restart gave way to something that leaves it requested, such as a

@@ -197,7 +197,8 @@ func (p changeProgress) awaitsRollback() bool { return p.abortsRollout() && p.Ca
 
 // needsNoMoreWork reports whether a change is done, whatever becomes of the saga that shares its generation.
 func (p changeProgress) needsNoMoreWork() bool {
-	// The planner turns to scaling and restarts only when the rollout needs nothing.
+	// The planner starts a scale or restart only when no deploy or traffic change is due, so such a saga proves that
+	// this change was handled.
 	wentOn := slices.ContainsFunc(p.Sagas, func(r saga.Record) bool { return p.isCarriedBy(r) && !isPausable(r) })
 	switch p.Kind {
 	case ChangeAutoRollback: // it is recorded when it has finished

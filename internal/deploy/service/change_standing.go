@@ -79,8 +79,8 @@ func (d *Desired) unappliedChanges(c *Catalog) []Change {
 	return list.Filter(d.Changes, func(x Change) bool { return x.Generation > c.ObservedGeneration })
 }
 
-// CountForTraffic returns how many of the n instances that a revision should have must run before it gains traffic. While a
-// scale-up is unfinished, that is the count from before it. The scale-up may never succeed, and must not hold up a rollback.
+// CountForTraffic returns how many instances must be running before a revision gains traffic, given that it should have n.
+// While a scale-up is unfinished, that is the count from before it: the scale-up may never succeed, and must not hold up a rollback.
 func (d *Desired) CountForTraffic(c *Catalog, n int) int {
 	resizes := func(x Change) bool { return x.isAbout(size) || x.SameRelease }
 	hadFixedCount := c.Instances > 0 && !c.Autoscaling.Enabled()

@@ -127,8 +127,8 @@ func (t Template) HoldsMountedFiles(secret string) bool {
 	return ofApplication && slices.Contains([]string{".files", ".config"}, path.Ext(secret))
 }
 
-// ArgumentVariablePrefix begins the name of a variable that holds a word of a Compose service's command, because that
-// word has a credential.
+// ArgumentVariablePrefix begins the name of the secret variable into which an argument of a Compose command is moved if
+// it contains a credential.
 const ArgumentVariablePrefix = "COMPOSE_ARG_"
 
 // InstanceSecrets holds the secret values that an instance receives.
