@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -31,6 +32,7 @@ func (r *release) evidence(stage judge.Stage) judge.Evidence {
 	}
 	e.Instances, e.Outage = r.instances(), r.outage.Outage
 	r.addConvictions(&e, r.cs.Gateways)
+	e.Conviction = cmp.Or(e.Conviction, r.Diversion) // proxies forget theirs once the revision gets no requests
 	return e
 }
 
