@@ -240,7 +240,7 @@ func (p *permissions) check(ctx context.Context, permission rbac.Permission, nam
 		return err
 	}
 	if name == "" {
-		return p.denied(permission, "for the whole cluster")
+		return p.denied(permission, wholeCluster)
 	}
 	return p.denied(permission, "for "+name)
 }
@@ -262,11 +262,19 @@ func objectOf(rule rpcauth.MethodRule, request any) string {
 	return name
 }
 
+const wholeCluster = "for the whole cluster"
+
 func (p *permissions) denied(permission rbac.Permission, scope string) *errcode.Error {
-	hint := fmt.Sprintf("ask an administrator for the %s role; you have: %s", permission.LowestRole(), p.grants)
-	if p.grants.AllowAny(permission) {
-		hint = fmt.Sprintf("ask an administrator to extend the scope of your role; you have: %s", p.grants)
+	var request string
+	switch {
+	case !p.grants.AllowAny(permission):
+		request = fmt.Sprintf("for the %s role", permission.LowestRole())
+	case scope == wholeCluster:
+		request = fmt.Sprintf("for the %s role without a scope", permission.LowestRole())
+	default:
+		request = "to extend the scope of your role"
 	}
+	hint := fmt.Sprintf("ask an administrator %s; you have: %s", request, p.grants)
 	return errcode.New(errcode.Forbidden, hint, "%s does not have the permission %s %s", p.name, permission, scope).
 		WithReason(errcode.ReasonPermissionDenied)
 }

@@ -66,7 +66,7 @@ func (g gate) admit(ctx context.Context, spec connect.Spec, _ connect.Peer, _ ht
 	case !isUser, rule.Audit == rpcauth.AuditAttempts: // the record of such a denial includes the request
 	case sessionRequest(spec.Procedure) != nil: // and this one names the workload
 	case rule.Scope == rpcauth.ClusterScope && !p.Grants().Allow(rule.Permission, rbac.Object{}):
-		err = authorizer{}.permissions(ctx).denied(rule.Permission, "for the whole cluster")
+		err = authorizer{}.permissions(ctx).denied(rule.Permission, wholeCluster)
 	default:
 		err = authorizer{}.permissions(ctx).checkRole(rule.Permission)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"os"
@@ -105,7 +104,7 @@ func (a *agentLink) mayCall(ctx context.Context, workload string) error {
 		return errors.New("the port belongs to another instance, and the host's agent did not say whether it may be called")
 	}
 	if answer[0] != AnswerAllowed {
-		return fmt.Errorf("the port belongs to %q, which does not list this workload under allowedCallers", workload)
+		return errDenied
 	}
 	return nil
 }

@@ -22,6 +22,8 @@ var (
 	errMetadata = errors.New("a cloud serves the machine's credentials at such addresses; to allow that, deploy with --host-access metadata")
 	errBlocked  = errors.New("the workload may call only its application, because it has blockOutbound or only internal networks")
 	errLoopback = errors.New("the port belongs to the host; to allow that, deploy with --host-access loopback")
+	// errDenied names no service, because its caller may not know which ones exist.
+	errDenied = errors.New("the port belongs to a service that does not list this workload under allowedCallers")
 )
 
 const (

@@ -1,8 +1,10 @@
 package workload
 
 import (
+	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
@@ -17,6 +19,10 @@ var (
 	// credentialOption matches an option that takes a credential, and captures that. It also finds one in a shell's script.
 	credentialOption = naming.LazyRegexp(`(?i)(?:^|\s)--?(?:[\w.-]*(?:password|passwd|passphrase|secret|token|(?:api|access|secret)[_-]?key)|` +
 		`(?:[\w.-]*[_.-]|require)?pass|masterauth)(?:=|\s+)["']?([^\s"'-][^\s"']*)`)
+	// labeledCredential captures the credential in an assignment or a header, unless it is a reference to a variable.
+	labeledCredential = naming.LazyRegexp(`(?i)(?:(?:password|pwd|secret|token)"?\s*[=:]\s*|\bbearer )["']?([^\s"'$][^\s"';&]*)`)
+	// leadingName matches the variable or option to which a word assigns its rest.
+	leadingName = naming.LazyRegexp(`^[\w.-]+=`)
 )
 
 // IsCredential guesses whether a variable's value must be kept from those who may only view the service.
@@ -47,27 +53,37 @@ func HideCredentials(command []string) []string {
 // DescribeCommand returns a command as any user may see it.
 func DescribeCommand(command []string) string { return ShellQuote(HideCredentials(command)) }
 
-// CredentialsIn returns the credentials that a command has as the values of options, or as URLs.
+// CredentialsIn returns the credentials in a command's arguments, each of which may be a shell's script.
 func CredentialsIn(command []string) (values []string) {
-	for i, word := range command {
+	separates := func(r rune) bool { return unicode.IsSpace(r) || r == '"' || r == '\'' }
+	for i, argument := range command {
 		values = append(values, optionCredentials(command, i)...)
-		if _, rest, isURL := strings.Cut(word, "://"); isURL && strings.Contains(rest, "@") {
-			values = append(values, word)
+		values = append(values, captures(labeledCredential(), argument)...)
+		for word := range strings.FieldsFuncSeq(argument, separates) {
+			_, afterScheme, _ := strings.Cut(word, "://")
+			if strings.Contains(afterScheme, "@") || issuedToken().MatchString(word) {
+				values = append(values, leadingName().ReplaceAllString(word, ""))
+			}
 		}
 	}
 	return values
 }
 
+// captures returns the first group of each match.
+func captures(pattern *regexp.Regexp, text string) (values []string) {
+	for _, m := range pattern.FindAllStringSubmatch(text, -1) {
+		values = append(values, m[1])
+	}
+	return values
+}
+
 // optionCredentials returns the credentials in an argument that an option in it, or the argument before it, introduces.
-func optionCredentials(command []string, i int) (values []string) {
+func optionCredentials(command []string, i int) []string {
 	word := command[i]
 	if i > 0 && !strings.HasPrefix(word, "-") && takesCredential(command[i-1]) {
 		return []string{word}
 	}
-	for _, m := range credentialOption().FindAllStringSubmatch(word, -1) {
-		values = append(values, m[1])
-	}
-	return values
+	return captures(credentialOption(), word)
 }
 
 func takesCredential(option string) bool {
