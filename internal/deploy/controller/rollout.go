@@ -116,9 +116,6 @@ func (o *rolloutObserver) status(s *service.Snapshot, cs *service.ClusterState) 
 			d.BrokenCaller = ""
 		}
 	}
-	if d.Diverted() {
-		d.Message += " Meanwhile, the running instances of " + d.Baseline + " answer all of its requests."
-	}
 	return d
 }
 
@@ -245,10 +242,7 @@ func (w *rolloutWriter) advance(ctx context.Context, s *service.Snapshot) error 
 	} else if d.Verified != c.Value.Verified {
 		addEvent(d.Verified, alert.New("FallbackChanged", "{revision} is now the revision that automatic rollbacks return to", d.Verified))
 	}
-	if r.Diverted() && !old.Diverted() {
-		addEvent(r.Revision, alert.New("RequestsDiverted", "{baseline} answers the requests of {revision}, while it waits for more instances", r.Baseline, r.Revision))
-	}
-	c.Value.Verified, c.Value.Working, c.Value.Rollout.Diversion = d.Verified, d.Working, r.Diversion
+	c.Value.Verified, c.Value.Working = d.Verified, d.Working
 	desired := any(requireUnchanged(service.KindDesired, s.Service, s.Desired))
 	_, byOperator := s.Operations().FailedTrafficCommand()
 	if failed, obsolete := s.Operations().ObsoleteTrafficFailure(); !byOperator && (obsolete || failed.Exists() && (d.Retry || moved && old.SetsTraffic())) {

@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -32,7 +31,6 @@ func (r *release) evidence(stage judge.Stage) judge.Evidence {
 	}
 	e.Instances, e.Outage = r.instances(), r.outage.Outage
 	r.addConvictions(&e, r.cs.Gateways)
-	e.Conviction = cmp.Or(e.Conviction, r.Diversion) // proxies forget theirs once the revision gets no requests
 	return e
 }
 

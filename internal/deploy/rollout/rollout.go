@@ -69,7 +69,7 @@ func Unsettled(s *service.Snapshot) bool {
 	switch {
 	case gone, s.Routes.Value.Withheld, c.Rollout.Revision == "":
 		return false
-	case c.Rollout.Active(), c.Rollout.Diverted(), s.Hold.Baseline != "", inOvertime(s):
+	case c.Rollout.Active(), s.Hold.Baseline != "", inOvertime(s):
 		return true
 	}
 	return len(otherWatched(s)) > 0
@@ -103,7 +103,6 @@ func Evaluate(stored *service.Snapshot, cs *service.ClusterState, o Observer) De
 	}
 	r := newRelease(s, old, cs, o)
 	r.decide()
-	r.Diversion = r.nextDiversion()
 	if r.Phase == old.Phase && !r.SetsTraffic() {
 		r = r.watchOthers()
 	}
@@ -114,8 +113,7 @@ func Evaluate(stored *service.Snapshot, cs *service.ClusterState, o Observer) De
 	movesTraffic := r.SetsTraffic() || r.Phase == service.PhaseRolledBack && old.Active()
 	d.Withdraw = s != stored && movesTraffic
 	fallbacksChanged := d.Verified != c.Verified || !slices.Equal(d.Working, c.Working)
-	standingChanged := fallbacksChanged || d.Diversion != old.Diversion
-	d.Changed = d.Retry || d.Withdraw || standingChanged || Moved(old, d.Rollout)
+	d.Changed = d.Retry || d.Withdraw || fallbacksChanged || Moved(old, d.Rollout)
 	return d
 }
 

@@ -5,7 +5,6 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
-	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // Phase is the stage of a [Rollout].
@@ -77,9 +76,6 @@ type Rollout struct {
 	Cause        string `json:"cause,omitempty"`
 	// Findings is set for a rollback, and has its last lines once that has finished.
 	Findings Findings `json:"findings,omitzero"`
-	// Diversion is set while a rollback waits for more instances of the baseline, and its running ones already answer
-	// the revision's requests. It is the conviction that justifies that.
-	Diversion routing.Conviction `json:"diversion,omitzero"`
 	// RollbackGeneration is the generation of the desired state when a rollback began.
 	RollbackGeneration int32 `json:"rollbackGeneration,omitempty"`
 	// EndGeneration is the generation of the desired state when a rollback finished.
@@ -116,9 +112,6 @@ func (r Rollout) Active() bool {
 func (r Rollout) SetsTraffic() bool {
 	return r.Phase == PhaseProgressing || r.Phase == PhaseConfirming || r.Phase == PhaseRollingBack
 }
-
-// Diverted reports whether the rollout has a [Rollout.Diversion].
-func (r Rollout) Diverted() bool { return r.Diversion.Revision != "" }
 
 // Unanswered reports whether r was rolled back automatically, and d has had no deploy or traffic command since.
 // It also covers a revision that was not the desired release, whose rollback leaves no failed release.

@@ -12,9 +12,7 @@ import (
 // value is for a service without one.
 type Trial struct {
 	Revision, Baseline string
-	// Role is [routing.Serving], unless the baseline gets all of the revision's share. The revision then keeps its
-	// sessions in an [Experiment], and only supplies assets once it is diverted.
-	Role routing.Role
+	Withdrawn          bool // the baseline gets all of the revision's share, for an [Experiment]
 }
 
 // Trial returns the trial that applies while route is published. The route must include its [Routing.StandbySplit].
@@ -27,23 +25,11 @@ func (s Routing) Trial(route routing.Route) Trial {
 		baseline := s.rollbackTarget(split.Revision)
 		isRouted := func(p routing.Split) bool { return p.Revision == baseline && p.Role().TakesRescues() }
 		if slices.ContainsFunc(route.Splits, isRouted) && s.Revision(baseline).Value.mayAnswerFor(s.Revision(split.Revision).Value) {
-			return Trial{split.Revision, baseline, s.Catalog.Value.Rollout.roleOf(split.Revision)}
+			r := &s.Catalog.Value.Rollout
+			return Trial{split.Revision, baseline, r.Revision == split.Revision && r.Experiment().Withdraws()}
 		}
 	}
 	return Trial{}
-}
-
-// roleOf returns the [Trial.Role] of a revision that has traffic.
-func (r Rollout) roleOf(revision string) routing.Role {
-	switch {
-	case revision != r.Revision:
-		return routing.Serving
-	case r.Diverted():
-		return routing.Assets
-	case r.Experiment().Withdraws():
-		return routing.Standby
-	}
-	return routing.Serving
 }
 
 // PublishedTrial returns the trial of the published route.
@@ -65,10 +51,10 @@ func (s Routing) rollbackTarget(revision string) string {
 			r.Baseline = cmp.Or(s.Releases().WorkingPredecessor(revision, r.Baseline, c.Working), r.Baseline)
 		}
 	}
-	if r.Revision == revision && (r.Diverted() || r.Active() && *r.Strategy.AutoRollback) {
-		return r.Baseline
+	if r.Revision != revision || !r.Active() || !*r.Strategy.AutoRollback {
+		return ""
 	}
-	return ""
+	return r.Baseline
 }
 
 // mayAnswerFor reports whether r can take a request that was meant for its successor.
@@ -84,7 +70,7 @@ func (t Trial) Mark(route routing.Route) routing.Route {
 		return route
 	}
 	route.Splits = slices.Clone(route.Splits)
-	if t.Role != routing.Serving {
+	if t.Withdrawn {
 		t.withdraw(route.Splits)
 	}
 	for i, split := range route.Splits {
@@ -95,7 +81,7 @@ func (t Trial) Mark(route routing.Route) routing.Route {
 	return route
 }
 
-// withdraw gives the revision's share to the baseline. The revision keeps its tags.
+// withdraw gives the revision's share to the baseline. The revision keeps its tags and sessions.
 func (t Trial) withdraw(splits []routing.Split) {
 	to := slices.IndexFunc(splits, func(p routing.Split) bool { return p.Revision == t.Baseline && p.Role().TakesRescues() })
 	if to < 0 {
@@ -108,7 +94,7 @@ func (t Trial) withdraw(splits []routing.Split) {
 		}
 		percent += from.Percent
 		if from.Tag == "" {
-			splits[i] = from.ReducedTo(t.Role)
+			splits[i] = from.ReducedTo(routing.Standby)
 		} else {
 			splits[i].Percent = 0
 		}

@@ -190,8 +190,7 @@ func (a *assessment) ejectedBySuspectProbers(c *Params, s *State) bool {
 		return false
 	}
 	confirmed := slices.ContainsFunc(p.Slots[:], func(x LatestProbe) bool { return x.Result != Good && !x.Suspect && p.isCurrent(c, x) })
-	serves := !a.outcomesStale && o.Last > max(s.Since, o.LastFailure)
-	return !confirmed && (serves || !a.selfStale && !s.Self.unready() && p.LastSuspect-s.Since <= 2*windowSeconds)
+	return !confirmed && (a.servesSinceEjection(s) || !a.selfStale && !s.Self.unready() && p.LastSuspect-s.Since <= 2*windowSeconds)
 }
 
 // minConfirmingRequests is how many recent requests are needed to confirm a suspected failure.

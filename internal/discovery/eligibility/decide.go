@@ -301,15 +301,26 @@ func (s *State) ejectedByOutcomes() bool {
 
 // appearsHealthy reports whether fresh evidence shows that an ejected instance is healthy again.
 func (a *assessment) appearsHealthy(c *Params, s *State) bool {
-	// If probes are stale, a self-report can reverse an ejection that a self-report caused. The half-open test can
-	// reverse one that requests caused.
-	if c.Profile.Probe && !(a.probesStale && (s.Rule.isSelfReported() || c.Profile.Outcomes && s.ejectedByOutcomes())) {
-		return !a.probesStale && a.probeFailureRate < c.RecoveryThreshold && a.lastProbesPassed(s)
-	}
-	if c.Profile.Self {
+	switch {
+	case c.Profile.Probe && !a.probesStale:
+		return a.probeFailureRate < c.RecoveryThreshold && a.lastProbesPassed(s)
+	case c.Profile.Probe && !a.mayRecoverWithoutProbes(c, s):
+		return false
+	case c.Profile.Self:
 		return !a.selfStale && s.Self.Ready
 	}
 	return true // outcomes are the only signal; the half-open test will test them
+}
+
+// mayRecoverWithoutProbes reports whether another signal can reverse an ejection. A self-report can reverse its own, and the
+// half-open test one that requests caused. Any other needs successful requests, which the fraction guard may let it have.
+func (a *assessment) mayRecoverWithoutProbes(c *Params, s *State) bool {
+	return s.Rule.isSelfReported() || c.Profile.Outcomes && (s.ejectedByOutcomes() || a.servesSinceEjection(s))
+}
+
+// servesSinceEjection reports whether an ejected instance gets requests, and the latest have succeeded.
+func (a *assessment) servesSinceEjection(s *State) bool {
+	return !a.outcomesStale && s.Outcomes.Last > max(s.Since, s.Outcomes.LastFailure)
 }
 
 // decideInRotation returns the verdict, rule and weight of an instance that is not ejected.

@@ -79,7 +79,7 @@ func (h *history) checkEvent(e alert.Event) error {
 		}
 	case "RolloutProgressing", "RolloutWatching", "RolloutConfirming", "RolloutRollingBack", "RolloutComplete", "RolloutCanceled":
 	case "ChangeRequested", "RevisionDeleted", "SlotsReassigned", "SlotsMoved", "RoutesRestored",
-		"RetryingElsewhere", "FallbackChanged", "RequestsDiverted", "ReleaseCommandEnded",
+		"RetryingElsewhere", "FallbackChanged", "ReleaseCommandEnded",
 		"StoreRestored", "GatewayRouteDrift", "InstanceExited", "GracePeriodExpired", "ScaledToZero", "WokeUp":
 	// Valid at any time.
 	default:
