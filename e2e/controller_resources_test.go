@@ -102,7 +102,8 @@ func TestController_CustomResources(t *testing.T) {
 		c.awaitCondition(refused.namespace, "services.fairlead.dev/"+refused.name, "Accepted=False/"+refused.reason)
 	}
 	c.Kubectl("-n", "books", "delete", "services.fairlead.dev", "--all")
-	c.Apply("apiVersion: fairlead.dev/v1\nkind: User\nmetadata: {name: ada}\nspec: {grants: [{role: admin}]}")
+	const ada = "apiVersion: fairlead.dev/v1\nkind: User\nmetadata: {name: ada}\nspec: {grants: [{role: admin}]}"
+	c.Apply(ada)
 	c.awaitCondition("shop", "users.fairlead.dev/ada", "Accepted=False")
 	if r := w.run("get", "user/ada"); r.code == 0 {
 		t.Errorf("a cluster without administer created a user:\n%s", r.all())
@@ -114,6 +115,15 @@ func TestController_CustomResources(t *testing.T) {
 	w.must("set", "source/local", "kubernetes.controller.administer=true")
 	c.awaitCondition("shop", "users.fairlead.dev/ada", "Ready=True")
 	c.wantRefusal("users.fairlead.dev/ada", "delete", "user/ada")
+
+	t.Log("the last user loses its access even if it is deleted while there is no leader")
+	c.up.signal(os.Interrupt)
+	c.up.wait()
+	c.Kubectl("delete", "users.fairlead.dev", "ada")
+	c.startUp()
+	eventually(t, "the user is gone", func() bool { return !strings.Contains(w.must("get", "users").stdout, "ada") })
+	c.Apply(ada)
+	c.awaitCondition("shop", "users.fairlead.dev/ada", "Ready=True")
 
 	t.Log("the other namespaced kinds work, and deleting prunes all but a volume's data")
 	c.Apply(`

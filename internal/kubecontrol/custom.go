@@ -38,7 +38,7 @@ func (c *controller) addCustomResources(serviceChanged func(types.NamespacedName
 			k.changed = serviceChanged
 		}
 		k.objects = newWatched(c, watchOptions[*unstructured.Unstructured]{
-			resource: kind.Resource(), inUse: k.hasMembers,
+			resource: kind.Resource(), inUse: k.keepsMembers,
 			convert: func(u *unstructured.Unstructured) (*unstructured.Unstructured, error) { return u, nil },
 		})
 		k.queue = c.newLoop(kind.Name, k.reconcile, k.objects.HasSynced, c.namespaces.HasSynced)
@@ -51,7 +51,12 @@ func (k *customKind) owns(owner kubeowner.Object) bool {
 	return owner.Resource == k.Resource().GroupResource().String()
 }
 
-func (k *customKind) hasMembers(ctx context.Context) bool {
+// keepsMembers reports whether Fairlead has resources of the kind that an empty listing must not remove. A missing
+// object ends the access that it gave, whatever the cause.
+func (k *customKind) keepsMembers(ctx context.Context) bool {
+	if k.GivesAccess() {
+		return false
+	}
 	members, err := k.api.inventory.ClusterMembers(ctx, k.source)
 	return err != nil || slices.ContainsFunc(slices.Collect(maps.Values(members)), k.owns)
 }

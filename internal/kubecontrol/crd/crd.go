@@ -43,6 +43,11 @@ func Kinds() []Kind {
 	return kinds
 }
 
+// GivesAccess reports whether an object of the kind lets people use the API.
+func (k Kind) GivesAccess() bool {
+	return k.Name == "User" || k.Name == "OIDCProvider" || k.Name == "OIDCGroup"
+}
+
 // Resource returns where the API server has the objects of the kind.
 func (k Kind) Resource() schema.GroupVersionResource {
 	plural := strings.ToLower(k.Name) + "s"
