@@ -92,10 +92,11 @@ func (t Template) isOpen() bool {
 func (t Template) following(facts TemplateFacts) Template {
 	var next Template
 	for _, d := range facts.Deployments {
-		if len(d.Templates) < 2 {
-			continue
-		}
 		switch revision := newest(d); {
+		case len(d.Templates) < 2:
+			if next.Revision == "" && t.missedRollout(d) {
+				next.Revision, next.Baseline, next.Deployments = revision, t.survivor(), []podtemplate.Ref{d.Ref}
+			}
 		case t.isOpen() && revision == t.Revision:
 			return t.withDeployments(facts)
 		case revision == t.Baseline && hasTemplate(d, t.Revision): // an undo is neither delayed nor undone
@@ -115,6 +116,24 @@ func (t Template) following(facts TemplateFacts) Template {
 	next.Generation, next.Phase = t.Generation+1, service.PhaseProgressing
 	next.Began, next.Since = facts.Now, facts.Now
 	return next.withDeployments(facts)
+}
+
+// missedRollout reports whether one of t's Deployments has only a template that t cannot have left it with. Its pods
+// were then replaced while there was no leader.
+func (t Template) missedRollout(d podtemplate.Deployment) bool {
+	revision := newest(d)
+	if t.isOpen() && (revision == t.Revision || revision == t.Baseline) {
+		return false
+	}
+	return revision != t.survivor() && slices.Contains(t.Deployments, d.Ref)
+}
+
+// survivor returns the template that t has left its Deployments with, or would if it ended now.
+func (t Template) survivor() string {
+	if t.Phase == service.PhaseWatching || t.Phase == service.PhaseComplete {
+		return t.Revision
+	}
+	return t.Baseline
 }
 
 // withDeployments returns t with every Deployment that is going to its revision.

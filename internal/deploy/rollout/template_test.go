@@ -129,6 +129,20 @@ func TestEvaluateTemplate(t *testing.T) {
 			says kubectl rollout undo
 			pods b:3/3 a:0/1
 			=> a>b Watching proceed rescue`,
+		"another rollout while there is no leader": `
+			pods a:3/3 b:1/1
+			convict
+			wait 1s
+			undone
+			pods a:3/3
+			=> a>b RolledBack proceed TemplateFailed
+			pods c:3/3
+			=> a>c Watching proceed
+			says Template c of Deployment shop/web has replaced a
+			wait 11m
+			=> a>c Complete proceed
+			pods a:3/3
+			=> c>a Watching proceed`,
 		"a fix is neither delayed nor undone": `
 			pods a:3/3 b:1/1
 			convict
