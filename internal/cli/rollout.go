@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
 )
@@ -120,7 +121,8 @@ func printChange(p *printer, prefix string, c *fairleadv1.ServiceChange) {
 		printSettingChange(p, d.GetField(), d.GetBefore(), d.GetAfter())
 	}
 	if c.GetState() != "" {
-		p.line("  %s%s%s", c.GetState(), formatIfSet(" (%s)", c.GetRevision()), formatIfSet(": %s", sanitize(c.GetReason())))
+		reason := strings.TrimLeft(strings.TrimPrefix(c.GetReason(), c.GetState()), ": ") // it may begin with the state
+		p.line("  %s%s%s", c.GetState(), formatIfSet(" (%s)", c.GetRevision()), formatIfSet(": %s", sanitize(reason)))
 	}
 	for _, line := range c.GetLastLines() {
 		p.line("  | %s", sanitize(line))
