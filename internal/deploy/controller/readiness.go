@@ -35,6 +35,8 @@ type readyTracker struct {
 	// checksHealth is set if an instance must also pass its health checks. With acceptWasReady, having passed
 	// them earlier is enough.
 	checksHealth, acceptWasReady bool
+	// needless, if set, ends a wait early by returning true.
+	needless func() bool
 	// healthTimeout limits the wait for health checks after minReady has passed. The instance then
 	// counts as ready anyway. Zero means no limit.
 	healthTimeout    time.Duration
@@ -206,7 +208,7 @@ func (rd *readiness) awaitReady(ctx context.Context, r *saga.Run, slots []servic
 	ready := func() (bool, time.Duration, error) {
 		cs = rd.op.clusterState()
 		n, recheck := tracker.countReady(slots, cs)
-		if n == len(slots) {
+		if n == len(slots) || tracker.needless != nil && tracker.needless() {
 			return true, 0, nil
 		}
 		stale := staleAssignments(tracker.rev, slots, cs, renewedFor)
@@ -416,13 +418,28 @@ func describeInstance(s service.Slot, i fleet.Instance) string {
 	return text
 }
 
+// alreadyAnswers reports whether the named revision runs, and gets the requests of one that is [service.Rollout.Convicted].
+func (rd *readiness) alreadyAnswers(revision string) bool {
+	s := rd.op.snapshot()
+	if r := &s.Catalog.Value.Rollout; !r.Convicted() || r.Baseline != revision {
+		return false
+	}
+	return rd.countLive(s.Revision(revision).Value) > 0
+}
+
+func (rd *readiness) countLive(rev service.Revision) int {
+	cs := rd.op.clusterState()
+	live, _ := rd.newReadyTracker(0, rev, 0).countReady(rev.In(cs).WorkingSlots(), cs)
+	return live
+}
+
 // hasCapacity reports whether share.Revision has enough live instances to take its traffic. Unless a rollout has sized it
 // for a smaller share, one is enough for a revision that already serves, because scaling and repair add the rest.
 func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 	s, w := rd.op.snapshot(), rd.op.clusterState()
 	rev := s.Revision(share.Revision).Value
 	n := rd.op.countForTraffic(rev, share.Percent)
-	if n == 0 || share.Percent == 0 && share.Tag == "" {
+	if n == 0 || share.Percent == 0 && share.Tag == "" || rd.alreadyAnswers(rev.Name) {
 		return true
 	}
 	needed, rule := n, s.Scaling().CapacityFor(share.Revision, share.Percent, n)
@@ -437,6 +454,5 @@ func (rd *readiness) hasCapacity(share service.TrafficShare) bool {
 	default:
 		needed = 1
 	}
-	live, _ := rd.newReadyTracker(0, rev, 0).countReady(rev.In(w).WorkingSlots(), w)
-	return live >= needed
+	return rd.countLive(rev) >= needed
 }

@@ -133,7 +133,7 @@ func (rs *restartSaga) startReplacement(ctx context.Context, r *saga.Run, p plac
 	if err := rs.starter.assign(ctx, r, rev, rev.Slots); err != nil {
 		return err
 	}
-	return rs.slots.awaitReadyInPlace(ctx, r, rev, rev.Slots, readyRule{restartGen, true})
+	return rs.slots.awaitReadyInPlace(ctx, r, rev, rev.Slots, readyRule{restartGeneration: restartGen, acceptWasReady: true})
 }
 
 // replaceOrMoveSlot is like replaceProcess, but tries another host if the slot's accepts no new instances,
@@ -173,7 +173,7 @@ func (rs *restartSaga) restartExclusive(ctx context.Context, r *saga.Run, revisi
 	if err := rs.starter.assign(ctx, r, rev, rev.Slots); err != nil {
 		return err
 	}
-	if err := rs.slots.awaitReady(ctx, r, revision, rev.Slots, readyRule{restartGen, true}); err != nil {
+	if err := rs.slots.awaitReady(ctx, r, revision, rev.Slots, readyRule{restartGeneration: restartGen, acceptWasReady: true}); err != nil {
 		return err
 	}
 	return rs.publisher.stopQueueing(ctx, r)

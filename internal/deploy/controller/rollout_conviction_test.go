@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
@@ -28,94 +29,81 @@ func withShrunkenBaseline(t *testing.T, f func(r *rolloutFixture)) {
 	})
 }
 
-// convict has proxies convict the second revision, until its requests are diverted.
 func (r *rolloutFixture) convict() {
-	r.t.Helper()
 	conviction := routing.Conviction{Revision: rev2, Baseline: rev1, Request: "POST /cart", Status: "500"}
 	r.reportRehearsals(r.rehearsals, canary.Accusation{Conviction: conviction, Accusers: []string{"web"}, Corroborated: true})
-	r.within(15*time.Second, "the requests are diverted", func() bool { return r.share(rev1) == 100 })
-	r.reportRehearsals(r.rehearsals, canary.Accusation{})
 }
 
-// staysDiverted checks that the second revision gets no request for the period, or until done.
-func (r *rolloutFixture) staysDiverted(period time.Duration, done func() bool) {
-	r.t.Helper()
-	for end := time.Now().Add(period); time.Now().Before(end) && !done(); time.Sleep(100 * time.Millisecond) {
-		if r.share(rev2) > 0 || r.sessionRevision() == rev2 {
-			r.t.Fatalf("%s gets requests again\n%s", rev2, r.dump())
-		}
-	}
-}
-
-func never() bool { return false }
-
-func TestDiversion_LastsWhileARollbackWaitsForTheBaseline(t *testing.T) {
-	for kind, begin := range map[string]func(r *rolloutFixture) error{
-		"automatic": func(*rolloutFixture) error { return nil },
-		"abort":     func(r *rolloutFixture) error { return r.abort("hello") },
-		"command": func(r *rolloutFixture) error {
+func TestConviction_EndsTheWaitForTheBaseline(t *testing.T) {
+	rollbacks := map[string]func(r *rolloutFixture) error{
+		"no rollback yet": func(*rolloutFixture) error { return nil },
+		"a regression":    func(r *rolloutFixture) error { r.set(rolloutHealth{bad: rev2}); return nil },
+		"an abort":        func(r *rolloutFixture) error { return r.abort("hello") },
+		"a command": func(r *rolloutFixture) error {
 			_, err := r.rollback("hello", "")
 			return err
 		},
-	} {
-		t.Run(kind, func(t *testing.T) {
-			withShrunkenBaseline(t, func(r *rolloutFixture) {
-				if err := begin(r); err != nil {
-					t.Fatal(err)
-				}
-				time.Sleep(10 * time.Second)
-				r.awaitShare(0, rev2, 50)
-				r.convict()
-				r.staysDiverted(10*time.Minute, never)
-				r.leader.stop()
-				r.startLeader()
-				r.staysDiverted(time.Minute, never)
-				if s, _ := r.leader.Rollout("hello"); !strings.Contains(s.Message, rev1+" answer all of its requests") {
-					t.Errorf("the status is %q", s.Message)
-				}
+	}
+	for kind, begin := range rollbacks {
+		for state, delay := range map[string]time.Duration{"waiting": 10 * time.Second, "failed": 2 * time.Minute} {
+			t.Run(kind+"/"+state, func(t *testing.T) {
+				withShrunkenBaseline(t, func(r *rolloutFixture) {
+					if err := begin(r); err != nil {
+						t.Fatal(err)
+					}
+					time.Sleep(delay)
+					r.awaitShare(0, rev2, 50)
+
+					r.convict()
+					r.awaitShare(5*time.Second, rev1, 100)
+
+					r.set(rolloutHealth{})
+					r.release("three", service.Strategy{MaxSurge: "1"})
+					r.within(5*time.Minute, "a fix serves", func() bool {
+						if r.share(rev2) > 0 {
+							t.Fatalf("the convicted revision has traffic again\n%s", r.dump())
+						}
+						return r.share(rev3) == 100
+					})
+				})
 			})
-		})
+		}
 	}
 }
 
-func TestDiversion_LastsUntilAFixServes(t *testing.T) {
-	for name, delay := range map[string]time.Duration{"while the rollback waits": 0, "after it has failed": 10 * time.Minute} {
-		t.Run(name, func(t *testing.T) {
-			withShrunkenBaseline(t, func(r *rolloutFixture) {
-				r.convict()
-				time.Sleep(delay)
-				r.release("three", service.Strategy{})
-				r.staysDiverted(time.Minute, func() bool { return r.share(rev3) == 100 })
-				r.awaitSettled(time.Minute, rev3, 4)
-			})
-		})
-	}
-}
-
-func TestDiversion_EndsIfTheOperatorKeepsTheRevision(t *testing.T) {
+func TestConviction_StillNeedsOneInstanceOfTheBaseline(t *testing.T) {
 	withShrunkenBaseline(t, func(r *rolloutFixture) {
-		r.convict()
-		r.promote(false)
-		r.awaitShare(time.Minute, rev2, 100)
-	})
-}
-
-func TestDiversion_EndsIfTheBaselineLosesItsInstances(t *testing.T) {
-	withShrunkenBaseline(t, func(r *rolloutFixture) {
-		r.convict()
 		for _, i := range r.live(rev1) {
 			r.hosts.Kill(i.ID)
 		}
-		r.awaitShare(5*time.Second, rev2, 50)
+		r.convict()
+		time.Sleep(30 * time.Second)
+		if r.share(rev2) == 0 {
+			t.Errorf("the revision has lost its traffic\n%s", r.dump())
+		}
 	})
 }
 
-func TestDiversion_CoversEachStepOfARollbackWithASurgeLimit(t *testing.T) {
+func TestConviction_RestoresTheBaselineWithoutSteps(t *testing.T) {
 	withRollout(t, 10, nil, func(r *rolloutFixture) {
 		r.release("two", service.Strategy{Canary: []int{80}, StepDuration: time.Hour, MaxSurge: "1"})
 		r.awaitShare(10*time.Minute, rev2, 80)
 		r.convict()
-		r.staysDiverted(5*time.Minute, never)
-		r.awaitRollback(0, "ErrorRateRegression", 10)
+		r.awaitShare(5*time.Second, rev1, 100)
+		r.within(10*time.Second, "the baseline has its size", func() bool { return len(r.live(rev1)) == 10 })
+		r.awaitRollback(time.Second, "ErrorRateRegression", 10)
+	})
+}
+
+func TestRollback_SaysHowToUseTheRunningInstances(t *testing.T) {
+	withShrunkenBaseline(t, func(r *rolloutFixture) {
+		if _, err := r.rollback("hello", ""); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * time.Minute)
+		advises := func(s saga.Record) bool { return strings.Contains(s.Error, "`fairlead scale hello 2`") }
+		if !slices.ContainsFunc(list[saga.Record](r.fixture, service.KindSaga.Name, "hello"), advises) {
+			t.Errorf("no failure has the advice\n%s", r.dump())
+		}
 	})
 }

@@ -218,6 +218,8 @@ type readyRule struct {
 	restartGeneration int32
 	// acceptWasReady accepts a process that has passed its health checks earlier.
 	acceptWasReady bool
+	// needless, if set, ends the wait early by returning true.
+	needless func() bool
 }
 
 // anyReadyProcess is the rule for revisions that have been deployed. Clients route around instances that fail later.
@@ -227,6 +229,7 @@ var anyReadyProcess = readyRule{acceptWasReady: true}
 // to place it.
 func (x *slotExecutor) awaitReadyInPlace(ctx context.Context, r *saga.Run, rev service.Revision, slots []service.Slot, rule readyRule) error {
 	tracker := x.readiness.newHealthTracker(rev, rule.restartGeneration, rule.acceptWasReady)
+	tracker.needless = rule.needless
 	return x.readiness.awaitReady(ctx, r, slots, tracker, rev.Template.EffectiveReadyTimeout())
 }
 

@@ -356,11 +356,21 @@ func (pr *provisioner) ensureCapacity(ctx context.Context, r *saga.Run, shares [
 			return started, err
 		}
 		if err := pr.restartRevision(ctx, r, p.Revision, service.PercentOf(shares, p.Revision)); err != nil {
-			return started, fmt.Errorf("cannot move traffic to %s: %w", p.Revision, err)
+			return started, fmt.Errorf("cannot move traffic to %s: %w%s", p.Revision, err, pr.scaleDownAdvice(p.Revision))
 		}
 		started++
 	}
 	return started, nil
+}
+
+// scaleDownAdvice returns a clause that says how to do without the instances that have not started, if others run.
+func (pr *provisioner) scaleDownAdvice(revision string) string {
+	s := pr.op.snapshot()
+	live, d := pr.readiness.countLive(s.Revision(revision).Value), s.EffectiveDesired()
+	if live == 0 || live >= d.Instances || d.Autoscaling.Enabled() {
+		return ""
+	}
+	return fmt.Sprintf("; to use only its running instances, run `fairlead scale %s %d`, and try again", s.Service, live)
 }
 
 func (pr *provisioner) activeSlots() (slots []service.Slot) {
@@ -410,5 +420,7 @@ func (pr *provisioner) restartRevision(ctx context.Context, r *saga.Run, name st
 	if err := pr.starter.assignAll(ctx, r, p.Revision); err != nil {
 		return err
 	}
-	return pr.slots.awaitReady(ctx, r, name, p.Revision.Slots, anyReadyProcess)
+	rule := anyReadyProcess
+	rule.needless = func() bool { return pr.readiness.alreadyAnswers(name) }
+	return pr.slots.awaitReady(ctx, r, name, p.Revision.Slots, rule)
 }

@@ -100,9 +100,10 @@ type Outage struct {
 type OutageState int
 
 const (
-	NoOutage OutageState = iota
-	Recent               // instances that failed during it may be waiting to start again
-	Ongoing              // which includes the time that the release needs to reconnect
+	NoOutage  OutageState = iota
+	Recent                // instances that failed during it may be waiting to start again
+	JustEnded             // also, a proxy may still hold a conviction from before the release had reconnected
+	Ongoing               // which includes the time that the release needs to reconnect
 )
 
 // History compares the release with requests from before it. Traffic may have changed since, so that is only ever

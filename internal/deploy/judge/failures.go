@@ -13,10 +13,19 @@ import (
 // reconnected first.
 func convicted(e Evidence) Verdict {
 	c := e.Conviction
-	if c.Revision == "" || e.Outage.State != NoOutage {
+	if c.Revision == "" || e.Outage.State >= JustEnded {
 		return abstain
 	}
 	return fail(canary.ErrorRate, c.String()+impactText(e))
+}
+
+// convictedAfterOutage reports a conviction that [convicted] has not accepted, because it decides where requests go meanwhile.
+func convictedAfterOutage(e Evidence) Verdict {
+	if e.Conviction.Revision == "" {
+		return abstain
+	}
+	return wait(service.ReasonDependencyUnavailable, "%s gets the requests of %s for now: %s. A dependency has just returned, so %[2]s "+
+		"is rolled back only if that continues.", e.Baseline.Name, e.Release, e.Conviction)
 }
 
 // impactText says what has become of the requests that the release failed.

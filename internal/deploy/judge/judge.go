@@ -46,11 +46,11 @@ var rules = map[Stage][]rule{
 	Ramp:          {convicted, crashing, regressed, breaksOthersCaller, accused, callerFails, stepRunning, stepPassed},
 	UnguardedRamp: {stepRunning, stepPassed},
 	Watching: {
-		dependencyDown, convicted, noTraffic, crashing, regressed, gateViolated, awaitingInstances,
+		dependencyDown, convicted, convictedAfterOutage, noTraffic, crashing, regressed, gateViolated, awaitingInstances,
 		seemsWorse, breaksOthersCaller, accused, callerFails, disputed, untestableCaller, windowOpen,
 	},
 	Closing: {
-		dependencyDown, convicted, noTraffic, crashing, regressed, gateViolated, awaitingInstances,
+		dependencyDown, convicted, convictedAfterOutage, noTraffic, crashing, regressed, gateViolated, awaitingInstances,
 		seemsWorse, breaksOthersCaller, accused, disputed, windowResult,
 	},
 	Overtime:       {dependencyDown, noTraffic, crashingOnceAwake, gateViolated, seemsWorse, breaksOthersCaller, accused, disputed, windowResult},

@@ -219,7 +219,8 @@ var specification = map[Stage][]struct {
 		{"it fails more in a manual split", facts{proven(canary.ErrorRate)}, "fail ErrorRateRegression: roll back"},
 		{"both sides crash", facts{instances(BothBroken)}, "unknown BothRevisionsFailing: hold"},
 		{"a dependency is down", facts{outage(Ongoing), conviction, instances(CrashLoop)}, "wait DependencyUnavailable: hold"},
-		{"the baseline may have reconnected first", facts{outage(Recent), conviction}, "wait Watching: hold"},
+		{"the baseline may have reconnected first", facts{outage(JustEnded), conviction}, "wait DependencyUnavailable: hold"},
+		{"it is convicted long after it could have reconnected", facts{outage(Recent), conviction}, "fail ErrorRateRegression: roll back"},
 
 		{"it fails more than its history", facts{seemsToFail}, "unknown ErrorRateRegression: start check"},
 		{"it seems to hang", facts{seems(canary.Unresponsive)}, "unknown Unresponsive: start check"},

@@ -7,6 +7,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/judge"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // reconnectTime is how long a revision may still fail once its dependencies have returned.
@@ -54,6 +55,8 @@ func (r *release) findOutage() (o outage) {
 	case !seen:
 	case ago < reconnectTime:
 		o.State = judge.Ongoing
+	case ago < reconnectTime+routing.BreakerPeriod:
+		o.State = judge.JustEnded
 	case ago < r.revision(r.Revision).Template.EffectiveReadyTimeout():
 		o.State = judge.Recent
 	}

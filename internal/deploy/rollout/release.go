@@ -104,6 +104,8 @@ func (r *release) followApplication() {
 func (r *release) yieldToRollback() {
 	if r.s.Catalog.Value.Latest != cmp.Or(r.Latest, r.Revision) {
 		r.enter(service.PhaseCanceled, service.ReasonAborted, "The rollout of %s was canceled by a rollback.", r.Revision)
+	} else if r.adoptConviction() {
+		r.explain(r.Reason, "%s is being rolled back, and fails requests: %s.", r.Revision, r.Findings.Conviction)
 	}
 }
 

@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/fairlead-platform/fairlead/internal/deploy/judge"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/schema/alert"
+	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 )
 
 // recoveryPeriod is how long the baseline of a failed rollback must be healthy before that is tried again.
@@ -14,7 +16,7 @@ const recoveryPeriod = 10 * time.Second
 
 func (r *release) rollBack(reason alert.Reason, cause string) {
 	r.RolledBackAt, r.Cause, r.RollbackGeneration = r.share(r.Revision), cause, r.s.Desired.Value.Generation
-	r.Findings = service.Findings{}
+	r.Findings = service.Findings{Conviction: r.conviction()}
 	if r.Phase == service.PhaseConfirming {
 		r.RolledBackAt = r.CheckedAt
 	}
@@ -26,6 +28,8 @@ func (r *release) continueRollback() {
 	failed, stalled := r.s.Operations().FailedTrafficChange()
 	baselineFails := stalled || r.crashes(r.Baseline).dead
 	switch {
+	case r.adoptConviction():
+		r.Percent = 0
 	case baselineFails && r.mayGoFurtherBack():
 		r.giveUpBaseline()
 		r.explain(r.Reason, "%s is being rolled back to %s, because its predecessor does not work either: %s.", r.Revision, r.Baseline, r.Cause)
@@ -45,6 +49,23 @@ func (r *release) continueRollback() {
 	case r.share(r.Revision) <= r.Percent && r.hasRoomToShiftBack():
 		r.Percent = r.view().NextPercent()
 	}
+}
+
+// conviction returns what proxies hold against the revision, or the zero value.
+func (r *release) conviction() routing.Conviction {
+	var e judge.Evidence
+	r.addConvictions(&e, r.cs.Gateways)
+	return e.Conviction
+}
+
+// adoptConviction records the first conviction that arrives during a rollback, and reports whether it has. See
+// [service.Rollout.Convicted] for the effect.
+func (r *release) adoptConviction() bool {
+	if r.Convicted() {
+		return false
+	}
+	r.Findings.Conviction = r.conviction()
+	return r.Convicted()
 }
 
 // durationText says how soon a conviction was acted on.

@@ -128,11 +128,15 @@ type position struct {
 	phase              service.Phase
 	step, percent      int
 	experiment         service.Experiment
+	convicted          bool
 	result             alert.Reason // set once it is complete
 }
 
 func positionOf(r service.Rollout) position {
-	p := position{revision: r.Revision, baseline: r.Baseline, phase: r.Phase, step: r.Step, percent: r.Percent, experiment: r.Experiment()}
+	p := position{
+		revision: r.Revision, baseline: r.Baseline, phase: r.Phase, step: r.Step, percent: r.Percent,
+		experiment: r.Experiment(), convicted: r.Convicted(),
+	}
 	if r.Phase == service.PhaseComplete {
 		p.result = r.Reason
 	}

@@ -22,7 +22,6 @@ func (r *release) apply(e judge.Evidence, v judge.Verdict) {
 		r.explain(v.Reason, "%s", v.Message)
 	case judge.RollBack:
 		r.rollBack(v.Reason, rollbackCause(v))
-		r.Findings.Conviction = e.Conviction
 	case judge.Advance:
 		r.advance(e)
 	case judge.StartCheck:

@@ -74,7 +74,7 @@ type Rollout struct {
 	// RolledBackAt is the share at which a rollback began, and Cause says why.
 	RolledBackAt int    `json:"rolledBackAt,omitempty"`
 	Cause        string `json:"cause,omitempty"`
-	// Findings is set for a rollback, and has its last lines once that has finished.
+	// Findings is set for a rollback, also for an operator's that is still waiting. It has its last lines once that has finished.
 	Findings Findings `json:"findings,omitzero"`
 	// RollbackGeneration is the generation of the desired state when a rollback began.
 	RollbackGeneration int32 `json:"rollbackGeneration,omitempty"`
@@ -112,6 +112,11 @@ func (r Rollout) Active() bool {
 func (r Rollout) SetsTraffic() bool {
 	return r.Phase == PhaseProgressing || r.Phase == PhaseConfirming || r.Phase == PhaseRollingBack
 }
+
+// Convicted reports whether the revision is being rolled back, and a proxy has convicted it. The proxies then send its
+// requests to the baseline's running instances, however few those are, but they try it again after a minute. So the rollback
+// neither takes steps, nor waits for more instances.
+func (r Rollout) Convicted() bool { return r.Active() && r.Findings.Conviction.Revision != "" }
 
 // Unanswered reports whether r was rolled back automatically, and d has had no deploy or traffic command since.
 // It also covers a revision that was not the desired release, whose rollback leaves no failed release.

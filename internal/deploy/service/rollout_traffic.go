@@ -359,7 +359,10 @@ func (v RolloutView) count(revision string) (n int, ok bool) {
 func (v RolloutView) NextPercent() int {
 	now, target, surge := v.Serving(v.Revision), v.Target(), v.Strategy.MaxSurge
 	forward := v.Phase != PhaseRollingBack
-	if surge == "" || now == target || v.fullCount(v.Revision) == 0 || v.fullCount(v.Baseline) == 0 {
+	if surge == "" || now == target || v.Convicted() {
+		return target
+	}
+	if v.fullCount(v.Revision) == 0 || v.fullCount(v.Baseline) == 0 {
 		return target
 	}
 	if d := v.s.DesiredFor(v.Revision); d.Autoscaling.Enabled() {

@@ -35,8 +35,6 @@ const (
 	// revisionShare is the part of a divided path's requests that stays with the revision. It is small so that few
 	// fail, and each of those that do is strong evidence.
 	revisionShare = 0.25
-	// BreakerPeriod is how long a conviction stands. The control plane normally ends the trial much sooner.
-	BreakerPeriod = time.Minute
 )
 
 // Config describes a [Trial].
@@ -180,7 +178,7 @@ func (t *Trial) weighLocked(r *pathRecord, o observation) {
 		Adverse: decisive.adverse, Comparisons: decisive.observations, Rehearsed: t.rehearsing,
 		ID: math.Float64bits(t.cfg.Random()),
 	}
-	t.reopens = t.cfg.Now().Add(BreakerPeriod)
+	t.reopens = t.cfg.Now().Add(routing.BreakerPeriod)
 	t.updateAlertLocked()
 }
 

@@ -254,7 +254,7 @@ func TestTrial_BreakerLapses(t *testing.T) {
 	if _, sides := w.send("POST", "/"); sides[0] != Revision {
 		t.Error("the breaker sent a request to a baseline that is down")
 	}
-	broken, w.baselineDown, w.now = false, false, w.now.Add(BreakerPeriod)
+	broken, w.baselineDown, w.now = false, false, w.now.Add(routing.BreakerPeriod)
 	if _, sides := w.send("POST", "/"); sides[0] != Revision || w.convicted() {
 		t.Error("the conviction still stands")
 	}

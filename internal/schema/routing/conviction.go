@@ -1,6 +1,12 @@
 package routing
 
-import "fmt"
+import (
+	"fmt"
+	"time"
+)
+
+// BreakerPeriod is how long a conviction stands. The control plane normally ends the trial much sooner.
+const BreakerPeriod = time.Minute
 
 // These bound the probability that a gateway, and the proxy of a caller, convict an innocent revision. A service has
 // far more of the latter.
