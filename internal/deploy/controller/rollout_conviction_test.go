@@ -8,7 +8,9 @@ import (
 
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/state"
 	"github.com/fairlead-platform/fairlead/internal/schema/canary"
+	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
 	"github.com/fairlead-platform/fairlead/internal/testutil/hosttest"
@@ -105,5 +107,30 @@ func TestRollback_SaysHowToUseTheRunningInstances(t *testing.T) {
 		if !slices.ContainsFunc(list[saga.Record](r.fixture, service.KindSaga.Name, "hello"), advises) {
 			t.Errorf("no failure has the advice\n%s", r.dump())
 		}
+	})
+}
+
+func TestRollback_ThatFailsDuringACanaryAbortsIt(t *testing.T) {
+	withShrunkenBaseline(t, func(r *rolloutFixture) {
+		if _, err := r.rollback("hello", ""); err != nil {
+			t.Fatal(err)
+		}
+		result := r.watch(r.leader, state.Target{Service: "hello", Generation: r.desired("hello").Generation})
+		r.awaitStatus(2*time.Minute, service.PhaseRollingBack, service.ReasonAborted)
+		time.Sleep(5 * time.Minute)
+		if got := result(); got == nil || got.Outcome != "failed" {
+			t.Errorf("the rollback's result = %+v, want failed", got)
+		}
+		if s, _ := r.leader.Rollout("hello"); !s.Waiting || len(r.live(rev2)) > 2 {
+			t.Errorf("%d instances of the canary run, and its rollout says: %s", len(r.live(rev2)), s.Message)
+		}
+
+		r.hosts.SetBehaviour(func(string, workload.Assignment) hosttest.Behaviour { return hosttest.Behaviour{} })
+		for _, i := range r.hosts.Running() {
+			if i.State == fleet.InstanceStarting {
+				r.hosts.Kill(i.ID)
+			}
+		}
+		r.awaitRollback(5*time.Minute, service.ReasonAborted, 4)
 	})
 }

@@ -12,7 +12,8 @@ import (
 
 // Withdrawal is the change that takes back an [Operations.FailedTrafficCommand].
 type Withdrawal struct {
-	// Desired asks for the release and the split that are in effect. It has no author yet.
+	// Desired asks for the release and the split that are in effect, or aborts the canary that a rollback has failed
+	// to end. It has no author yet.
 	Desired Desired
 	digest  string // of Desired.Template
 }
@@ -23,18 +24,25 @@ func (s *Snapshot) Withdrawal() (w Withdrawal, ok bool) {
 		return Withdrawal{}, false
 	}
 	d, c := s.ChangeLog().Settled(), s.Catalog.Value
-	if wasRollback := s.EffectiveLatestRevision() != c.Latest; wasRollback {
-		latest := s.Revision(c.Latest).Value
-		d = d.nextBy(changeRule{replaces: release}, ChangeAutoRollback, Author{}).LastSuccessful(c, []Revision{latest})
-		d.TrafficGeneration = 0 // the rollback has not chosen a split after all
-		w.digest = latest.Digest
-	} else {
-		d = d.nextBy(changeRule{about: split}, ChangeAutoRollback, Author{})
-		w.digest = s.DesiredDigest
+	wasRollback, latest := s.EffectiveLatestRevision() != c.Latest, s.Revision(c.Latest).Value
+	switch {
+	case !wasRollback:
+		w = Withdrawal{d.nextBy(changeRule{about: split}, ChangeAutoRollback, Author{}).withAppliedTraffic(c), s.DesiredDigest}
+	case c.Rollout.Phase == PhaseProgressing: // to keep the split would end the steps as if they had passed
+		baseline := s.Revision(c.Rollout.Baseline).Value
+		w = Withdrawal{d.withoutRollback(c, latest).withRolloutAborted(c.Rollout, baseline), baseline.Digest}
+	default:
+		w = Withdrawal{d.withoutRollback(c, latest).withAppliedTraffic(c), latest.Digest}
 	}
-	d.LastChange().Summary = "withdrawal of the failed traffic change"
-	w.Desired = d.withAppliedTraffic(c)
+	w.Desired.LastChange().Summary = "withdrawal of the failed traffic change"
 	return w, true
+}
+
+// withoutRollback returns the next generation of d, which asks for the latest revision's release again.
+func (d Desired) withoutRollback(c Catalog, latest Revision) Desired {
+	d = d.nextBy(changeRule{replaces: release}, ChangeAutoRollback, Author{}).LastSuccessful(c, []Revision{latest})
+	d.TrafficGeneration = 0 // the rollback has not chosen a split after all
+	return d
 }
 
 // AfterWithdrawal is a dry run of the [Withdrawal]: it returns the records as that would leave them. If no command has

@@ -135,11 +135,17 @@ func (d Desired) abortRollout(c Catalog, revs []Revision) (_ Desired, ok bool, _
 	case d.rolloutPending(c, revs):
 		return Desired{}, false, nil
 	}
-	next := d.Next(ChangeAbort, Author{}).revertedTo(baseline)
-	next.Traffic, next.Release.Aborted = slices.Clone(d.Traffic), !d.Release.withdrawn()
-	next.AbortedRollout = r.Revision
+	next := d.Next(ChangeAbort, Author{}).withRolloutAborted(r, baseline)
 	next.withdrawScalesAndRestarts(c)
 	return next, true, next.Validate()
+}
+
+// withRolloutAborted returns d with the baseline's release, and a request to roll r back.
+func (d Desired) withRolloutAborted(r Rollout, baseline Revision) Desired {
+	next := d.revertedTo(baseline)
+	next.Traffic, next.Release.Aborted = slices.Clone(d.Traffic), !d.Release.withdrawn()
+	next.AbortedRollout = r.Revision
+	return next
 }
 
 // withdrawAbort requests the release of an aborted rollout again, if d's split keeps it although the abort has not
