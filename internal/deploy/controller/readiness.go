@@ -421,7 +421,7 @@ func describeInstance(s service.Slot, i fleet.Instance) string {
 // alreadyAnswers reports whether the named revision runs, and gets the requests of one that is [service.Rollout.Convicted].
 func (rd *readiness) alreadyAnswers(revision string) bool {
 	s := rd.op.snapshot()
-	if r := &s.Catalog.Value.Rollout; !r.Convicted() || r.Baseline != revision {
+	if r := &s.Catalog.Value.Rollout; !r.Convicted() || r.Findings.Conviction.Baseline != revision {
 		return false
 	}
 	return rd.countLive(s.Revision(revision).Value) > 0

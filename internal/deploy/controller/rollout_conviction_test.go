@@ -110,13 +110,13 @@ func TestRollback_SaysHowToUseTheRunningInstances(t *testing.T) {
 	})
 }
 
-func TestRollback_ThatFailsDuringACanaryAbortsIt(t *testing.T) {
+func TestRollback_ThatFailsDuringACanaryContinuesAutomatically(t *testing.T) {
 	withShrunkenBaseline(t, func(r *rolloutFixture) {
 		if _, err := r.rollback("hello", ""); err != nil {
 			t.Fatal(err)
 		}
 		result := r.watch(r.leader, state.Target{Service: "hello", Generation: r.desired("hello").Generation})
-		r.awaitStatus(2*time.Minute, service.PhaseRollingBack, service.ReasonAborted)
+		r.awaitStatus(2*time.Minute, service.PhaseRollingBack, service.ReasonRollbackRequested)
 		time.Sleep(5 * time.Minute)
 		if got := result(); got == nil || got.Outcome != "failed" {
 			t.Errorf("the rollback's result = %+v, want failed", got)
@@ -131,6 +131,10 @@ func TestRollback_ThatFailsDuringACanaryAbortsIt(t *testing.T) {
 				r.hosts.Kill(i.ID)
 			}
 		}
-		r.awaitRollback(5*time.Minute, service.ReasonAborted, 4)
+		r.awaitStatus(5*time.Minute, service.PhaseRolledBack, service.ReasonRollbackRequested)
+		if !r.catalog("hello").Rollout.Unanswered(r.desired("hello")) {
+			t.Error("repeating the command would go back one revision too far")
+		}
+		r.awaitRollback(time.Second, service.ReasonRollbackRequested, 4)
 	})
 }

@@ -370,7 +370,7 @@ func (pr *provisioner) scaleDownAdvice(revision string) string {
 	if live == 0 || live >= d.Instances || d.Autoscaling.Enabled() {
 		return ""
 	}
-	return fmt.Sprintf("; to use only its running instances, run `fairlead scale %s %d`, and try again", s.Service, live)
+	return fmt.Sprintf("; to use only its running instances, run `fairlead scale %s %d` before a retry", s.Service, live)
 }
 
 func (pr *provisioner) activeSlots() (slots []service.Slot) {

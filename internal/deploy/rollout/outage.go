@@ -13,6 +13,9 @@ import (
 // reconnectTime is how long a revision may still fail once its dependencies have returned.
 const reconnectTime = 15 * time.Second
 
+// convictionLifetime is how long after it was made a proxy's conviction may still be among the evidence.
+const convictionLifetime = routing.BreakerPeriod + 10*time.Second
+
 // unavailableDependencies returns those of the workload's dependencies that have no working instance.
 func unavailableDependencies(s *service.Snapshot, cs *service.ClusterState) (names []string) {
 	for _, name := range s.Dependencies {
@@ -55,7 +58,7 @@ func (r *release) findOutage() (o outage) {
 	case !seen:
 	case ago < reconnectTime:
 		o.State = judge.Ongoing
-	case ago < reconnectTime+routing.BreakerPeriod:
+	case ago < reconnectTime+convictionLifetime:
 		o.State = judge.JustEnded
 	case ago < r.revision(r.Revision).Template.EffectiveReadyTimeout():
 		o.State = judge.Recent

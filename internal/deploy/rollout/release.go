@@ -66,6 +66,8 @@ func (r *release) obeyOperator() bool {
 		r.keepForOperator()
 	case r.Phase == service.PhaseRollingBack:
 		r.continueRollback()
+	case r.s.Desired.Value.ResumesRollback(r.Revision):
+		r.rollBack(service.ReasonRollbackRequested, "an operator asked for a rollback, whose first attempt failed")
 	case r.s.Desired.Value.AbortedRollout == r.Revision:
 		r.rollBack(service.ReasonAborted, "an operator aborted its rollout")
 	case splitByHand:
@@ -79,6 +81,7 @@ func (r *release) obeyOperator() bool {
 }
 
 func (r *release) judgePhase() {
+	r.Findings = service.Findings{} // of a rollback that was called off
 	switch {
 	case r.Experiment().Running():
 		r.experiment()

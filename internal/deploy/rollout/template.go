@@ -118,14 +118,14 @@ func (t Template) following(facts TemplateFacts) Template {
 	return next.withDeployments(facts)
 }
 
-// missedRollout reports whether one of t's Deployments has only a template that t cannot have left it with. Its pods
-// were then replaced while there was no leader.
+// missedRollout reports whether one of t's Deployments has only a template that neither t nor an undo can have left it
+// with. Its pods were then replaced while there was no leader.
 func (t Template) missedRollout(d podtemplate.Deployment) bool {
-	revision := newest(d)
-	if t.isOpen() && (revision == t.Revision || revision == t.Baseline) {
-		return false
+	expected := []string{t.Baseline, t.survivor()}
+	if t.isOpen() {
+		expected = append(expected, t.Revision)
 	}
-	return revision != t.survivor() && slices.Contains(t.Deployments, d.Ref)
+	return slices.Contains(t.Deployments, d.Ref) && !slices.Contains(expected, newest(d))
 }
 
 // survivor returns the template that t has left its Deployments with, or would if it ended now.

@@ -142,7 +142,9 @@ func TestEvaluateTemplate(t *testing.T) {
 			wait 11m
 			=> a>c Complete proceed
 			pods a:3/3
-			=> c>a Watching proceed`,
+			=> a>c Complete proceed
+			pods a:3/3 c:0/1
+			=> a>c Progressing hold rescue`,
 		"a fix is neither delayed nor undone": `
 			pods a:3/3 b:1/1
 			convict

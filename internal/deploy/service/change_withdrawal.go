@@ -45,6 +45,11 @@ func (d Desired) withoutRollback(c Catalog, latest Revision) Desired {
 	return d
 }
 
+// ResumesRollback reports whether it was a [Withdrawal], and not an operator, that has aborted the rollout of revision.
+func (d *Desired) ResumesRollback(revision string) bool {
+	return d.AbortedRollout == revision && d.ChangeAt(d.lastRequest(), "").Kind == ChangeAutoRollback
+}
+
 // AfterWithdrawal is a dry run of the [Withdrawal]: it returns the records as that would leave them. If no command has
 // failed, it returns s.
 func (s *Snapshot) AfterWithdrawal() *Snapshot {

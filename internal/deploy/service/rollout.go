@@ -38,6 +38,7 @@ const (
 	ReasonTestingCaller         alert.Reason = "TestingCaller"         // an [Experiment] is running
 	ReasonBreaksCaller          alert.Reason = "BreaksCaller"
 	ReasonAborted               alert.Reason = "Aborted"
+	ReasonRollbackRequested     alert.Reason = "RollbackRequested" // by a command that failed during the steps
 	ReasonVerified              alert.Reason = "Verified"
 	ReasonNotVerified           alert.Reason = "NotVerified"
 )

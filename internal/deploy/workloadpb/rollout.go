@@ -15,7 +15,8 @@ func RolloutProto(r service.RolloutStatus) *fairleadv1.Rollout {
 	if r.Revision == "" {
 		return nil
 	}
-	if r.Reason == service.ReasonAborted || r.Reason == alert.Reason(service.FailureRelease) {
+	switch r.Reason {
+	case service.ReasonAborted, service.ReasonRollbackRequested, alert.Reason(service.FailureRelease):
 		r.Analysis = canary.Result{} // no comparison ended the rollout, so the stored one is that of an earlier step
 	}
 	out := &fairleadv1.Rollout{

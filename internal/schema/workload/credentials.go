@@ -4,25 +4,29 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode"
 
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
+
+// issuedTokenPattern matches the start of the tokens of providers that give theirs a fixed prefix, and of JSON Web Tokens.
+const issuedTokenPattern = `\b(?:[sr]k_(?:live|test)_|whsec_|gh[opsur]_|github_pat_|glpat-|xox[abprs]-)[\w-]{6}|` +
+	`\b(?:sk-|SG\.)[\w-]{20}|\beyJ[\w-]+\.eyJ`
 
 var (
 	credentialName = naming.LazyRegexp(`(?i)PASS|(_|\w)PWD|_PW$|SECRET|TOKEN|KEY|CREDENTIAL|SALT|PEPPER|PRIVATE|AUTH(ORIZATION)?$|_DSN|WEBHOOK|LICENSE|COOKIE$`)
 	// credentialValue matches a URL with a user or a query, a connection string with a password, a bearer token and a private key.
 	credentialValue = naming.LazyRegexp(`(?i)://[^/\s]*@|://\S*\?\S*=|\w:\S+@tcp\(|(password|pwd|secret|token|authorization)"?\s*[=:]|\bbearer \S|PRIVATE KEY`)
-	// issuedToken matches the tokens of providers that give theirs a fixed prefix, and JSON Web Tokens.
-	issuedToken = naming.LazyRegexp(`\b(?:[sr]k_(?:live|test)_|whsec_|gh[opsur]_|github_pat_|glpat-|xox[abprs]-)[\w-]{6}|` +
-		`\b(?:sk-|SG\.)[\w-]{20}|\beyJ[\w-]+\.eyJ`)
+	issuedToken     = naming.LazyRegexp(issuedTokenPattern)
 	// credentialOption matches an option that takes a credential, and captures that. It also finds one in a shell's script.
 	credentialOption = naming.LazyRegexp(`(?i)(?:^|\s)--?(?:[\w.-]*(?:password|passwd|passphrase|secret|token|(?:api|access|secret)[_-]?key)|` +
 		`(?:[\w.-]*[_.-]|require)?pass|masterauth)(?:=|\s+)["']?([^\s"'-][^\s"']*)`)
-	// labeledCredential captures the credential in an assignment or a header, unless it is a reference to a variable.
-	labeledCredential = naming.LazyRegexp(`(?i)(?:(?:password|pwd|secret|token)"?\s*[=:]\s*|\bbearer )["']?([^\s"'$][^\s"';&]*)`)
-	// leadingName matches the variable or option to which a word assigns its rest.
-	leadingName = naming.LazyRegexp(`^[\w.-]+=`)
+	// inlineCredentials capture one in a shell's script: the value of a variable or a header, unless it refers to another
+	// variable, a URL with a user, and a provider's token.
+	inlineCredentials = []func() *regexp.Regexp{
+		naming.LazyRegexp(`(?i)(?:(?:password|\wpwd|secret|token)=|authorization: *bearer )["']?([^\s"'$][^\s"';&]*)`),
+		naming.LazyRegexp(`(\w+://[^/\s]*@[^\s"']*)`),
+		naming.LazyRegexp(`((?:` + issuedTokenPattern + `)[\w.-]*)`),
+	}
 )
 
 // IsCredential guesses whether a variable's value must be kept from those who may only view the service.
@@ -55,15 +59,15 @@ func DescribeCommand(command []string) string { return ShellQuote(HideCredential
 
 // CredentialsIn returns the credentials in a command's arguments, each of which may be a shell's script.
 func CredentialsIn(command []string) (values []string) {
-	separates := func(r rune) bool { return unicode.IsSpace(r) || r == '"' || r == '\'' }
 	for i, argument := range command {
 		values = append(values, optionCredentials(command, i)...)
-		values = append(values, captures(labeledCredential(), argument)...)
-		for word := range strings.FieldsFuncSeq(argument, separates) {
-			_, afterScheme, _ := strings.Cut(word, "://")
-			if strings.Contains(afterScheme, "@") || issuedToken().MatchString(word) {
-				values = append(values, leadingName().ReplaceAllString(word, ""))
-			}
+		_, afterScheme, _ := strings.Cut(argument, "://")
+		if isURL := !strings.Contains(argument, " "); isURL && strings.Contains(afterScheme, "@") {
+			values = append(values, argument)
+			continue
+		}
+		for _, pattern := range inlineCredentials {
+			values = append(values, captures(pattern(), argument)...)
 		}
 	}
 	return values

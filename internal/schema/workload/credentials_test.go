@@ -27,15 +27,17 @@ func TestHideCredentials(t *testing.T) {
 
 func TestCredentialsIn(t *testing.T) {
 	for command, want := range map[string]string{
-		"serve|--password|plum":                        "plum",
-		"sh|-c|DB_PASSWORD=plum; exec serve":           "plum",
-		"sh|-c|export API_TOKEN='plum' && serve":       "plum",
-		"curl|-H|Authorization: Bearer plum":           "plum",
-		"sh|-c|migrate 'postgres://app:plum@db' up":    "postgres://app:plum@db",
-		"serve|--db=postgres://app:plum@db":            "postgres://app:plum@db",
-		"sh|-c|STRIPE=sk_test_plumtree pay":            "sk_test_plumtree",
-		`sh|-c|PGPASSWORD="$DB_PASSWORD" psql`:         "",
-		"sh|-c|PORT=8080 serve https://example.com/?a": "",
+		"serve|--password|plum":                                             "plum",
+		"sh|-c|DB_PASSWORD=plum; exec serve":                                "plum",
+		"sh|-c|export API_TOKEN='plum' && serve":                            "plum",
+		"curl|-H|Authorization: Bearer plum":                                "plum",
+		"sh|-c|migrate 'postgres://app:plum@db' up":                         "postgres://app:plum@db",
+		"serve|postgres://app:it's@db":                                      "postgres://app:it's@db",
+		"serve|--upstream=auth-token:8080|PWD=/app":                         "",
+		"sh|-c|echo missing bearer token; get https://example.com/@scope/x": "",
+		"sh|-c|STRIPE=sk_test_plumtree pay":                                 "sk_test_plumtree",
+		`sh|-c|PGPASSWORD="$DB_PASSWORD" psql`:                              "",
+		"sh|-c|PORT=8080 serve https://example.com/?a":                      "",
 	} {
 		if got := CredentialsIn(strings.Split(command, "|")); !slices.Equal(got, strings.Fields(want)) {
 			t.Errorf("%s has the credentials %q, want %q", command, got, want)
