@@ -3,6 +3,8 @@ package engine
 import (
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/fairlead-platform/fairlead/internal/schema/routing"
 	"github.com/fairlead-platform/fairlead/internal/schema/slo"
 	"github.com/fairlead-platform/fairlead/view"
@@ -12,6 +14,37 @@ import (
 type viewPublisher struct {
 	*shard
 	pending slo.DeferredChanges // services with delayed changes
+	// routeTurns admits route changes during overload.
+	routeTurns *rate.Limiter
+}
+
+// An overloaded shard still publishes a few route changes at once, so that a single deploy or rollback is not held up. Any
+// more wait for their service's batch, which slows down a mass deploy.
+const (
+	routeTurnInterval = 2 * time.Second
+	routeTurnBurst    = 4
+)
+
+func newViewPublisher(sh *shard) viewPublisher {
+	return viewPublisher{shard: sh, routeTurns: rate.NewLimiter(rate.Every(routeTurnInterval), routeTurnBurst)}
+}
+
+// routeChange says whether a service's view reflects its latest route and planned stops.
+type routeChange int
+
+const (
+	routePublished routeChange = iota
+	routeQueued
+	routeAdmitted // the next view includes it
+)
+
+func (s *serviceState) queueRouteChange() { s.routeChange = max(s.routeChange, routeQueued) }
+
+// admitRouteChange lets a service's queued route change be published, unless that has to wait because of overload.
+func (vp *viewPublisher) admitRouteChange(name string) {
+	if s := vp.services.get(name); s.routeChange == routeQueued && (!vp.eval.Shedding || vp.routeTurns.Allow()) {
+		s.routeChange = routeAdmitted
+	}
 }
 
 // publish sends changed views to subscribers, and returns their number. Urgent changes are always sent. Batched
@@ -19,7 +52,7 @@ type viewPublisher struct {
 func (vp *viewPublisher) publish(onTick bool) (views int) {
 	vp.eval.Shedding = vp.pace.Load().shedding
 	for _, name := range vp.pending.Services() {
-		if vp.due(name, onTick) {
+		if vp.admitRouteChange(name); vp.due(name, onTick) {
 			vp.eval.MarkDirty(name)
 		}
 	}
@@ -32,11 +65,10 @@ func (vp *viewPublisher) publish(onTick bool) (views int) {
 	return views
 }
 
-// due reports whether a service's batched changes must be published now. Route changes wait only under
-// overload, because rollouts depend on them.
+// due reports whether a service's batched changes must be published now.
 func (vp *viewPublisher) due(name string, onTick bool) bool {
 	return onTick && vp.pending.Due(name, time.Since(vp.startedAt), vp.pace.Load().window) ||
-		vp.services.get(name).routePending && !vp.eval.Shedding
+		vp.services.get(name).routeChange == routeAdmitted
 }
 
 // publishService sends one service's view if it has changed, and reports whether it has.
@@ -49,6 +81,7 @@ func (vp *viewPublisher) publishService(name string, onTick bool) bool {
 		return false
 	}
 	vp.eval.TakeIfDirty(name)
+	vp.admitRouteChange(name)
 	first := vp.eval.View(name) == nil
 	p, s := vp.eval.Publish(name, vp.due(name, onTick)), vp.services.get(name)
 	if kind := p.Kind; first && p.Changed && vp.checkRevisionShares(name, s) { // the previous leader has bypassed them too
@@ -65,8 +98,10 @@ func (vp *viewPublisher) publishService(name string, onTick bool) bool {
 	} else {
 		vp.pending.Done(name)
 	}
-	routeApplied := s.routePending && !p.Deferred
-	s.routePending = s.routePending && !routeApplied
+	routeApplied := s.routeChange != routePublished && !p.Deferred
+	if routeApplied {
+		s.routeChange = routePublished
+	}
 	vp.latency.recordPublished(name, p.Changed, time.Now())
 	vp.updateHealthAlerts(name, p)
 	if vp.summarize(name); routeApplied {
@@ -126,7 +161,7 @@ func (e *Engine) Withdraw(service string, instances []string) {
 	e.command(service, func(sh *shard) {
 		for _, id := range instances {
 			if sh.inventory.PlanStop(service, id) {
-				sh.services[service].routePending = true
+				sh.services[service].queueRouteChange()
 				sh.requestFlush()
 			}
 		}

@@ -134,7 +134,7 @@ func TestFailover_NoEmptyViewDuringDeploy(t *testing.T) {
 	})
 }
 
-func TestPublish_RouteChangeIsImmediateUnlessShedding(t *testing.T) {
+func TestPublish_OverloadDelaysOnlyFrequentRouteChanges(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		c := newFakeClient(t)
 		p, l, end := r.startUnrouted(c)
@@ -150,16 +150,22 @@ func TestPublish_RouteChangeIsImmediateUnlessShedding(t *testing.T) {
 		}
 		c.saturate(true)
 		time.Sleep(20 * time.Second)
-		l.setRoutes(routeTo("s-00001"))
-		time.Sleep(2 * urgentPublishInterval)
-		synctest.Wait()
-		if reason, reflects := p.ViewReflects("s", 4); reflects || fmt.Sprint(c.picks()) != "[j1]" {
-			t.Errorf("while shedding: picks = %s (%s), want [j1]", c.picks(), reason)
+		revisions, picks := []string{"s-00001", "s-00002"}, []string{"[i1]", "[j1]"}
+		commit := uint64(3)
+		for i := range routeTurnBurst + 1 {
+			commit++
+			l.setRoutes(routeTo(revisions[i%2]))
+			time.Sleep(2 * urgentPublishInterval)
+			synctest.Wait()
+			reason, reflects := p.ViewReflects("s", commit)
+			if want := i < routeTurnBurst; reflects != want || (fmt.Sprint(c.picks()) == picks[i%2]) != want {
+				t.Errorf("change %d while shedding: picks = %s (%s), want it published: %v", i+1, c.picks(), reason, want)
+			}
 		}
-		time.Sleep(30 * time.Second)
+		time.Sleep(routeTurnInterval + time.Second)
 		synctest.Wait()
-		if reason, reflects := p.ViewReflects("s", 4); !reflects || fmt.Sprint(c.picks()) != "[i1]" {
-			t.Errorf("after the batch window: picks = %s (%s), want [i1]", c.picks(), reason)
+		if reason, reflects := p.ViewReflects("s", commit); !reflects || fmt.Sprint(c.picks()) != picks[routeTurnBurst%2] {
+			t.Errorf("after its turn: picks = %s (%s), want the last change", c.picks(), reason)
 		}
 	})
 }

@@ -20,12 +20,12 @@ import (
 
 // serviceState is what the engine tracks for a service that has a route or an instance.
 type serviceState struct {
-	handle       serviceHandle
-	contract     eligibility.Contract // the effective one
-	route        routing.Route
-	routed       bool     // the controller publishes a route
-	routePending bool     // the view does not reflect the latest route or planned stop yet
-	revisions    []string // those of the instances that Fairlead does not deploy
+	handle      serviceHandle
+	contract    eligibility.Contract // the effective one
+	route       routing.Route
+	routed      bool // the controller publishes a route
+	routeChange routeChange
+	revisions   []string // those of the instances that Fairlead does not deploy
 	// sources is the list that the view reflects. awaitsSources is set until it first has their instances.
 	sources         policy.Sources
 	awaitsSources   bool
@@ -224,7 +224,8 @@ func (sh *shard) applyRoute(r routing.Route) {
 		return
 	}
 	sh.errors.reroute(s.route, r)
-	s.route, s.routed, s.routePending = r, true, true
+	s.route, s.routed = r, true
+	s.queueRouteChange()
 	if sh.services.updateViewRoute(sh.eval, r.Service); s.sources.External() {
 		sh.applyAttributes(r.Service) // they list the protocols of the routed revisions
 	}

@@ -210,13 +210,16 @@ func TestShedding_RolloutKeepsLiveEndpoints(t *testing.T) {
 				c.saturate(true)
 				ctx, end := context.WithCancel(r.t.Context())
 				l, done := &switchingLeader{fakeLeader: first.fake}, make(chan struct{})
+				e := New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Publisher: c, Acks: c})
 				go func() {
 					defer close(done)
-					New(Config{Store: r.store, Bucket: r.bucket, Sources: onlyHosts(r.hosts), Publisher: c, Acks: c}).Run(ctx, l, l)
+					e.Run(ctx, l, l)
 				}()
 				defer func() { <-done }()
 				defer end()
 				time.Sleep(20 * time.Second) // let the batch window reach its maximum
+				// As in a mass deploy, other services take every turn.
+				e.queryAll(func(sh *shard) { sh.publisher.routeTurns.SetBurst(0) })
 				for i := range 3 {
 					r.hosts.start(newInstance(fmt.Sprint("j", i+1), "s-00002", fleet.InstanceLive))
 				}

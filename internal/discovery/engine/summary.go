@@ -60,7 +60,7 @@ func (sh *shard) summarize(name string) {
 		return
 	}
 	next := &summary{
-		view: sh.eval.View(name), routePending: s.routePending, declared: s.declared, lastRequest: s.lastRequest, traffic: s.meanTraffic,
+		view: sh.eval.View(name), routePending: s.routeChange != routePublished, declared: s.declared, lastRequest: s.lastRequest, traffic: s.meanTraffic,
 		info: outcome.ServiceInfo{Callers: sh.eval.Attributes(name).Callers, Revisions: slices.Clone(s.revisions), ByGroup: true},
 	}
 	for _, split := range s.route.Splits {

@@ -145,7 +145,7 @@ func (ls *leaderState) newShard(number int, eval *evaluate.Evaluator, alerts *hi
 	}
 	sh.urgent, sh.bulk, sh.stopped = make(chan func(), inboxSize), make(chan func(), inboxSize), make(chan struct{})
 	sh.inventory = inventory.New(inventory.Config{Owner: instanceOwner{sh}, Eval: eval, Ingest: sh.ingest, Deployments: ls.leader, Index: ls.index, Log: ls.log})
-	sh.publisher.shard, sh.failover.sh, sh.ingest.FollowsRoute = sh, sh, eval.FollowsRoute
+	sh.publisher, sh.failover.sh, sh.ingest.FollowsRoute = newViewPublisher(sh), sh, eval.FollowsRoute
 	sh.overrides = overrideSet{sh, map[string]map[string]policy.Override{}}
 	sh.guards = fractionGuardTracker{
 		eval: eval, records: ls.records, now: cfg.Now, log: ls.log, services: map[string]serviceGuards{},
