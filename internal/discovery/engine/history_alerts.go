@@ -20,6 +20,8 @@ const (
 	maxQuarantineAlerts = 10
 	// lastRemovalAlertPeriod ends an alert about a service that may have been shut down for good.
 	lastRemovalAlertPeriod = 15 * time.Minute
+	// inUsePeriod is how long after its last request a service counts as having callers.
+	inUsePeriod = 15 * time.Second
 )
 
 // historyAlerts derives alerts from verdict changes. A new leader adds the stored changes, and so
@@ -87,6 +89,22 @@ func (h *historyAlerts) add(r history.Record) (started condition.Alert, ok bool)
 	}
 	h.quarantines[r.Service] = append(h.quarantines[r.Service], quarantine{a, r.Instance, until})
 	return a, true
+}
+
+// noteRemovalInUse treats the removal of a static or leased instance as unplanned, if its service still has callers. Clients
+// such as Envoy do not report the requests that find no instance, so nothing else would show the outage.
+func (sh *shard) noteRemovalInUse(r *history.Record) {
+	x := &r.Registration
+	removed, declared := x.Gone && x.EverReady, x.Source == registry.Static || x.Source == registry.Lease
+	if _, noted := sh.historyAlerts.removals[r.Service]; noted || !removed || !declared {
+		return
+	}
+	if time.Since(sh.services.get(r.Service).lastRequest) < inUsePeriod {
+		a := condition.LastInstanceRemoved.Raise("The last instance, {instance}, was removed while the service was getting requests. "+
+			"Run `fairlead discovery history {service}`.", r.Instance, r.Service)
+		a.Since = r.At
+		sh.historyAlerts.removals[r.Service] = removal{Alert: a}
+	}
 }
 
 // prune forgets what can no longer lead to an alert.

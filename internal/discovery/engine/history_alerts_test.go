@@ -79,3 +79,21 @@ func TestAlerts_LastInstanceRemoved(t *testing.T) {
 		l.expectAllAlerts(t, "")
 	})
 }
+
+func TestAlerts_LastInstanceRemovedWhileInUse(t *testing.T) {
+	withFixture(t, func(r *fixture) {
+		l := r.startLeader()
+		defer l.stop()
+		time.Sleep(time.Second)
+		ids := l.register(t, 2)
+		for i, want := range []string{"", "m:LastInstanceRemoved:0"} {
+			l.renewFor(t, ids[i:], 20*time.Second)
+			l.query("m", func(sh *shard) { sh.services["m"].lastRequest = time.Now() })
+			if err := l.Deregister(ann, ids[i]); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(5 * time.Second)
+			l.expectAllAlerts(t, want)
+		}
+	})
+}

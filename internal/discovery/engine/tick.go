@@ -199,6 +199,7 @@ func (sh *shard) recordTransitions(n int) {
 		if a, quarantined := sh.historyAlerts.add(*r); quarantined {
 			sh.recordEvent(x.Service, alert.Alert{Reason: a.Reason, Details: a.Details, Message: string(a.Reason) + ": " + a.Message})
 		}
+		sh.noteRemovalInUse(r)
 	}
 	if sh.transitions = sh.transitions[len(records):]; len(sh.transitions) == 0 {
 		sh.transitions = nil
