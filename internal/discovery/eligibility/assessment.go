@@ -184,13 +184,23 @@ func (p *ProbeState) isCurrent(c *Params, probe LatestProbe) bool {
 // suspect, and another signal speaks for it. Readiness does so only for a recent ejection: an older one
 // predates the probers' fault.
 func (a *assessment) ejectedBySuspectProbers(c *Params, s *State) bool {
-	p, o := &s.Probes, &s.Outcomes
-	if s.Rule != FailingProbes && s.Rule != ProbeConnectionRefused || p.LastSuspect < s.Since || s.NeedsHalfOpen ||
-		o.failing(c) || o.LastRefusal != 0 && o.LastRefusal >= s.Since-windowSeconds {
+	p := &s.Probes
+	byProbes, suspectSince := s.Rule == FailingProbes || s.Rule == ProbeConnectionRefused, p.LastSuspect >= s.Since
+	if !byProbes || !suspectSince || s.ejectionConfirmed(c) {
 		return false
 	}
-	confirmed := slices.ContainsFunc(p.Slots[:], func(x LatestProbe) bool { return x.Result != Good && !x.Suspect && p.isCurrent(c, x) })
-	return !confirmed && (a.servesSinceEjection(s) || !a.selfStale && !s.Self.unready() && p.LastSuspect-s.Since <= 2*windowSeconds)
+	ready, recent := !a.selfStale && !s.Self.unready(), p.LastSuspect-s.Since <= 2*windowSeconds
+	return a.servesSinceEjection(s) || ready && recent
+}
+
+// ejectionConfirmed reports whether requests, or a prober that is not suspect, agree with the instance's ejection.
+func (s *State) ejectionConfirmed(c *Params) bool {
+	p, o := &s.Probes, &s.Outcomes
+	refusedRequests := o.LastRefusal != 0 && o.LastRefusal >= s.Since-windowSeconds
+	if s.NeedsHalfOpen || o.failing(c) || refusedRequests {
+		return true
+	}
+	return slices.ContainsFunc(p.Slots[:], func(x LatestProbe) bool { return x.Result != Good && !x.Suspect && p.isCurrent(c, x) })
 }
 
 // minConfirmingRequests is how many recent requests are needed to confirm a suspected failure.
