@@ -50,7 +50,8 @@ func hideInProbe(p *pb.Probe) {
 	if command := p.GetCommand(); len(command) > 1 {
 		p.Command = []string{command[0], workload.HiddenText}
 	}
-	if path, _, hasQuery := strings.Cut(p.GetPath(), "?"); hasQuery && workload.HasCredential(p.GetPath()) {
+	path, query, _ := strings.Cut(p.GetPath(), "?")
+	if workload.HasCredential(query) || len(workload.QueryCredentials(p.GetPath())) > 0 {
 		p.Path = path + "?" + workload.HiddenText
 	}
 	p.Headers = hiddenValues(p.GetHeaders())

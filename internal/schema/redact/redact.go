@@ -80,19 +80,12 @@ func (r *Redactor) AddAssignedCredentials(file string) {
 
 // AddProbeCredentials registers the credentials in a probe's query and headers. A program may log them with each request.
 func (r *Redactor) AddProbeCredentials(p fleet.Probe) {
-	_, query, _ := strings.Cut(p.Path, "?")
-	parameters, _ := url.ParseQuery(query) // it returns the valid ones
 	for name, value := range p.Headers {
-		parameters.Add(name, value)
-	}
-	for name, values := range parameters {
-		for _, value := range values {
-			if workload.IsCredential(name, value) {
-				r.Add(value)
-			}
+		if workload.IsCredential(name, value) {
+			r.Add(value)
 		}
 	}
-	for _, value := range workload.CredentialsIn(p.Command) {
+	for _, value := range slices.Concat(workload.QueryCredentials(p.Path), workload.CredentialsIn(p.Command)) {
 		r.Add(value)
 	}
 }

@@ -1,10 +1,12 @@
 package workload
 
 import (
+	"net/url"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/fairlead-platform/fairlead/internal/base/list"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 )
 
@@ -27,7 +29,41 @@ var (
 		naming.LazyRegexp(`(\w+://[^/\s]*@[^\s"']*)`),
 		naming.LazyRegexp(`((?:` + issuedTokenPattern + `)[\w.-]*)`),
 	}
+	// clientPasswords capture the password that a well-known client takes by a short option, which means something else
+	// to other programs. They apply to a whole command line.
+	clientPasswords = []func() *regexp.Regexp{
+		clientPassword(`(?:mysql|mariadb)[\w-]*`, `-p["']?`),
+		clientPassword(`(?:redis|valkey)-cli`, `-a +["']?`),
+		clientPassword(`mongo(?:sh|dump|restore)?|sshpass`, `-p +["']?`),
+		clientPassword(`curl`, `(?:-[a-z]*u *|--user +)["']?[^\s:]*:`),
+	}
+	// possibleCredentials capture a value in a command line that is often a credential, but may be an ordinary setting: that
+	// of an option, header or parameter with a name such as "key" or "auth", and a password in SQL.
+	possibleCredentials = []func() *regexp.Regexp{
+		naming.LazyRegexp(`(?i)(?:(?:^|\s)--?` + possibleName + ` +|\b` + possibleName + `(?:=|: +))["']?([^\s"'$/.-][^\s"';&]*)`),
+		naming.LazyRegexp(`(?i)\b(?:password|identified by) +'([^']+)'`),
+	}
 )
+
+const (
+	possibleName = `(?:[\w.-]*[_.-])?(?:(?:api)?key|auth|credentials?|token|secret|session|cookie)`
+	// minPossibleCredential keeps settings such as "--auth basic" from being redacted wherever their value occurs.
+	minPossibleCredential = 8
+)
+
+// clientPassword returns a pattern for the text that follows an option of a program, unless that refers to a variable.
+func clientPassword(program, option string) func() *regexp.Regexp {
+	return naming.LazyRegexp(`\b(?:` + program + `)(?: [^;&|\n]*?)? ` + option + `([^\s"'$-][^\s"']*)`)
+}
+
+// capturesInLine returns what the patterns capture in a whole command line.
+func capturesInLine(patterns []func() *regexp.Regexp, command []string) (values []string) {
+	line := strings.Join(command, " ")
+	for _, pattern := range patterns {
+		values = append(values, captures(pattern(), line)...)
+	}
+	return values
+}
 
 // IsCredential guesses whether a variable's value must be kept from those who may only view the service.
 func IsCredential(name, value string) bool {
@@ -40,14 +76,25 @@ func HasCredential(text string) bool {
 	return credentialValue().MatchString(text) || issuedToken().MatchString(text)
 }
 
+// QueryCredentials returns the credentials among the parameters in the query of a path.
+func QueryCredentials(path string) (values []string) {
+	_, query, _ := strings.Cut(path, "?")
+	parameters, _ := url.ParseQuery(query) // it returns the valid ones
+	for name, all := range parameters {
+		values = append(values, list.Filter(all, func(value string) bool { return IsCredential(name, value) })...)
+	}
+	return values
+}
+
 // HiddenText stands for a credential that a reader may not see.
 const HiddenText = "(hidden)"
 
 // HideCredentials returns a command without the arguments that may contain a credential.
 func HideCredentials(command []string) []string {
-	out := slices.Clone(command)
+	out, found := slices.Clone(command), capturesInLine(slices.Concat(clientPasswords, possibleCredentials), command)
 	for i, word := range command {
-		if HasCredential(word) || len(optionCredentials(command, i)) > 0 {
+		hasFound := slices.ContainsFunc(found, func(value string) bool { return strings.Contains(word, value) })
+		if hasFound || HasCredential(word) || len(optionCredentials(command, i)) > 0 {
 			out[i] = HiddenText
 		}
 	}
@@ -70,7 +117,12 @@ func CredentialsIn(command []string) (values []string) {
 			values = append(values, captures(pattern(), argument)...)
 		}
 	}
-	return values
+	for _, value := range capturesInLine(possibleCredentials, command) {
+		if len(value) >= minPossibleCredential && !slices.Contains(values, value) {
+			values = append(values, value)
+		}
+	}
+	return append(values, capturesInLine(clientPasswords, command)...)
 }
 
 // captures returns the first group of each match.

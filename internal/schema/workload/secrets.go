@@ -127,8 +127,8 @@ func (t Template) HoldsMountedFiles(secret string) bool {
 	return ofApplication && slices.Contains([]string{".files", ".config"}, path.Ext(secret))
 }
 
-// ArgumentVariablePrefix begins the name of the secret variable into which an argument of a Compose command is moved if
-// it contains a credential.
+// ArgumentVariablePrefix begins the names of some secret variables. If an argument of a Compose command contains a
+// credential, it is moved into such a variable.
 const ArgumentVariablePrefix = "COMPOSE_ARG_"
 
 // InstanceSecrets holds the secret values that an instance receives.
