@@ -125,6 +125,10 @@ func TestController_CustomResources(t *testing.T) {
 	c.Apply(ada)
 	c.awaitCondition("shop", "users.fairlead.dev/ada", "Ready=True")
 
+	t.Log("a service that only has settings is not ready while it is down")
+	c.Apply("apiVersion: fairlead.dev/v1\nkind: Service\nmetadata: {name: shop-idle, namespace: shop}\nfairlead: {exposure: {}}")
+	c.awaitCondition("shop", "services.fairlead.dev/shop-idle", "Ready=False/NoInstances")
+
 	t.Log("the other namespaced kinds work, and deleting prunes all but a volume's data")
 	c.Apply(`
 apiVersion: fairlead.dev/v1

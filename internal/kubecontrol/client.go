@@ -30,9 +30,10 @@ import (
 // from asCluster or asNamespace.
 type client struct {
 	fairleadv1connect.ResourceServiceClient
-	services fairleadv1connect.ServiceAPIServiceClient
-	jobs     fairleadv1connect.JobAPIServiceClient
-	secrets  fairleadv1connect.SecretAPIServiceClient
+	services  fairleadv1connect.ServiceAPIServiceClient
+	discovery fairleadv1connect.DiscoveryAPIServiceClient
+	jobs      fairleadv1connect.JobAPIServiceClient
+	secrets   fairleadv1connect.SecretAPIServiceClient
 
 	tables      *table.DB
 	inventory   Inventory
@@ -46,10 +47,17 @@ func newClient(m *Manager) *client {
 	return &client{
 		ResourceServiceClient: fairleadv1connect.NewResourceServiceClient(server, url, options),
 		services:              fairleadv1connect.NewServiceAPIServiceClient(server, url, options),
+		discovery:             fairleadv1connect.NewDiscoveryAPIServiceClient(server, url, options),
 		jobs:                  fairleadv1connect.NewJobAPIServiceClient(server, url, options),
 		secrets:               fairleadv1connect.NewSecretAPIServiceClient(server, url, options),
 		tables:                m.Sources.Store, inventory: m.Inventory, trustDomain: m.TrustDomain,
 	}
+}
+
+// health returns the health of a service of any source, or nil if discovery does not know it.
+func (c *client) health(ctx context.Context, name string) (*pb.ServiceHealth, error) {
+	instances, err := c.discovery.ListInstances(ctx, &pb.ListInstancesRequest{Service: name, Limit: 1})
+	return instances.GetHealth(), ignoreNotFound(err)
 }
 
 func withErrorCodes(next connect.UnaryFunc) connect.UnaryFunc {

@@ -103,7 +103,11 @@ func (s *customStatus) observe(ctx context.Context, api *client, d *declaration)
 		if err != nil {
 			return err
 		}
-		s.observeResource(r)
+		if s.observeResource(r); r.GetServiceStatus() != nil && s.isReady() {
+			health, err := api.health(ctx, d.name)
+			s.noteOutage(d.name, health)
+			return err
+		}
 	}
 	return nil
 }
@@ -120,12 +124,18 @@ func (s *customStatus) observeWorkload(w *pb.GetStatusResponse) {
 		s.set(crd.Ready, metav1.ConditionFalse, string(service.PhaseRolledBack), rollout.GetMessage())
 	case phase == service.PhaseProgressing, phase == service.PhaseConfirming:
 		s.set(crd.Ready, metav1.ConditionUnknown, reasonProgressing, rollout.GetMessage())
-	case health.GetState() == pb.HealthState_HEALTH_STATE_DOWN:
-		s.set(crd.Ready, metav1.ConditionFalse, cmp.Or(health.GetReasonCode(), "Down"), "Run `fairlead explain "+w.GetService()+"`.")
 	case health.GetState() == pb.HealthState_HEALTH_STATE_UNKNOWN:
 		s.set(crd.Ready, metav1.ConditionUnknown, cmp.Or(health.GetReasonCode(), "HealthUnknown"), "")
 	default:
 		s.set(crd.Ready, metav1.ConditionTrue, crd.Ready, "")
+		s.noteOutage(w.GetService(), health)
+	}
+}
+
+// noteOutage makes Ready false if the service is down.
+func (s *customStatus) noteOutage(name string, health *pb.ServiceHealth) {
+	if health.GetState() == pb.HealthState_HEALTH_STATE_DOWN {
+		s.set(crd.Ready, metav1.ConditionFalse, cmp.Or(health.GetReasonCode(), "Down"), "Run `fairlead explain "+name+"`.")
 	}
 }
 

@@ -3,6 +3,7 @@ package kubecontrol
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -51,13 +52,12 @@ func (d *derivedServices) awaitInstance(ctx context.Context, name string) {
 	ctx, cancel := context.WithTimeout(ctx, healthWait)
 	defer cancel()
 	retry.Until(ctx, 50*time.Millisecond, func() bool {
-		status, _ := d.api.services.GetStatus(ctx, &pb.GetStatusRequest{Service: name, OmitInstances: true})
-		for _, s := range status.GetSubscribers() {
-			if s.GetConnected() && !s.GetCurrent() {
-				return false
-			}
+		if health, _ := d.api.health(ctx, name); health.GetHealthy() == 0 { // the wait is limited, so an error only prolongs it
+			return false
 		}
-		return status.GetHealth().GetHealthy() > 0
+		clients, err := d.api.discovery.ListSubscribers(ctx, &pb.ListSubscribersRequest{Service: name})
+		behind := func(s *pb.SubscriberStatus) bool { return s.GetConnected() && !s.GetCurrent() }
+		return err == nil && clients.GetPublished() != "" && !slices.ContainsFunc(clients.GetSubscribers(), behind)
 	})
 }
 
