@@ -81,7 +81,7 @@ func printStatus(p *printer, s *fairleadv1.GetStatusResponse) {
 	if failed != nil {
 		p.line("%s %s (%s): %s", p.colorize(red, "failed release"),
 			cmp.Or(failed.GetRevision(), "traffic change"), failed.GetReasonCode(), failed.GetError())
-		p.line("               %s", service.FailedReleaseHint(s.GetService(), saga.Code(failed.GetReasonCode())))
+		p.line("               %s", service.FailedReleaseHint(s.GetService(), saga.Code(failed.GetReasonCode()), phaseOf(s.GetRollout())))
 	}
 	printMessages(p, "pending stop   ", s.GetStops())
 	printMessages(p, "note           ", s.GetNotes())

@@ -44,6 +44,11 @@ func TestRollback_DoesNotWaitForAScaleUp(t *testing.T) {
 			if choice, err := r.rollback("hello", ""); err != nil || !choice.Warm {
 				r.t.Fatalf("the rollback chose %+v: %v", choice, err)
 			}
+			result := r.watch(r.leader, state.Target{Service: "hello", Generation: r.desired("hello").Generation})
+			time.Sleep(10 * time.Second)
+			if got := result(); got == nil || got.Outcome != "done" {
+				r.t.Errorf("the rollback's result = %+v, want done\n%s", got, r.dump())
+			}
 		},
 	}
 	for release, strategy := range releases {

@@ -38,7 +38,7 @@ func (e *explainer) actions() (out alert.List) {
 		out.Add("Retrying", "The operation is retried automatically. To stop it, run `fairlead abort {service}`.", name)
 	}
 	if release, failed := e.stored.Operations().FailedRelease(); failed {
-		out.Add("ReleaseFailed", service.FailedReleaseHint("{service}", release.Code), name)
+		out.Add("ReleaseFailed", service.FailedReleaseHint("{service}", release.Code, e.Rollout.Phase), name)
 	}
 	if advice := service.PodAdvice(r.Code); advice != "" {
 		out.Add(alert.Reason(r.Code), advice)

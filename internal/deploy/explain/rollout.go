@@ -31,7 +31,7 @@ func describeSample(revision string, s canary.Summary, crashes int) alert.Alert 
 	sample := alert.New("RevisionSample", "{revision}: {errors} of {requests} requests failed", revision, s.Errors, s.Requests)
 	switch ended := s.Requests - s.Unfinished; {
 	case s.Requests == 0:
-		sample = alert.New("RevisionSample", "{revision}: no requests measured", revision)
+		sample = alert.New("RevisionSample", "{revision}: no requests in the last comparison", revision)
 	case ended == 0:
 		return alert.New("RevisionSample", "{revision}: none of {requests} requests has been answered", revision, s.Requests).
 			AppendIf(crashes > 0, ", unexpected exits: {crashes}", crashes).Append(".")

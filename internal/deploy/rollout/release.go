@@ -115,7 +115,7 @@ func (r *release) yieldToRollback() {
 func (r *release) keepForOperator() {
 	r.becomeFallback() // or it would be watched, and rolled back again on the evidence that the operator has seen
 	r.Step, r.Percent = len(r.Strategy.Canary), 100
-	r.enter(service.PhaseComplete, service.ReasonNotVerified, "%s could not be rolled back to %s, and an operator has chosen to keep it.",
+	r.enter(service.PhaseComplete, service.ReasonNotVerified, "An operator has chosen to keep %s, whose rollback to %s had not finished.",
 		r.Revision, r.Baseline)
 }
 

@@ -207,6 +207,9 @@ func (p changeProgress) needsNoMoreWork() bool {
 		return wentOn || !p.ended && p.saga.PauseReason != ""
 	case ChangeResume, ChangePromote:
 		return wentOn
+	case ChangeRollback: // it keeps the count of an unfinished scale, whose result is not its own
+		movedTraffic := func(r saga.Record) bool { return p.isCarriedBy(r) && r.Kind == WorkTraffic && r.State == saga.Done }
+		return wentOn && slices.ContainsFunc(p.Sagas, movedTraffic)
 	}
 	return false
 }

@@ -12,8 +12,8 @@ import (
 
 // Withdrawal is the change that takes back an [Operations.FailedTrafficCommand].
 type Withdrawal struct {
-	// Desired asks for the release and the split that are in effect, or aborts the canary that a rollback has failed
-	// to end. It has no author yet.
+	// Desired returns to the release and the traffic split that are serving. If the failed command was a rollback during
+	// a canary, it asks for that rollback to continue automatically. It has no author yet.
 	Desired Desired
 	digest  string // of Desired.Template
 }

@@ -302,9 +302,16 @@ func TestRollback_TagOnLatestKeepsFollowingLatest(t *testing.T) {
 	}
 }
 
+func TestFailedReleaseHint_SuggestsNoAbortOfARollback(t *testing.T) {
+	hint := FailedReleaseHint("s", FailureCrashLoop, PhaseRollingBack)
+	if strings.Contains(hint, "abort") || !strings.Contains(hint, "`fairlead promote s`") {
+		t.Errorf("hint = %q, want promote instead of abort", hint)
+	}
+}
+
 func TestFailedReleaseHint_SuggestsLogsOnlyIfProgramRan(t *testing.T) {
 	for code, want := range map[saga.Code]bool{FailureCannotStart: false, FailureCrashLoop: true} {
-		if hint := FailedReleaseHint("s", code); strings.Contains(hint, "fairlead logs s") != want {
+		if hint := FailedReleaseHint("s", code, ""); strings.Contains(hint, "fairlead logs s") != want {
 			t.Errorf("%s: %s", code, hint)
 		}
 	}

@@ -72,8 +72,9 @@ func IsReleaseFailure(code saga.Code) bool {
 	return podAdvice[code] != ""
 }
 
-// FailedReleaseHint tells the operator what to do after the deployed program failed with code.
-func FailedReleaseHint(service string, code saga.Code) string {
+// FailedReleaseHint tells the operator what to do after the deployed program failed with code. phase is that of the
+// service's rollout.
+func FailedReleaseHint(service string, code saga.Code, phase Phase) string {
 	if code == FailureNoBaseline {
 		return "The instances that are newer than the backup keep serving, but cannot be returned to. " +
 			"Deploy a version that you trust with --no-auto-rollback. Later releases are protected again."
@@ -87,6 +88,10 @@ func FailedReleaseHint(service string, code saga.Code) string {
 	}
 	if code == FailureHandoverUndone {
 		check = "the cause in `fairlead events " + service + "`"
+	}
+	if phase == PhaseRollingBack {
+		return fmt.Sprintf("The rollback has stalled. Check %s, then deploy a fix, run `fairlead retry %s`, "+
+			"or keep the new revision with `fairlead promote %[2]s`.", check, service)
 	}
 	return fmt.Sprintf("The release is not retried automatically. Check %s, then "+
 		"deploy a fix, run `fairlead retry %s`, or discard it with `fairlead abort %[2]s`.", check, service)

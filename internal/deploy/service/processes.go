@@ -62,6 +62,13 @@ func (r RunningRevision) SlotHealth(slot Slot, verdicts map[string]InstanceHealt
 	return best
 }
 
+// AllLive reports whether every slot has a live process.
+func (r RunningRevision) AllLive() bool {
+	return !slices.ContainsFunc(r.Slots, func(s Slot) bool {
+		return !slices.ContainsFunc(r.Processes(s, r.Cluster), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
+	})
+}
+
 // States that ProcessState returns in addition to those that hosts report.
 const (
 	InstanceCrashLoop       fleet.InstanceState = "crash-loop"

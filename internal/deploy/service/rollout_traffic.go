@@ -254,9 +254,7 @@ func (v RolloutView) YieldsToFix() bool { return v.rollbackStalled() && v.fixReq
 // BaselineRecovered reports whether a rollback that was overtaken can continue at once.
 func (v RolloutView) BaselineRecovered(cs *ClusterState) bool {
 	r := v.s.Revision(v.Baseline).Value
-	return !v.rollbackFailed() && len(r.Slots) > 0 && !slices.ContainsFunc(r.Slots, func(s Slot) bool {
-		return !slices.ContainsFunc(r.Processes(s, cs), func(i fleet.Instance) bool { return i.State == fleet.InstanceLive })
-	})
+	return !v.rollbackFailed() && len(r.Slots) > 0 && r.In(cs).AllLive()
 }
 
 // StartedTrafficChange reports whether the rollout, and not an operator, is the cause of any difference
@@ -266,12 +264,21 @@ func (v RolloutView) StartedTrafficChange() bool {
 	return (v.InEffect() || afterCheck && v.Requested() == v.CheckedAt && v.Serving(v.Revision) < v.CheckedAt) && v.IsCurrent()
 }
 
-// limit moves the revision's traffic beyond Percent to the baseline.
+// ceiling returns the greatest share that the revision may have. Once it is aborted it gains no traffic, even before the
+// rollout's record says that it is being rolled back.
+func (v RolloutView) ceiling() int {
+	if v.s.Desired.Value.AbortedRollout == v.Revision {
+		return min(v.Percent, v.Serving(v.Revision))
+	}
+	return v.Percent
+}
+
+// limit moves the revision's traffic beyond its ceiling to the baseline.
 func (v RolloutView) limit(shares []TrafficShare) []TrafficShare {
 	if !v.InEffect() {
 		return shares
 	}
-	left, moved := v.Percent, 0
+	left, moved := v.ceiling(), 0
 	for i := range shares {
 		if p := &shares[i]; p.Revision == v.Revision {
 			kept := min(p.Percent, left)
@@ -426,36 +433,4 @@ func (s Scaling) FixedCount(revision string, percent int) int {
 		return max(n, v.countAt(revision, percent))
 	}
 	return s.EffectiveDesired().Instances
-}
-
-// CapacityRule says which of a serving revision's instances must be live before its share changes.
-type CapacityRule int
-
-const (
-	NeedsOne  CapacityRule = iota // it is sized for any share
-	NeedsNone                     // a rollout takes traffic away from it
-	NeedsAll                      // a rollout has sized it for a smaller share
-)
-
-// CapacityFor returns the rule for giving percent of the traffic, which needs n instances, to a revision
-// that is already serving.
-func (s Scaling) CapacityFor(revision string, percent, n int) CapacityRule {
-	v, d := s.CurrentRollout(), s.Desired.Value
-	movesInSteps := v.SetsTraffic() || d.Strategy.With(d.StrategyOverride).gradual()
-	switch serving := v.Serving(revision); {
-	case percent < serving && movesInSteps:
-		return NeedsNone
-	case percent > serving && v.isUndersized(revision, n):
-		return NeedsAll
-	}
-	return NeedsOne
-}
-
-// isUndersized reports whether the rollout may have left the revision with fewer than n instances.
-func (v RolloutView) isUndersized(revision string, n int) bool {
-	if !v.includes(revision) {
-		return false
-	}
-	sizedForItsShare := v.Strategy.MaxSurge != "" || v.Strategy.gradual() && revision == v.Revision
-	return sizedForItsShare || v.SetsTraffic() && len(v.s.Revision(revision).Value.Slots) < n
 }

@@ -42,7 +42,7 @@ func (wt *watcher) result(c service.Change, o service.Outcome, r saga.Record) *R
 		return wt.newResult("superseded", r, o.Reason)
 	}
 	e := wt.newResult("failed", r, o.Reason)
-	e.Revision, e.ReasonCode, e.Hint = o.Revision, string(o.Code), wt.failureHint(o, r)
+	e.Revision, e.ReasonCode, e.Hint = o.Revision, string(o.Code), wt.failureHint(c, o, r)
 	if o.State != service.ChangeBlocked { // otherwise r is another change's
 		e.Step, e.LastLines = CurrentStep(r), r.LastLines
 	}
@@ -68,14 +68,18 @@ func (wt *watcher) doneResult(c service.Change, r saga.Record) *Result {
 	return e
 }
 
-func (wt *watcher) failureHint(o service.Outcome, r saga.Record) string {
+func (wt *watcher) failureHint(c service.Change, o service.Outcome, r saga.Record) string {
+	phase := wt.catalog.Value.Rollout.Phase
+	if c.Kind == service.ChangeRollback && phase == service.PhaseProgressing { // see [service.Withdrawal]
+		phase = service.PhaseRollingBack
+	}
 	switch {
 	case r.State == saga.Waiting:
 		return ""
 	case r.State == saga.Parked:
 		return "operator action is required; see `fairlead status " + wt.service + "` and `fairlead events " + wt.service + "`"
 	case service.IsReleaseFailure(o.Code):
-		return service.FailedReleaseHint(wt.service, o.Code)
+		return service.FailedReleaseHint(wt.service, o.Code, phase)
 	case o.State == service.ChangeAborted && o.Revision == "":
 		return "the change will not be retried"
 	}

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// BreakerPeriod is how long a conviction stands. The control plane normally ends the trial much sooner.
+// BreakerPeriod is how long a proxy keeps requests from a revision that it has found faulty, before it tries that again.
+// The control plane normally rolls the revision back much sooner.
 const BreakerPeriod = time.Minute
 
 // These bound the probability that a gateway, and the proxy of a caller, convict an innocent revision. A service has
