@@ -12,6 +12,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/health"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 	"github.com/fairlead-platform/fairlead/internal/deploy/state"
+	"github.com/fairlead-platform/fairlead/internal/deploy/volume"
 	"github.com/fairlead-platform/fairlead/internal/discovery/eligibility"
 	"github.com/fairlead-platform/fairlead/internal/discovery/engine"
 	"github.com/fairlead-platform/fairlead/internal/discovery/registry"
@@ -52,6 +53,7 @@ func (hr *healthReader) deployedHealth(
 	})
 	h := health.OfDeployed(c, revisions, cluster, verdicts, revoked)
 	h.Restoring = routes.Withheld
+	h.AwaitsVolume = slices.ContainsFunc(d.Template.VolumeNames(), func(name string) bool { return volume.IsReturning(cluster, name) })
 	h.ApplyStartOrStop(d)
 	addDoubt(&h, doubt)
 	return h

@@ -90,13 +90,15 @@ func (c *clueCache) changes(name string) (all []paging.Change) {
 	if c.deployed == nil {
 		c.deployed = c.reader.Controller.Services()
 	}
-	s := c.deployed[name]
-	if s == nil {
+	s, cluster := c.deployed[name], c.reader.Controller.ClusterState()
+	if s == nil || cluster == nil {
 		return nil
 	}
 	log := s.ChangeLog()
+	harmless := []service.ChangeKind{service.ChangePause, service.ChangeAbort, service.ChangeAutoRollback}
 	for _, x := range s.Desired.Value.Changes {
-		if harmless := []service.ChangeKind{service.ChangePause, service.ChangeAbort, service.ChangeAutoRollback}; !slices.Contains(harmless, x.Kind) {
+		beforeRestore, repeated := cluster.LostPeriod.EndedAfter(x.At), x.SameRelease && len(x.Diff) == 0
+		if !beforeRestore && !repeated && !slices.Contains(harmless, x.Kind) {
 			all = append(all, paging.Change{Kind: string(x.Kind), By: x.By, At: x.At, Undone: log.UndoneAt(x), First: x.Generation == 1})
 		}
 	}

@@ -35,23 +35,30 @@ func Alerts(s *service.Snapshot, cs *service.ClusterState) condition.Alerts {
 		out.Raise(condition.InstancesUnsupervised, "{unreachable} of {total} instances are on unreachable hosts. They may still be serving, "+
 			"but might not restart if they exit. Run `fairlead get hosts`.", h.Unreachable, h.Desired())
 	}
-	// Discovery raises this alert only for instances that have a process and have been ready.
-	if !s.IsPool() && h.Healthy+h.Unreachable+h.Unknown+h.Recovering == 0 && h.Unhealthy > 0 {
+	switch {
+	case s.IsPool():
+	case h.failsEverywhere() && h.Unreachable == 0: // discovery raises this only for instances that have a process and have been ready
 		out.Raise(condition.NoHealthyInstances, "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)
+	default:
+		out = append(out, crashAlerts(condition.InstancesCrashing, s, cs)...)
 	}
 	return out
 }
 
-// PoolAlerts returns an alert if instances of a pool's serving revision keep exiting. Discovery raises
-// the corresponding alerts for services.
-func PoolAlerts(s *service.Snapshot, cs *service.ClusterState) (out condition.Alerts) {
+// PoolAlerts returns an alert if instances of a pool's serving revision keep exiting.
+func PoolAlerts(s *service.Snapshot, cs *service.ClusterState) condition.Alerts {
 	if !s.IsPool() || s.Desired.Value.Deleted {
 		return nil
 	}
+	return crashAlerts(condition.CrashLoop, s, cs)
+}
+
+// crashAlerts raises c if instances of the revision with the most traffic keep exiting.
+func crashAlerts(c condition.Condition, s *service.Snapshot, cs *service.ClusterState) (out condition.Alerts) {
 	r := s.Revision(service.Primary(s.Catalog.Value.Traffic)).Value
 	crashing := list.Filter(r.Slots, func(slot service.Slot) bool { return r.In(cs).SlotHealth(slot, nil) == service.InstanceCrashing })
 	if len(crashing) > 0 {
-		out.Raise(condition.CrashLoop, "{count} of {total} instances of {revision} keep exiting. Run `fairlead logs {service} --previous`.",
+		out.Raise(c, "{count} of {total} instances of {revision} keep exiting. Run `fairlead logs {service} --previous`.",
 			len(crashing), len(r.Slots), r.Name, s.Service)
 	}
 	return out

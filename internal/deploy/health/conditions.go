@@ -65,6 +65,12 @@ var Conditions = []Condition{
 		holds:  func(h *Summary) bool { return !h.Observed },
 	},
 	{
+		Reason: ReasonRestoring, State: Down, Summary: "restoring from a backup",
+		Text:   "Its instances cannot start until a [restore](backup.md) has imported its volumes.",
+		Advice: "`fairlead alerts`",
+		holds:  func(h *Summary) bool { return h.AwaitsVolume && !h.mayServe() },
+	},
+	{
 		Reason: ReasonRestoring, State: Unknown, Summary: "restoring from a backup",
 		Text:   "Clients use cached routes after a [restore](backup.md).",
 		Advice: "`fairlead explain NAME`",

@@ -32,6 +32,7 @@ func TestHealth_State(t *testing.T) {
 		{"there are no instances", Summary{}, down, ReasonNoInstances},
 
 		// Missing evidence is not failure, and is not health.
+		{"its volume is being imported", Summary{Restoring: true, AwaitsVolume: true, Pending: 1}, down, ReasonRestoring},
 		{"restored routes are withheld", Summary{Restoring: true, Healthy: 2}, unknown, ReasonRestoring},
 		{"one has no evidence", Summary{Healthy: 1, Unknown: 1}, unknown, ReasonNoEvidence},
 		{"requests fail at one", Summary{Healthy: 1, Unknown: 1, FailuresUnconfirmed: true}, degraded, ReasonFailuresUnconfirmed},

@@ -40,6 +40,8 @@ type Summary struct {
 	// Restoring is true after a restore from backup, until the restored routes are published. Clients
 	// may then be using instances other than the counted ones.
 	Restoring bool
+	// AwaitsVolume is true while a restore has yet to import the data of one of its volumes.
+	AwaitsVolume bool
 	// SourceUnreadable is true if some of the counts are those that a source last reported.
 	SourceUnreadable bool
 	// NoRevision is true if no revision has traffic yet.

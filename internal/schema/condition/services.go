@@ -27,8 +27,8 @@ var (
 	})
 	LastInstanceRemoved = services.declare(declaration{
 		Reason: "LastInstanceRemoved", Severity: Critical, Pages: true, SharesPage: true, Delay: 10 * time.Second, Runbook: "no-healthy-instances",
-		Text: "The last leased, Kubernetes or AWS instance disappeared without a planned stop. It clears after 15 minutes, when another is " +
-			"registered, or when you delete a discovered service.",
+		Text: "The last leased, Kubernetes or AWS instance disappeared without a planned stop, or the last static or leased one was removed " +
+			"within 15 s of a reported request. It clears after 15 minutes, when another is registered, or when you delete a discovered service.",
 		Details: "`service`, `instance`, `cause`",
 		Advice:  "Run `fairlead discovery history SERVICE`.",
 	})
@@ -253,6 +253,12 @@ var (
 		Text:    "The controller cannot resolve a problem by itself.",
 		Details: "`service`",
 		Advice:  "Follow the message; see `fairlead explain SERVICE`.",
+	})
+	InstancesCrashing = services.declare(declaration{
+		Reason: "InstancesCrashing", Severity: Warning, Evident: true, Delay: time.Minute, Runbook: "no-healthy-instances",
+		Text:    "Some instances of a service keep exiting, while others serve.",
+		Details: "`service`, `revision`, `count`, `total`",
+		Advice:  "Run `fairlead logs SERVICE --previous`.",
 	})
 	CrashLoop = services.declare(declaration{
 		Reason: "CrashLoop", Severity: Warning, Evident: true, Pages: true, SharesPage: true, Delay: time.Minute, Runbook: "jobs-or-workers-failing",
