@@ -69,6 +69,24 @@ func TestRollout_CanaryAndAutomaticRollback(t *testing.T) {
 	expect("deploy web --env V=6", 0, "Watching", "Watching", "web-00006", 100)
 }
 
+func TestRollout_PromoteEndsAStalledRollback(t *testing.T) {
+	t.Parallel()
+	w, broken := newFixture(t), filepath.Join(t.TempDir(), "broken")
+	w.up("--min-ready", "500ms")
+	w.must("deploy", "web", "--instances", "2", "--", "/bin/sh", "-c", `test ! -e "$0" && exec "$1"`, broken, testapp)
+	w.startLoad("web", "/", 2)
+	w.must(strings.Fields("deploy web --canary 50 --pause-at 50 --step-duration 5s --step-timeout 2m --min-requests 1 --max-surge 1 -- " + testapp)...)
+	if err := os.WriteFile(broken, nil, 0o600); err != nil { // the baseline cannot get its second instance back
+		t.Fatal(err)
+	}
+	if r := w.run("abort", "web"); r.code != 1 || strings.Contains(r.all(), "fairlead abort") || !strings.Contains(r.all(), "fairlead promote web") {
+		t.Fatalf("abort exited with %d, want 1 and the advice to promote:\n%s", r.code, r.all())
+	}
+	if out := w.must("promote", "web").stdout; !strings.Contains(out, "web-00002 serves all traffic") {
+		t.Errorf("promote ended before the traffic had moved:\n%s", out)
+	}
+}
+
 func TestRollout_PruneWaitsForTheRelease(t *testing.T) {
 	t.Parallel()
 	w, dir := newFixture(t), t.TempDir()

@@ -215,9 +215,16 @@ func (a *serviceAPI) RollbackService(ctx context.Context, req *fairleadv1.Rollba
 		},
 	})
 	return &fairleadv1.RollbackServiceResponse{
-		Generation: generation, Revision: choice.Revision, Reason: choice.Reason, ReasonCode: string(choice.Code), Warm: choice.Warm,
+		Generation: generation, Revision: choice.Revision, Reason: choice.Reason, ReasonCode: string(choice.Code),
+		Warm:     choice.Warm && !a.lacksProcesses(ctx, req.GetService(), choice.Revision),
 		Warnings: conditionsProto(choice.Warnings), RenewedSecrets: choice.RenewedSecrets,
 	}, err
+}
+
+// lacksProcesses reports whether it is known that some slot of a revision has no live process.
+func (a *serviceAPI) lacksProcesses(ctx context.Context, name, revision string) bool {
+	s, cluster, err := a.state.Snapshot(ctx, name)
+	return err == nil && a.Leader.Leading() && !s.Revision(revision).Value.In(cluster).AllLive()
 }
 
 // AbortService cancels and undoes a service's rollout, or discards a failed release.

@@ -15,6 +15,7 @@ import (
 	"github.com/fairlead-platform/fairlead/internal/deploy/desired"
 	"github.com/fairlead-platform/fairlead/internal/deploy/saga"
 	"github.com/fairlead-platform/fairlead/internal/deploy/service"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service/servicetest"
 	"github.com/fairlead-platform/fairlead/internal/schema/fleet"
 	"github.com/fairlead-platform/fairlead/internal/schema/naming"
 	"github.com/fairlead-platform/fairlead/internal/schema/workload"
@@ -158,6 +159,15 @@ func TestRollback_MatchesDryRun(t *testing.T) {
 		w.seedTwoRevisions()
 		before := w.dumpStore()
 		dry, err := w.services.RollbackService(w.ctx, &fairleadv1.RollbackServiceRequest{Service: "hello", DryRun: true})
+		if err != nil || dry.Warm {
+			t.Fatalf("chose %v (%v), want a revision that is not warm, because its slot has no process", dry, err)
+		}
+		s, _, err := w.api.deps.state.Snapshot(w.ctx, "hello")
+		if err != nil {
+			t.Fatal(err)
+		}
+		w.cluster.Store(servicetest.HealthyCluster(s))
+		dry, err = w.services.RollbackService(w.ctx, &fairleadv1.RollbackServiceRequest{Service: "hello", DryRun: true})
 		if err != nil {
 			t.Fatal(err)
 		}

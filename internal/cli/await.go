@@ -44,7 +44,7 @@ func (inv *invocation) settle(wait waitFlag, change pendingChange) error {
 // recoveryWait is how long a deploy that changes nothing waits for a service that is down, as during a restart.
 const recoveryWait = 10 * time.Second
 
-// awaitServing fails if the service of a deploy that changed nothing stays down.
+// awaitServing fails if the service of a deploy that changed no instance stays down.
 func (inv *invocation) awaitServing(cl *client, op operation) error {
 	if op.wait.NoWait {
 		return nil

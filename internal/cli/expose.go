@@ -14,7 +14,7 @@ import (
 
 type exposeCmd struct {
 	serviceArg
-	Visibility  *string  `enum:"public,cluster-local" placeholder:"MODE" help:"public (default), or cluster-local for only the gateways' internal listener."`
+	Visibility  *string  `enum:"public,cluster-local" placeholder:"MODE" help:"public, or cluster-local for only the gateways' internal listener. Default: the current one, or public."`
 	HostName    []string `sep:"none" placeholder:"HOST[/PATH]" help:"Additional host name, such as shop.example.com, shop.example.com/api or *.example.com. May be repeated. Replaces the list; an empty value clears it."`
 	Concurrency *int32   `placeholder:"N" help:"Concurrent requests from each gateway to each instance. Default: 100."`
 

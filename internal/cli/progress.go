@@ -69,7 +69,7 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 	}
 	mayRelease := op.sagaKind() == "" && op.verb != "delete" || op.verb == "traffic"
 	op.hasOutput = mayRelease && len(template.GetReleaseCommand()) > 0
-	isDefault := op.wait.Wait.limit == 0
+	asked, isDefault := op, op.wait.Wait.limit == 0
 	if isDefault {
 		op.wait.Wait.limit = defaultWait(template)
 	}
@@ -85,6 +85,11 @@ func (inv *invocation) waitFor(cl *client, op operation) error {
 	for ctx.Err() == nil {
 		result, err := inv.watch(ctx, cl, op, p)
 		if result != nil {
+			if changedNoInstance := op.verb == "deploy" && !p.sawStep; changedNoInstance && result.GetOutcome() == "done" {
+				if err := inv.awaitServing(cl, asked); err != nil {
+					return err
+				}
+			}
 			follower.cl = cl
 			return follower.afterDeploy(result)
 		}
@@ -246,11 +251,12 @@ type progressPrinter struct {
 	out         *printer
 	stderr      *printer
 	shown       map[string]bool // keyed by attempt/step/state
-	lineOpen    bool            // the last line is temporary and must be cleared
-	currentStep string          // the running step and its message
-	outputLines int             // of the release command, printed so far
-	briefName   string          // the service, if the operation is brief
-	clock       *waitClock      // if set, it is held during openEndedSteps
+	sawStep     bool
+	lineOpen    bool       // the last line is temporary and must be cleared
+	currentStep string     // the running step and its message
+	outputLines int        // of the release command, printed so far
+	briefName   string     // the service, if the operation is brief
+	clock       *waitClock // if set, it is held during openEndedSteps
 }
 
 func (inv *invocation) newProgressPrinter() *progressPrinter {
@@ -264,6 +270,7 @@ func (inv *invocation) newProgressPrinter() *progressPrinter {
 // printStep prints a rollout step's status, unless it was already printed.
 func (p *progressPrinter) printStep(s *fairleadv1.StepProgress) {
 	sanitizeFields(s)
+	p.sawStep = true
 	key := fmt.Sprintf("%d/%s/%s", s.GetAttempt(), s.GetStep(), s.GetState())
 	if s.GetState() == "running" || s.GetState() == "waiting" || s.GetState() == "pending" {
 		p.currentStep = strings.TrimSuffix(s.GetStep()+" ("+s.GetText()+")", " ()")

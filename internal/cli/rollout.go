@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	fairleadv1 "github.com/fairlead-platform/fairlead/api/fairlead/v1"
+	"github.com/fairlead-platform/fairlead/internal/deploy/service"
 )
 
 type promoteCmd struct {
@@ -14,6 +15,7 @@ type promoteCmd struct {
 }
 
 func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
+	endsRollback := c.isRollingBack(cl, cmd.Name)
 	resp, err := cl.PromoteService(c.ctx, &fairleadv1.PromoteServiceRequest{Service: cmd.Name, Full: cmd.Full})
 	if err != nil {
 		return apiError(err)
@@ -29,6 +31,9 @@ func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
 	f.promotedTo = resp.GetPercent()
 	p := c.newProgressPrinter()
 	p.out.line("%s is promoted to %d%%", sanitize(resp.GetRevision()), f.promotedTo)
+	if endsRollback { // the rollout ends at once, and the traffic moves afterwards
+		return c.waitFor(cl, op)
+	}
 	r, err := f.poll(p)
 	if err != nil {
 		return err
@@ -37,6 +42,12 @@ func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
 		return f.reportSuperseded(resp.GetRevision(), r)
 	}
 	return f.follow(&fairleadv1.DeploymentResult{Rollout: r})
+}
+
+// isRollingBack reports whether a service's rollout is being rolled back. It leaves errors to the command's own request.
+func (inv *invocation) isRollingBack(cl *client, name string) bool {
+	r, _ := getRollout(inv.ctx, cl, operation{service: name})
+	return phaseOf(r) == service.PhaseRollingBack
 }
 
 type rolloutStatusCmd struct {
@@ -139,5 +150,7 @@ func (cmd *retryCmd) Run(c *invocation, cl *client) error {
 		return err
 	}
 	req := &fairleadv1.RetryServiceRequest{Service: cmd.Name}
-	return submitAndWait(c, cl, cl.RetryService, req, cmd.operation(cmd.Name, "retry", 0))
+	op := cmd.operation(cmd.Name, "retry", 0)
+	op.follow = op.follow && !c.isRollingBack(cl, cmd.Name) // that rollout ends as failed, although its rollback succeeds
+	return submitAndWait(c, cl, cl.RetryService, req, op)
 }

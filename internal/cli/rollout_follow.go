@@ -71,7 +71,7 @@ func (f *rolloutFollower) afterDeploy(result *fairleadv1.DeploymentResult) error
 	r := result.GetRollout()
 	switch {
 	case !f.op.follow || result.GetOutcome() != "done":
-	case r.GetGeneration() == f.op.generation,
+	case r.GetGeneration() == f.op.generation, f.op.verb == "promote",
 		r.GetRevision() == result.GetRevision() && (isActive(r) || r.GetGeneration() > f.op.generation):
 		return f.follow(result)
 	default:

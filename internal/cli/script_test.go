@@ -552,8 +552,9 @@ func (p *fakeServer) finishDeploy(d service.Desired) error {
 	if existing, err := p.findRevision(d); err != nil {
 		return err
 	} else if existing != "" {
-		p.runOnly(d.Service, existing)
-		return p.put(service.KindCatalog.Name, d.Service, updatedCatalog(d, before, existing))
+		after := updatedCatalog(d, before, existing)
+		p.runOnly(d.Service, runningRevisions(after)...)
+		return p.put(service.KindCatalog.Name, d.Service, after)
 	}
 	name := fmt.Sprintf("%s-%05d", d.Service, d.Generation)
 	r := saga.Record{ID: d.Service + ".deploy." + name, Kind: "deploy", Owner: d.Service, Subject: name, Generation: d.Generation, Attempt: 1, State: saga.Running, Started: time.Now()}
@@ -564,15 +565,25 @@ func (p *fakeServer) finishDeploy(d service.Desired) error {
 		}
 	}
 	r.State = saga.Done
-	p.runOnly(d.Service, name)
+	after := updatedCatalog(d, before, name)
+	p.runOnly(d.Service, runningRevisions(after)...)
 	return errors.Join(
 		p.put(service.KindRevision.Name, name, service.Revision{
 			Name: name, Service: d.Service, Number: d.Generation, State: service.RevisionServing, Template: d.Template, Force: d.Force,
 			Digest: d.Template.Digest(p.store.Incarnation()), Slots: []service.Slot{{ID: name + ".0", Host: "h1"}}, CreatedAt: time.Now(),
 		}),
-		p.put(service.KindCatalog.Name, d.Service, updatedCatalog(d, before, name)),
+		p.put(service.KindCatalog.Name, d.Service, after),
 		p.put(service.KindSaga.Name, r.ID, r),
 	)
+}
+
+// runningRevisions returns the revisions that the catalog keeps running.
+func runningRevisions(c service.Catalog) []string {
+	names := []string{c.Latest, cmp.Or(c.Warm, c.Latest)}
+	for _, share := range c.Traffic {
+		names = append(names, share.Revision)
+	}
+	return slices.Compact(slices.Sorted(slices.Values(names)))
 }
 
 // runOnly replaces a service's instances with one of each of the revisions.

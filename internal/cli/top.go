@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -158,7 +159,8 @@ func latencyText(d *durationpb.Duration) string {
 }
 
 func (cmd *topCmd) printHistory(c *invocation, cl *client) error {
-	if len(cmd.Status) > 0 || cmd.Method+cmd.Path+cmd.Caller != "" {
+	onlyFailed := len(cmd.Status) == 0 || slices.Equal(cmd.Status, []string{"failed"}) // the history has no others
+	if !onlyFailed || cmd.Method+cmd.Path+cmd.Caller != "" {
 		return errcode.New(errcode.Invalid, "remove the other filters", "only --revision can be combined with --since")
 	}
 	req := &fairleadv1.GetServiceTimelineRequest{

@@ -31,7 +31,7 @@ func checkBackups(ctx context.Context, r *report, api API, alerts []*pb.Alert) {
 	switch {
 	case len(*r) > before:
 	case len(list.GetBackups()) == 0:
-		r.skip("backups", "NoBackup", "The cluster has no backup, and no volume with data.", scheduleHint)
+		r.skip("backups", "NoBackup", "The cluster has no record of a backup, and no volume with data.", scheduleHint)
 	default:
 		age := time.Since(list.GetBackups()[0].GetTime().AsTime()).Round(time.Second)
 		r.ok("backups", "BackedUp", fmt.Sprintf("No volume lacks a recent backup. The last one began %s ago.", age))

@@ -40,6 +40,8 @@ type Access struct {
 	Callers    []string
 	Restricted bool
 	Exposed    bool
+	// ExposedLocally is set if the service's exposure is cluster-local, which no deploy changes.
+	ExposedLocally bool
 	// Paths restricts parts of the service.
 	Paths rules.Paths
 	// Opening is set while the service is cluster-local only because the deploy that makes it public is unfinished.
@@ -71,7 +73,7 @@ func (ix *Index) Access(s *service.Snapshot) Access {
 		e = record[policy.Exposure]{} // the protocol has changed since, and nobody has asked to admit requests
 	}
 	a := Access{
-		Service: s.Service, Visibility: routing.Hidden, Exposed: e.Exists(), HasOtherSources: others,
+		Service: s.Service, Visibility: routing.Hidden, Exposed: e.Exists(), ExposedLocally: e.Value.ClusterLocal, HasOtherSources: others,
 		Callers: p.Value.AllowedCallers, Restricted: authz.Restricts(p.Value.AllowedCallers), Paths: p.Value.Paths,
 		HostNames: append([]string{naming.LocalHost(s.Service)}, hosts...),
 	}
@@ -225,7 +227,8 @@ func (a Access) Condition() alert.Alert {
 		c = c.Append("Reachable by the gateways' local clients as {local}. Other clients need a host name or a route.", naming.LocalHost(a.Service))
 	case a.Visibility == routing.Internal:
 		c = c.Append("Cluster-local: workloads call it as http://{service}. Gateways serve it as {hosts} only at their --internal-listen address.",
-			a.Service, a.HostNames)
+			a.Service, a.HostNames).
+			AppendIf(a.ExposedLocally, " Its exposure keeps it so, until you run `fairlead expose {service} --visibility public`.", a.Service)
 	default:
 		return c.AppendIf(a.Reason != ReasonPool && a.Reason != ReasonCorrupt, "Allowed workloads call it as http://{service}. ", a.Service).
 			Append("Not reachable through gateways: "+unreachableCauses[a.Reason], a.Service)
