@@ -65,7 +65,8 @@ func (c *secretCache) Redactor(t workload.Template) (r redact.Redactor) {
 				r.Add(value)
 			}
 		}
-		for _, value := range workload.CredentialsIn(slices.Concat(container.Command, container.Container.Args, container.ReleaseCommand, container.SmokeTest)) {
+		inCommand := workload.CredentialsIn(slices.Concat(container.Command, container.Container.Args))
+		for _, value := range slices.Concat(inCommand, workload.CredentialsIn(container.ReleaseCommand), workload.CredentialsIn(container.SmokeTest)) {
 			r.Add(value)
 		}
 		for _, v := range container.Volumes {

@@ -2,6 +2,7 @@ package workloadpb
 
 import (
 	"maps"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -13,27 +14,30 @@ import (
 // HideCredentials removes from t what may be a credential. It replaces the maps and lists that it changes, because
 // stored records share them.
 func HideCredentials(t *pb.Template) {
-	t.Env, t.Command, t.ReleaseCommand = hiddenValues(t.GetEnv()), workload.HideCredentials(t.GetCommand()), workload.HideCredentials(t.GetReleaseCommand())
-	t.SmokeTest = workload.HideCredentials(t.GetSmokeTest())
+	t.Env, t.Command = hiddenValues(t.GetEnv()), hideInCommand(t.GetCommand(), t.GetContainer())
+	t.ReleaseCommand, t.SmokeTest = workload.HideCredentials(t.GetReleaseCommand()), workload.HideCredentials(t.GetSmokeTest())
 	t.Volumes = hiddenBackupCommands(t.GetVolumes())
-	containers := []*pb.Container{t.GetContainer()}
 	probes := []*pb.Probe{t.GetStartupProbe(), t.GetReadinessProbe(), t.GetLivenessProbe()}
 	for _, s := range t.GetSidecars() {
-		s.Env, s.Command = hiddenValues(s.GetEnv()), workload.HideCredentials(s.GetCommand())
+		s.Env, s.Command = hiddenValues(s.GetEnv()), hideInCommand(s.GetCommand(), s.GetContainer())
 		s.Volumes = hiddenBackupCommands(s.GetVolumes())
-		containers = append(containers, s.GetContainer())
 		probes = append(probes, s.GetStartupProbe(), s.GetLivenessProbe())
-	}
-	for _, c := range containers {
-		if c != nil {
-			c.Args = workload.HideCredentials(c.GetArgs())
-		}
 	}
 	for _, probe := range probes {
 		if probe != nil {
 			hideInProbe(probe)
 		}
 	}
+}
+
+// hideInCommand returns command without credentials, and hides those in the arguments of c, which may be nil. Both form
+// one command line.
+func hideInCommand(command []string, c *pb.Container) []string {
+	hidden := workload.HideCredentials(slices.Concat(command, c.GetArgs()))
+	if len(c.GetArgs()) > 0 {
+		c.Args = hidden[len(command):]
+	}
+	return slices.Clip(hidden[:len(command)])
 }
 
 func hiddenBackupCommands(mounts []*pb.VolumeMount) (out []*pb.VolumeMount) {

@@ -20,7 +20,7 @@ var (
 	credentialValue = naming.LazyRegexp(`(?i)://[^/\s]*@|://\S*\?\S*=|\w:\S+@tcp\(|(password|pwd|secret|token|authorization)"?\s*[=:]|\bbearer \S|PRIVATE KEY`)
 	issuedToken     = naming.LazyRegexp(issuedTokenPattern)
 	// credentialOption matches an option that takes a credential, and captures that. It also finds one in a shell's script.
-	credentialOption = naming.LazyRegexp(`(?i)(?:^|\s)--?(?:[\w.-]*(?:password|passwd|passphrase|secret|token|(?:api|access|secret)[_-]?key)|` +
+	credentialOption = naming.LazyRegexp(`(?i)(?:^|\s)--?(?:[\w.-]*(?:password|passwd|passphrase|secret|token|(?:api|access|secret|master)[_-]?key)|` +
 		`(?:[\w.-]*[_.-]|require)?pass|masterauth)(?:=|\s+)["']?([^\s"'-][^\s"']*)`)
 	// inlineCredentials capture one in a shell's script: the value of a variable or a header, unless it refers to another
 	// variable, a URL with a user, and a provider's token.
@@ -29,41 +29,7 @@ var (
 		naming.LazyRegexp(`(\w+://[^/\s]*@[^\s"']*)`),
 		naming.LazyRegexp(`((?:` + issuedTokenPattern + `)[\w.-]*)`),
 	}
-	// clientPasswords capture the password that a well-known client takes by a short option, which means something else
-	// to other programs. They apply to a whole command line.
-	clientPasswords = []func() *regexp.Regexp{
-		clientPassword(`(?:mysql|mariadb)[\w-]*`, `-p["']?`),
-		clientPassword(`(?:redis|valkey)-cli`, `-a +["']?`),
-		clientPassword(`mongo(?:sh|dump|restore)?|sshpass`, `-p +["']?`),
-		clientPassword(`curl`, `(?:-[a-z]*u *|--user +)["']?[^\s:]*:`),
-	}
-	// possibleCredentials capture a value in a command line that is often a credential, but may be an ordinary setting: that
-	// of an option, header or parameter with a name such as "key" or "auth", and a password in SQL.
-	possibleCredentials = []func() *regexp.Regexp{
-		naming.LazyRegexp(`(?i)(?:(?:^|\s)--?` + possibleName + ` +|\b` + possibleName + `(?:=|: +))["']?([^\s"'$/.-][^\s"';&]*)`),
-		naming.LazyRegexp(`(?i)\b(?:password|identified by) +'([^']+)'`),
-	}
 )
-
-const (
-	possibleName = `(?:[\w.-]*[_.-])?(?:(?:api)?key|auth|credentials?|token|secret|session|cookie)`
-	// minPossibleCredential keeps settings such as "--auth basic" from being redacted wherever their value occurs.
-	minPossibleCredential = 8
-)
-
-// clientPassword returns a pattern for the text that follows an option of a program, unless that refers to a variable.
-func clientPassword(program, option string) func() *regexp.Regexp {
-	return naming.LazyRegexp(`\b(?:` + program + `)(?: [^;&|\n]*?)? ` + option + `([^\s"'$-][^\s"']*)`)
-}
-
-// capturesInLine returns what the patterns capture in a whole command line.
-func capturesInLine(patterns []func() *regexp.Regexp, command []string) (values []string) {
-	line := strings.Join(command, " ")
-	for _, pattern := range patterns {
-		values = append(values, captures(pattern(), line)...)
-	}
-	return values
-}
 
 // IsCredential guesses whether a variable's value must be kept from those who may only view the service.
 func IsCredential(name, value string) bool {
@@ -91,10 +57,12 @@ const HiddenText = "(hidden)"
 
 // HideCredentials returns a command without the arguments that may contain a credential.
 func HideCredentials(command []string) []string {
-	out, found := slices.Clone(command), capturesInLine(slices.Concat(clientPasswords, possibleCredentials), command)
+	out := slices.Clone(command)
+	for _, m := range slices.Concat(clientPasswords, possibleCredentials).find(command) {
+		out[m.argument] = HiddenText
+	}
 	for i, word := range command {
-		hasFound := slices.ContainsFunc(found, func(value string) bool { return strings.Contains(word, value) })
-		if hasFound || HasCredential(word) || len(optionCredentials(command, i)) > 0 {
+		if HasCredential(word) || len(optionCredentials(command, i)) > 0 {
 			out[i] = HiddenText
 		}
 	}
@@ -117,12 +85,15 @@ func CredentialsIn(command []string) (values []string) {
 			values = append(values, captures(pattern(), argument)...)
 		}
 	}
-	for _, value := range capturesInLine(possibleCredentials, command) {
-		if len(value) >= minPossibleCredential && !slices.Contains(values, value) {
-			values = append(values, value)
+	for _, m := range possibleCredentials.find(command) {
+		if !ordinarySetting().MatchString(m.value) && !slices.Contains(values, m.value) {
+			values = append(values, m.value)
 		}
 	}
-	return append(values, capturesInLine(clientPasswords, command)...)
+	for _, m := range clientPasswords.find(command) {
+		values = append(values, m.value)
+	}
+	return values
 }
 
 // captures returns the first group of each match.
