@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/fairlead-platform/fairlead/internal/testutil/kubetest"
 	"github.com/fairlead-platform/fairlead/internal/testutil/netns"
 )
 
@@ -125,10 +126,6 @@ func TestController_CustomResources(t *testing.T) {
 	c.Apply(ada)
 	c.awaitCondition("shop", "users.fairlead.dev/ada", "Ready=True")
 
-	t.Log("a service that only has settings is not ready while it is down")
-	c.Apply("apiVersion: fairlead.dev/v1\nkind: Service\nmetadata: {name: shop-idle, namespace: shop}\nfairlead: {exposure: {}}")
-	c.awaitCondition("shop", "services.fairlead.dev/shop-idle", "Ready=False/NoInstances")
-
 	t.Log("the other namespaced kinds work, and deleting prunes all but a volume's data")
 	c.Apply(`
 apiVersion: fairlead.dev/v1
@@ -159,4 +156,19 @@ spec: {template: {spec: {containers: [{command: [sleep, "1000"]}]}}}
 	t.Log("without the controller, the CLI owns what is left")
 	w.must("set", "source/local", "kubernetes.controller-")
 	w.must("set", "shop-web", "policy.compression=true")
+}
+
+func TestController_ServiceWithOnlySettingsIsNotReadyWhileDown(t *testing.T) {
+	if !netns.Enter(t) {
+		return
+	}
+	c := startControlledCluster(t)
+	c.AddService("shop", "shop-api", 8080)
+	c.Kubectl("-n", "shop", "annotate", "service", "shop-api", "fairlead.dev/service=shop-api")
+	pod := c.AddPod(kubetest.PodSpec{Name: "api-1", Namespace: "shop", App: "shop-api"})
+	eventually(t, "it is discovered", func() bool { return c.w.run("instances", "shop-api").code == 0 })
+	c.Apply("apiVersion: fairlead.dev/v1\nkind: Service\nmetadata: {name: shop-api, namespace: shop}\nfairlead: {exposure: {}}")
+	c.awaitCondition("shop", "services.fairlead.dev/shop-api", "Ready=True")
+	pod.FinishDeletion()
+	c.awaitCondition("shop", "services.fairlead.dev/shop-api", "Ready=False")
 }

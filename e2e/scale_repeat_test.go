@@ -42,7 +42,7 @@ func TestDeploy_UnchangedWhileInstancesCrashIsNoSuccess(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "the service is down", func() bool { return strings.Contains(w.must("status", "web").stdout, "down") })
-	if r := deploy("--wait", "1s"); r.code != 1 || !strings.Contains(r.stderr, "already has these settings, but it is down") {
+	if r := deploy("--wait", "1s"); r.code != 1 || !strings.Contains(r.stderr, "has these settings, but it is down") {
 		t.Errorf("while it is down: exit %d: %s", r.code, r.all())
 	}
 	if err := os.Remove(broken); err != nil {

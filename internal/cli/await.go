@@ -63,6 +63,6 @@ func (inv *invocation) awaitServing(cl *client, op operation) error {
 			return false, nil
 		}
 		return false, errcode.New(errcode.Timeout, "run `fairlead explain "+op.service+"`",
-			"%s already has these settings, but it is %s", op.service, sanitize(healthText(health)))
+			"%s has these settings, but it is %s", op.service, sanitize(healthText(health)))
 	})
 }

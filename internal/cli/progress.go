@@ -31,6 +31,9 @@ type waitFlags struct {
 
 // operation identifies a submitted change that a command waits for.
 type operation struct {
+	// rollingBack is the revision whose rollback a retry may complete. The retry then succeeds, although that release has failed.
+	rollingBack string
+
 	service    string
 	generation int32  // the service generation that the change created
 	verb       string // the command's name

@@ -15,7 +15,7 @@ type promoteCmd struct {
 }
 
 func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
-	endsRollback := c.isRollingBack(cl, cmd.Name)
+	endsRollback := c.revisionRollingBack(cl, cmd.Name) != ""
 	resp, err := cl.PromoteService(c.ctx, &fairleadv1.PromoteServiceRequest{Service: cmd.Name, Full: cmd.Full})
 	if err != nil {
 		return apiError(err)
@@ -44,10 +44,13 @@ func (cmd *promoteCmd) Run(c *invocation, cl *client) error {
 	return f.follow(&fairleadv1.DeploymentResult{Rollout: r})
 }
 
-// isRollingBack reports whether a service's rollout is being rolled back. It leaves errors to the command's own request.
-func (inv *invocation) isRollingBack(cl *client, name string) bool {
-	r, _ := getRollout(inv.ctx, cl, operation{service: name})
-	return phaseOf(r) == service.PhaseRollingBack
+// revisionRollingBack returns the service's revision that is being rolled back, or "". It leaves errors to the command's
+// own request.
+func (inv *invocation) revisionRollingBack(cl *client, name string) string {
+	if r, _ := getRollout(inv.ctx, cl, operation{service: name}); phaseOf(r) == service.PhaseRollingBack {
+		return r.GetRevision()
+	}
+	return ""
 }
 
 type rolloutStatusCmd struct {
@@ -151,6 +154,6 @@ func (cmd *retryCmd) Run(c *invocation, cl *client) error {
 	}
 	req := &fairleadv1.RetryServiceRequest{Service: cmd.Name}
 	op := cmd.operation(cmd.Name, "retry", 0)
-	op.follow = op.follow && !c.isRollingBack(cl, cmd.Name) // that rollout ends as failed, although its rollback succeeds
+	op.rollingBack = c.revisionRollingBack(cl, cmd.Name)
 	return submitAndWait(c, cl, cl.RetryService, req, op)
 }

@@ -69,10 +69,13 @@ func newRolloutFollower(inv *invocation, cl *client, op operation) *rolloutFollo
 // afterDeploy continues from the result of WatchDeployment.
 func (f *rolloutFollower) afterDeploy(result *fairleadv1.DeploymentResult) error {
 	r := result.GetRollout()
+	ownRollout := r.GetGeneration() == f.op.generation || f.op.verb == "promote"
+	continuesIt := r.GetRevision() == result.GetRevision() && (isActive(r) || r.GetGeneration() > f.op.generation)
 	switch {
 	case !f.op.follow || result.GetOutcome() != "done":
-	case r.GetGeneration() == f.op.generation, f.op.verb == "promote",
-		r.GetRevision() == result.GetRevision() && (isActive(r) || r.GetGeneration() > f.op.generation):
+	case f.op.rollingBack != "" && r.GetRevision() == f.op.rollingBack:
+		result.Rollout = nil
+	case ownRollout, continuesIt:
 		return f.follow(result)
 	default:
 		result.Rollout = nil // it belongs to another deploy

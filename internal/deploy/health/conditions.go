@@ -68,7 +68,7 @@ var Conditions = []Condition{
 		Reason: ReasonRestoring, State: Down, Summary: "restoring from a backup",
 		Text:   "Its instances cannot start until a [restore](backup.md) has imported its volumes.",
 		Advice: "`fairlead alerts`",
-		holds:  func(h *Summary) bool { return h.AwaitsVolume && !h.mayServe() },
+		holds:  func(h *Summary) bool { return h.AwaitsVolume && h.Desired() > 0 && !h.mayServe() },
 	},
 	{
 		Reason: ReasonRestoring, State: Unknown, Summary: "restoring from a backup",

@@ -207,7 +207,7 @@ func (p changeProgress) needsNoMoreWork() bool {
 		return wentOn || !p.ended && p.saga.PauseReason != ""
 	case ChangeResume, ChangePromote:
 		return wentOn
-	case ChangeRollback: // it keeps the count of an unfinished scale, whose result is not its own
+	case ChangeRollback: // an earlier scale may go on after the traffic has moved, and must not fail the rollback
 		movedTraffic := func(r saga.Record) bool { return p.isCarriedBy(r) && r.Kind == WorkTraffic && r.State == saga.Done }
 		return wentOn && slices.ContainsFunc(p.Sagas, movedTraffic)
 	}

@@ -70,14 +70,14 @@ func (wt *watcher) doneResult(c service.Change, r saga.Record) *Result {
 
 func (wt *watcher) failureHint(c service.Change, o service.Outcome, r saga.Record) string {
 	phase := wt.catalog.Value.Rollout.Phase
-	if c.Kind == service.ChangeRollback && phase == service.PhaseProgressing { // see [service.Withdrawal]
-		phase = service.PhaseRollingBack
-	}
+	endsCanary := c.Kind == service.ChangeRollback && phase == service.PhaseProgressing
 	switch {
 	case r.State == saga.Waiting:
 		return ""
 	case r.State == saga.Parked:
 		return "operator action is required; see `fairlead status " + wt.service + "` and `fairlead events " + wt.service + "`"
+	case service.IsReleaseFailure(o.Code) && endsCanary:
+		return "The canary's rollback is tried again automatically. To follow it, run `fairlead status " + wt.service + "`."
 	case service.IsReleaseFailure(o.Code):
 		return service.FailedReleaseHint(wt.service, o.Code, phase)
 	case o.State == service.ChangeAborted && o.Revision == "":

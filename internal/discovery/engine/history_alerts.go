@@ -92,7 +92,8 @@ func (h *historyAlerts) add(r history.Record) (started condition.Alert, ok bool)
 }
 
 // noteRemovalInUse treats the removal of a static or leased instance as unplanned, if its service still has callers. Clients
-// such as Envoy do not report the requests that find no instance, so nothing else would show the outage.
+// such as Envoy do not report the requests that find no instance, so nothing else would show the outage. The
+// history does not record requests, so a new leader lacks this alert.
 func (sh *shard) noteRemovalInUse(r *history.Record) {
 	x := &r.Registration
 	removed, declared := x.Gone && x.EverReady, x.Source == registry.Static || x.Source == registry.Lease
