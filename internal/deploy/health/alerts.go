@@ -39,7 +39,7 @@ func Alerts(s *service.Snapshot, cs *service.ClusterState) condition.Alerts {
 	case s.IsPool():
 	case h.failsEverywhere() && h.Unreachable == 0: // discovery raises this only for instances that have a process and have been ready
 		out.Raise(condition.NoHealthyInstances, "No healthy instances (0/{total}). Run `fairlead logs {service} --previous`.", h.Desired(), s.Service)
-	default:
+	case h.Healthy > 0:
 		out = append(out, crashAlerts(condition.InstancesCrashing, s, cs)...)
 	}
 	return out
