@@ -138,18 +138,3 @@ func TestRollback_ThatFailsDuringACanaryContinuesAutomatically(t *testing.T) {
 		r.awaitRollback(time.Second, service.ReasonRollbackRequested, 4)
 	})
 }
-
-func TestRollback_ThatFailsDoesNotReviveAPromotion(t *testing.T) {
-	withShrunkenBaseline(t, func(r *rolloutFixture) {
-		r.promote(true)
-		r.within(time.Minute, "the revision grows", func() bool { return len(r.revision(rev2).Slots) > 2 })
-		if _, err := r.rollback("hello", ""); err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(5 * time.Minute)
-		r.awaitStatus(0, service.PhaseRollingBack, service.ReasonRollbackRequested)
-		if share := r.share(rev2); share > 50 {
-			t.Errorf("the revision has %d%% after the rollback, want at most its earlier 50%%\n%s", share, r.dump())
-		}
-	})
-}

@@ -81,3 +81,14 @@ func TestObservedTrafficSummary_DoesNotSayThatADeadRevisionServes(t *testing.T) 
 		}
 	}
 }
+
+func TestDesiredShares_AbortedRevisionGainsNoTraffic(t *testing.T) {
+	for aborted, want := range map[string]int{"": 100, "s-00002": 50} {
+		s := halfwaySnapshot(service.PhaseProgressing)
+		s.Catalog.Value.Rollout.Percent, s.Desired.Value.AbortedRollout = 100, aborted // it has just been promoted
+		shares, err := s.Routing().DesiredShares("s-00002")
+		if got := service.PercentOf(shares, "s-00002"); err != nil || got != want {
+			t.Errorf("with %q aborted, the revision gets %d%% (%v), want %d%%", aborted, got, err, want)
+		}
+	}
+}
